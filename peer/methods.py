@@ -8,12 +8,12 @@ method that may read every key. Imports neither torch nor numpy.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 Family = Literal["alone", "gossip", "central"]
 """No exchange at all; peers among themselves; a coordinator and its peers."""
 
-_MIX = frozenset({"k", "weighting", "merge", "merge_rounds", "outer_momentum"})
+_MIX = frozenset({"k", "weighting", "merge", "merge_rounds", "outer_momentum", "ema"})
 _SEARCH = _MIX | {"l", "t1"}
 
 
@@ -45,7 +45,9 @@ class MethodTraits:
         sends_updates: whether peers send the coordinator updates instead of models, and it keeps
             a parameter tree.
         matching, central: the keys of [matching] and [central] that it reads; None for all.
-        sketch_buckets, merge, outer_momentum: its own defaults of these keys of [matching].
+        validates: whether it holds out samples as the gate does, to judge models by them.
+        sketch_buckets, merge, outer_momentum, proximal, quantisation: its own defaults of these
+            keys of the plan.
         gate: its own gate, where the plan says nothing of one.
     """
 
@@ -61,6 +63,9 @@ class MethodTraits:
     sketch_buckets: int | None = None
     merge: str | None = None
     outer_momentum: float = 0.0
+    proximal: float = 0.0
+    quantisation: float = 0.0
+    validates: bool = False
     gate: Gate | None = None
 
     @property
@@ -85,36 +90,32 @@ class MethodTraits:
                 return self.sends_updates or self.central is None
             case "defence":
                 return not self.is_alone
+            case "network" if name == "quantisation":
+                return self.family == "gossip"
         return True
 
 
-def _gossip(
-    matcher: str,
-    matching: frozenset[str],
-    *,
-    search: Literal["nsmc", "pens"] | None = None,
-    chooses_by_loss: bool = False,
-    needs_clusters: bool = False,
-) -> MethodTraits:
-    return MethodTraits(
-        "gossip", matcher, search, chooses_by_loss, needs_clusters,
-        matching=matching, central=frozenset(),
-    )  # fmt: skip
+def _gossip(matcher: str, matching: frozenset[str], **traits: Any) -> MethodTraits:
+    return MethodTraits("gossip", matcher, matching=matching, central=frozenset(), **traits)
 
 
 METHODS = {
-    "dac": _gossip("dac", _MIX | {"loss_samples"}, chooses_by_loss=True),
-    "dpsgd": _gossip("baselines", _MIX - {"weighting"}),
-    "epidemic": _gossip("baselines", _MIX),
+    "dac": _gossip("rivals.dac", _MIX | {"loss_samples"}, chooses_by_loss=True),
+    "ditto": _gossip("rivals.ditto", (_MIX - {"ema"}) | {"proximal"}, proximal=0.1),
+    "dpfl": _gossip("rivals.dpfl", _MIX | {"l"}, chooses_by_loss=True, validates=True),
+    "dpsgd": _gossip("rivals.dpsgd", _MIX - {"weighting"}),
+    "epidemic": _gossip("rivals.epidemic", _MIX),
+    "fedfomo": _gossip(
+        "rivals.fedfomo", (_MIX - {"k", "weighting"}) | {"l"}, chooses_by_loss=True, validates=True
+    ),
     "fixed": _gossip("baselines", _MIX),
-    "kith": MethodTraits(
-        "gossip",
+    "kith": _gossip(
         "kith",
-        matching=_MIX | {"sketch_buckets"},
-        central=frozenset(),
+        _MIX | {"l", "loss_samples", "sketch_buckets"},
         sketch_buckets=512,
         merge="bag",
         outer_momentum=0.5,
+        quantisation=4.0,
         gate=Gate(samples=20, share=0.1, ratio=1.5, margin=0.3),
     ),
     "local": MethodTraits("alone", "local", matching=frozenset(), central=frozenset()),
@@ -127,9 +128,10 @@ METHODS = {
         "panm", _SEARCH | {"loss_samples", "tau"}, search="nsmc", chooses_by_loss=True
     ),
     "pfedgraph": _gossip(
-        "pfedgraph", (_MIX - {"k", "weighting"}) | {"alpha", "evidence", "fade", "sketch_buckets"}
+        "rivals.pfedgraph",
+        (_MIX - {"k", "weighting"}) | {"alpha", "evidence", "fade", "sketch_buckets"},
     ),
-    "pens": _gossip("pens", _SEARCH | {"loss_samples"}, search="pens", chooses_by_loss=True),
+    "pens": _gossip("rivals.pens", _SEARCH | {"loss_samples"}, search="pens", chooses_by_loss=True),
     "random": _gossip("baselines", _MIX),
     "fedavg": MethodTraits(
         "central", matching=frozenset({"weighting"}), central=frozenset({"fraction"})

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import tomllib
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -25,6 +25,13 @@ from peer.methods import USUAL_GATE, Gate, MethodTraits, traits_of
 MAX_PEERS = 100_000
 LEAST_GATED = 4
 """Training samples from which on a peer can hold out one for the gate."""
+_OPTIONAL_KEYS = (
+    ("matching", "outer_momentum"),
+    ("matching", "ema"),
+    ("matching", "proximal"),
+    ("network", "quantisation"),
+)
+"""Keys that are no part of a plan's digest while they are off: older plans keep their digests."""
 ClassName = Annotated[str, Field(min_length=1, max_length=200)]
 Name = Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9_-]{0,63}$")]
 
@@ -81,6 +88,20 @@ class MatchingPlan(_Table):
         lt=1,
         description="beta, the share of a model's last change that is added to the next average; "
         "as the method has it if not given",
+    )
+    ema: float = Field(
+        default=0.0,
+        ge=0,
+        lt=1,
+        description="peers evaluate and export a moving average of their models over the rounds, "
+        "in which the past has this weight; 0: the last model",
+    )
+    proximal: float | None = Field(
+        default=None,
+        gt=0,
+        le=100,
+        description="lambda, how strongly the shared model attracts the personal one (ditto); 0.1 "
+        "if not given",
     )
 
 
@@ -278,7 +299,7 @@ class DefencePlan(_Table):
 
     def gate_numbers(self, usual: Gate = USUAL_GATE) -> Gate:
         """Return the numbers of the gate, those of `usual` where they are not given."""
-        given = {name: getattr(self, f"gate_{name}") for name in asdict(usual)}
+        given = {name: getattr(self, f"gate_{name}") for name in vars(usual)}
         return replace(usual, **{k: value for k, value in given.items() if value is not None})
 
     @property
@@ -357,6 +378,13 @@ class NetworkPlan(_Table):
     )
     precision: Literal["float32", "float16", "bfloat16"] = Field(
         default="float32", description="of models and exact evidence on the wire"
+    )
+    quantisation: float | None = Field(
+        default=None,
+        ge=0,
+        le=16,
+        description="peers round their models to steps of so many times the root mean square of "
+        "their update, and send a few bits a value; 0: off; as the method has it if not given",
     )
     history: int = Field(default=4, ge=2, le=64, description="snapshots a peer keeps")
     request_timeout: float = Field(
@@ -448,6 +476,15 @@ class Plan(_Table):
             raise ValueError(
                 f"matching.t1 = {self.matching.t1} is more than rounds = {self.rounds}"
             )
+        if self.network.quantisation and self.network.precision != "float32":
+            raise ValueError(
+                f"network.quantisation and network.precision = {self.network.precision} both "
+                "round models: leave out one of them"
+            )
+        if self.ema and self.proximal:
+            raise ValueError(
+                "matching.ema and matching.proximal both make the exported model: leave out one"
+            )
         if self.defence.rule != "mean" and self.matching.weighting != "uniform":
             raise ValueError(
                 f"defence.rule = {self.defence.rule} counts all models equally: "
@@ -490,7 +527,13 @@ class Plan(_Table):
     @property
     def gated(self) -> bool:
         """Whether peers judge what they receive by samples that they hold out."""
-        return bool(self.defence_in_use.gate) and not self.traits.is_alone
+        return self._has_gate and not self.traits.is_alone
+
+    @property
+    def _has_gate(self) -> bool:
+        if self.defence.gate is None:
+            return self.traits.gate is not None and not self.privacy.enabled
+        return self.defence.gate
 
     @property
     def defence_in_use(self) -> DefencePlan:
@@ -498,21 +541,18 @@ class Plan(_Table):
 
         With privacy no method has a gate of its own: its answers are not covered by epsilon.
         """
-        own, on = self.traits.gate, self.defence.gate
-        if on is None:
-            on = own is not None and not self.privacy.enabled
-        numbers = asdict(self.defence.gate_numbers(own or USUAL_GATE))
+        numbers = vars(self.defence.gate_numbers(self.traits.gate or USUAL_GATE))
         update = {f"gate_{name}": value for name, value in numbers.items()}
-        return self.defence.model_copy(update={"gate": on, **update})
+        return self.defence.model_copy(update={"gate": self._has_gate, **update})
 
     def held_out(self, samples: int) -> int:
-        """How many of a peer's training samples are held out for the gate.
+        """How many of a peer's training samples are held out, for the gate or for the method.
 
         [choice] Of at least 4 samples at least one; of fewer none.
         """
-        if not self.gated or samples < LEAST_GATED:
+        if not (self.gated or self.traits.validates) or samples < LEAST_GATED:
             return 0
-        numbers = self.defence_in_use.gate_numbers()
+        numbers = self.defence.gate_numbers(self.traits.gate or USUAL_GATE)
         return min(numbers.samples, max(1, int(samples * numbers.share)))
 
     def cluster_of(self, index: int) -> int:
@@ -562,6 +602,40 @@ class Plan(_Table):
         return 0.0 if merging else self.outer_momentum
 
     @property
+    def ema(self) -> float:
+        """Weight of the past in the moving average of a peer's models, 0 where there is none."""
+        return self.matching.ema if self._gossip_reads("matching.ema") else 0.0
+
+    @property
+    def proximal(self) -> float:
+        """lambda of Ditto's personal model, 0 where there is none."""
+        given = self.matching.proximal if self._gossip_reads("matching.proximal") else None
+        return given or self.traits.proximal
+
+    @property
+    def has_personal_model(self) -> bool:
+        """Whether a peer evaluates and exports another model than the one that it shares."""
+        return bool(self.ema or self.proximal)
+
+    @property
+    def quantisation(self) -> float:
+        """The step of `peer.network.quantisation`, 0 where models are not quantised."""
+        if not self.traits.reads("network.quantisation") or self.network.precision != "float32":
+            return 0.0
+        given = self.network.quantisation
+        return self.traits.quantisation if given is None else given
+
+    @property
+    def options(self) -> dict[str, str | float]:
+        """The keys that are on, of those that any method among peers can have."""
+        names = ("merge", "outer_momentum", "ema", "quantisation")
+        found = {name: getattr(self, name) for name in names if not self.traits.is_central}
+        return {name: value for name, value in found.items() if value}
+
+    def _gossip_reads(self, key: str) -> bool:
+        return not self.traits.is_central and self.traits.reads(key)
+
+    @property
     def digest(self) -> str:
         """32 hex digits; equal iff the plans are."""
         table = self.model_dump(mode="json")
@@ -571,15 +645,16 @@ class Plan(_Table):
         table["matching"] |= {
             "sketch_buckets": self.matching.sketch_buckets or self.traits.sketch_buckets,
             "merge": self.merge,
-            "outer_momentum": self.outer_momentum,
         }
         table["defence"] = self.defence_in_use.model_dump(mode="json")
         if self.defence_in_use.gate_share == USUAL_GATE.share:
             del table["defence"]["gate_share"]
         if self.merge is None:
             del table["matching"]["merge"], table["matching"]["merge_rounds"]
-        if not self.outer_momentum:
-            del table["matching"]["outer_momentum"]
+        for part, key in _OPTIONAL_KEYS:
+            table[part][key] = getattr(self, key)
+            if not table[part][key]:
+                del table[part][key]
         canonical = json.dumps(table, sort_keys=True, separators=(",", ":"))
         return hashlib.sha256(canonical.encode()).hexdigest()[:32]
 

@@ -41,6 +41,13 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     if plan.model not in (*MODELS, CUSTOM):
         known = ", ".join((*MODELS, CUSTOM))
         raise UserError(f"model: there is no built-in model {plan.model!r}", f"there are {known}")
+    if plan.proximal and model_of(plan.model).library == "sklearn":
+        raise UserError(
+            f"model: {plan.model} cannot be trained with the proximal term of {plan.method}",
+            "take mlp, lenet, cnn or custom",
+        )
+    if plan.traits.is_central and (plan.network.quantisation or plan.matching.ema):
+        _warn(f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator")
     if data is None and plan.data != OWN:
         _check_data(plan)
 
@@ -114,6 +121,11 @@ def check_privacy(plan: Plan) -> None:
             f"privacy: {plan.method} chooses by losses on the training samples, which epsilon does "
             "not count",
             "panm-grad, cfl and fedavg go by what was trained with noise",
+        )
+    if plan.proximal:
+        raise UserError(
+            f"privacy: {plan.method} trains a personal model, too, which epsilon does not count",
+            "take a method with one model a peer, such as kith or panm-grad",
         )
     if plan.defence.gate:
         raise UserError(

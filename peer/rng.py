@@ -35,11 +35,14 @@ class Purpose(IntEnum):
     CLUSTER_MODELS = 15
     LABELS = 16
     PUSHES = 17
+    WEIGH = 18
+    QUANTISATION = 19
     LINKS = 20
     DEVICES = 21
     ATTACK = 22
     ATTACKERS = 23
     HELD_OUT = 24
+    DIRECTORY = 25
     PRIVACY = 30
 
 

@@ -28,14 +28,6 @@ class Measure(NamedTuple):
     length: float
 
 
-class Aggregated(NamedTuple):
-    """What a mixing came to: w_i^t [e], whose models are in it, and whose the gate refused."""
-
-    model: Vector
-    used: list[int]
-    refused: list[int]
-
-
 def admitted(loss: float, own: float, defence: DefencePlan) -> bool:
     """Tell whether the gate lets in a model of such a held-out loss, beside that of one's own."""
     numbers = defence.gate_numbers()
@@ -47,32 +39,29 @@ def refusals(refused: Sequence[int]) -> dict[str, list[int]]:
     return {"refused": list(refused)} if refused else {}
 
 
+def gate(
+    defence: DefencePlan, own: Vector, received: Mapping[int, Vector], judge: Judge
+) -> list[int]:
+    """Return the peers whose models [e] pass the gate, beside w_i^{t-1/2}, `own` [e]."""
+    if not defence.gate or not received:
+        return [*received]
+    at_home, *losses = judge([own, *received.values()])
+    return [j for j, loss in zip(received, losses, strict=True) if admitted(loss, at_home, defence)]
+
+
 def aggregate(
     defence: DefencePlan,
     own: Vector,
     before: Vector,
-    received: Mapping[int, Vector],
-    *,
+    received: Sequence[Vector],
     weights: Sequence[float] | None,
-    judge: Judge,
-) -> Aggregated:
-    """Return w_i^t from w_i^{t-1/2} (`own`), w_i^{t-1} (`before`) and the models received, by peer.
+) -> Vector:
+    """Return w_i^t [e] from w_i^{t-1/2} (`own`), w_i^{t-1} (`before`) and the accepted models.
 
-    `weights`: of [own, *received], None for equal ones. `judge` is asked by the gate alone. Lengths
-    are measured by the norm of one's own update of the round, ||own - before||, which no other peer
-    has a say in. Raises ValueError as `average` does.
+    `weights`: of [own, *received], None for equal ones. Lengths are measured by the norm of one's
+    own update of the round, ||own - before||, which no other peer has a say in. Raises ValueError
+    as `average` does.
     """
-    used = list(received)
-    if defence.gate and received:
-        at_home, *losses = judge([own, *received.values()])
-        used = [
-            j for j, loss in zip(received, losses, strict=True) if admitted(loss, at_home, defence)
-        ]
-    refused = [j for j in received if j not in used]
-    models = [own, *(received[j] for j in used)]
-    if weights is not None:
-        shares = dict(zip(received, weights[1:], strict=True))
-        weights = [weights[0], *(shares[j] for j in used)]
 
     def measure() -> Measure:
         # [choice] from one's own model, as peers have no common one to take differences from (L.
@@ -80,7 +69,7 @@ def aggregate(
         # ClippedGossip", 2022).
         return Measure(own, robust.norm(own, before))
 
-    return Aggregated(combine(defence, models, weights, measure), used, refused)
+    return combine(defence, [own, *received], weights, measure)
 
 
 def pool(

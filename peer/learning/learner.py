@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
+from peer.errors import UserError
 from peer.learning.schema import Schema, Statistics
 from peer.learning.user_code import user_code_errors
 from peer.metrics import METRICS
@@ -218,6 +219,25 @@ class Stateful(Protocol):
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
         ...
+
+
+@runtime_checkable
+class Proximal(Protocol):
+    """A learner that can train with a proximal term, as Ditto needs it."""
+
+    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
+        """Return what `fit` does with lambda / 2 ||w - anchor||^2 in the loss; all are [e]."""
+        ...
+
+
+def proximal(learner: Learner) -> Proximal:
+    """Return the learner. Raises UserError when it cannot train with a proximal term."""
+    if not isinstance(learner, Proximal):
+        raise UserError(
+            "the learner cannot train with a proximal term",
+            "give it a method fit_near(model, anchor, t), or take another method",
+        )
+    return learner
 
 
 def local_state(learner: Learner) -> LocalState:

@@ -6,12 +6,14 @@ that holds all models; the matcher cannot tell which. It sees integer peer indic
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, Self, cast
 
 import numpy as np
+
+from peer.matching.similarity import Vector
 
 if TYPE_CHECKING:
     from peer.plan import Plan
@@ -26,7 +28,7 @@ class Evidence(StrEnum):
     GRADIENT = "gradient"
     """s_ij = alpha cos(g_i, g_j) + (1 - alpha) cos(h_i, h_j): needs j's g and h, or sketches."""
     DIRECTION = "direction"
-    """s_ij = cos(h_i, h_j) corrected for the peers' own noise: needs sketches, of many at once."""
+    """s_ij = cos(h_i, h_j) corrected for the peers' own noise: needs the directory of sketches."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -44,6 +46,8 @@ class MatcherSettings:
         private: whether the plan has differential privacy, which losses would circumvent.
         rounds: T. merge, merge_rounds: whom to average with in the last rounds, and how many
             those are (`peer.matching.merging`).
+        degrees: the degree of each neighbour on a scenario's graph; None where all peers reach
+            each other.
     """
 
     index: int
@@ -58,9 +62,10 @@ class MatcherSettings:
     rounds: int = 0
     merge: str | None = None
     merge_rounds: int = 0
+    degrees: Mapping[int, int] | None = None
 
     @classmethod
-    def from_plan(cls, plan: Plan, index: int) -> Self:
+    def from_plan(cls, plan: Plan, index: int, degrees: Mapping[int, int] | None = None) -> Self:
         """Return the settings of peer `index` of a federation."""
         return cls(
             index=index,
@@ -75,6 +80,7 @@ class MatcherSettings:
             rounds=plan.rounds,
             merge=plan.merge,
             merge_rounds=plan.matching.merge_rounds,
+            degrees=degrees,
         )
 
 
@@ -89,7 +95,8 @@ class Matcher(Protocol):
 
     A matcher may have an attribute `weights`, a mapping: how much the models of N_i^t, and the
     peer's own by its index, count in the average after the last `settle`; they need not sum to 1.
-    Without it, or where it is None, the plan's weighting decides.
+    Without it, or where it is None, the plan's weighting decides. A matcher that must see the
+    models before it decides is a `WeighingMatcher`, too.
     """
 
     evidence: ClassVar[Evidence]
@@ -125,3 +132,52 @@ class Matcher(Protocol):
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         ...
+
+
+Losses = Callable[[list[Vector]], list[float]]
+"""Takes the mean loss of each model [e] on samples of the peer."""
+
+
+class PulledModels(NamedTuple):
+    """The models that have arrived from the peers that `settle` named.
+
+    `accepted` and `refused` are those peers, sorted, by the verdict of the gate. `model` returns
+    w_j^{t-1/2} [e] of one of them or of the peer itself; nobody may change it. `train_losses` are
+    on the round's draw of training samples. `held_losses` are on the held-out samples; they equal
+    `train_losses` at a peer that holds out none.
+    """
+
+    accepted: list[int]
+    refused: list[int]
+    model: Callable[[int], Vector]
+    train_losses: Losses
+    held_losses: Losses
+
+
+class Choice(NamedTuple):
+    """The accepted peers to average with, sorted, and their `weights` as a `Matcher` has them.
+
+    `take_over`: the peer drops its own model and its momentum, and goes on from the model of its
+    one neighbour.
+    """
+
+    neighbours: list[int]
+    weights: Mapping[int, float] | None = None
+    take_over: bool = False
+
+
+class WeighingMatcher(Protocol):
+    """A matcher with a third question, which a round asks once after `settle`."""
+
+    def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:
+        """Return which of the accepted models count, and how much."""
+        ...
+
+
+def choice_of(
+    matcher: object, pulled: PulledModels, rng: Callable[[], np.random.Generator]
+) -> Choice:
+    """Return the answer of a `WeighingMatcher`; of another, all accepted peers and its weights."""
+    if hasattr(matcher, "weigh"):
+        return cast("WeighingMatcher", matcher).weigh(pulled, rng())
+    return Choice(pulled.accepted, getattr(matcher, "weights", None))

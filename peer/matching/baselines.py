@@ -1,4 +1,4 @@
-"""`random`, `epidemic`, `fixed`, `dpsgd`, `oracle`, `oracle-mean`: models are not looked at."""
+"""`random`, `fixed`, `oracle`, `oracle-mean`: models are not looked at."""
 
 from __future__ import annotations
 
@@ -73,57 +73,6 @@ class Fixed(Uniform):
         super().__init__(settings)
         rng = generator(settings.seed, Purpose.TOPOLOGY, index=settings.index)
         self.pool = draw(self.pool, settings.k, rng)
-
-
-@method("dpsgd")
-class DPsgd(Uniform):
-    """Averages with its neighbours on a fixed random graph, by Metropolis weights.
-
-    X. Lian, C. Zhang, H. Zhang, C. Hsieh, W. Zhang, J. Liu, "Can decentralized algorithms
-    outperform centralized algorithms?", NeurIPS 2017; weights: L. Xiao, S. Boyd, S. Kim,
-    "Distributed average consensus with least-mean-square deviation", 2007. [choice] The graph is
-    drawn once. A neighbour that is known to be absent leaves its weight to the peer itself.
-    """
-
-    def __init__(self, settings: MatcherSettings) -> None:
-        super().__init__(settings)
-        graph = _graph(settings.n, settings.k, settings.seed)
-        own = graph[settings.index]
-        self._shares = {j: 1 / (1 + max(len(own), len(graph[j]))) for j in own}
-        self.pool = sorted(own)
-        self.weights: Mapping[int, float] | None = None
-
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
-        """Return all known neighbours."""
-        check_round(self._settings, t, known, similarities)
-        here = [*self._here(known)]
-        shares = {j: self._shares[j] for j in here}
-        self.weights = {self._settings.index: 1 - sum(shares.values()), **shares}
-        return here
-
-
-@lru_cache(maxsize=2)
-def _graph(n: int, k: int, seed: int) -> list[frozenset[int]]:
-    """Return each peer's neighbours on a connected random graph: at least 2, about k.
-
-    Every two of the k are a ring in random order; an odd one is a random pairing.
-    """
-    rng = generator(seed, Purpose.TOPOLOGY)
-    found: list[set[int]] = [set() for _ in range(n)]
-    for ring in range(max(1, (k + 1) // 2)):
-        order = rng.permutation(n).tolist()
-        pairing = 0 < 2 * ring == k - 1
-        for place in range(0, n, 2 if pairing else 1):
-            i, j = order[place], order[(place + 1) % n]
-            found[i].add(j)
-            found[j].add(i)
-    return [frozenset(own - {i}) for i, own in enumerate(found)]
 
 
 @method("oracle")
@@ -201,37 +150,3 @@ class Random(Uniform):
         """Take back N_i^t. Raises ValueError when the state is not of this method."""
         check_keys(state, "neighbours")
         self._neighbours = read_peers(state["neighbours"], self._settings)
-
-
-@method("epidemic")
-class Epidemic(Random):
-    """Everybody pushes its model to k random others; a peer averages with all that reach it.
-
-    M. de Vos, S. Farhadkhani, R. Guerraoui, A. Kermarrec, R. Pires, R. Sharma, "Epidemic learning:
-    boosting decentralized learning with randomized communication", NeurIPS 2023, EL-Local.
-    [choice] The draws follow from (seed, sender, round), so that a peer knows who pushes to it, and
-    pulls: nobody sends what is not wanted. N_i^t may be empty, and has k members on average.
-    """
-
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
-        """Return those whose push of round t reaches this peer."""
-        s = self._settings
-        check_round(s, t, known, similarities)
-        pushes = _pushes(s.n, s.k, s.seed, t)
-        self._neighbours = [j for j in known if s.index in pushes[j]]
-        return self._neighbours.copy()
-
-
-@lru_cache(maxsize=2)
-def _pushes(n: int, k: int, seed: int, t: int) -> list[frozenset[int]]:
-    """Return to whom each peer pushes in round t: one table for all peers of a process."""
-    return [
-        frozenset(draw(others(n, j), k, generator(seed, Purpose.PUSHES, index=j, t=t)))
-        for j in range(n)
-    ]

@@ -12,14 +12,15 @@ from typing import Any
 
 import numpy as np
 
-from peer.matching.base import Matcher, MatcherSettings
+from peer.matching.base import Choice, Matcher, MatcherSettings, PulledModels, choice_of
 from peer.matching.indices import among
 
 
 class MergingAtEnd:
     """A matcher whose neighbours in the last rounds are its whole bag (`bag`), or all (`all`).
 
-    Its search goes on as before; a peer with an empty bag keeps the neighbours that it found.
+    Its search goes on as before; a peer with an empty bag keeps the neighbours that it found. A
+    peer that wants no neighbour in a round does not merge with its bag.
     """
 
     def __init__(self, matcher: Matcher, settings: MatcherSettings) -> None:
@@ -42,16 +43,17 @@ class MergingAtEnd:
     ) -> list[int]:
         """Return the method's neighbours, in the last rounds the whole bag or everybody."""
         neighbours = self._matcher.settle(t, known, similarities, rng)
-        self._merged = t >= self._from
-        if not self._merged:
-            return neighbours
-        members = [*known] if self._everybody else sorted(among(self.bag, known))
+        members: list[int] = []
+        if t >= self._from and (neighbours or self._everybody):
+            members = [*known] if self._everybody else sorted(among(self.bag, known))
+        self._merged = bool(members)
         return members or neighbours
 
-    @property
-    def weights(self) -> Mapping[int, float] | None:
-        """The method's; in the last rounds all count equally."""
-        return None if self._merged else getattr(self._matcher, "weights", None)
+    def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:
+        """Return the method's choice; in the last rounds all accepted models count."""
+        if self._merged:
+            return Choice(pulled.accepted)
+        return choice_of(self._matcher, pulled, lambda: rng)
 
     @property
     def bag(self) -> frozenset[int]:

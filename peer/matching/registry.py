@@ -61,11 +61,13 @@ def create_matcher(name: str, settings: MatcherSettings) -> Matcher:
         importlib.import_module(f"peer.matching.{module}")
     _check(settings)
     made = _methods[name](settings)
-    if settings.private and made.evidence.name == "LOSS":
+    # The table of methods tells which built-in ones ask for losses when they weigh.
+    weighs = hasattr(made, "weigh") and not module
+    if settings.private and (made.evidence.name == "LOSS" or weighs):
         raise UserError(
             f"privacy: {name} chooses by losses on the training samples, which epsilon does not "
             "count",
-            "take a method whose evidence is GRADIENT or NONE",
+            "take a method whose evidence is GRADIENT or NONE, and that has no weigh",
         )
     if settings.merge is None:
         return made

@@ -9,6 +9,8 @@ from typing import NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from peer.matching.sketch import shorten
+
 Vector = npt.NDArray[np.float32]
 
 LOSS_FLOOR = 1e-12
@@ -17,6 +19,12 @@ _STEPS = 10
 """[choice] Steps towards the fixed point of the reliabilities."""
 _LEAST_RELIABLE = 0.05
 """[choice] No reliability is taken for less: noise alone must not be scaled up to likeness."""
+_COPY = 0.1
+"""[choice] A vector is a copy if 1 - cos is below this share of that of the usual nearest pair."""
+_COMPARABLE = 1.5
+"""[choice] Peers have trained about as much if their ||h|| differ by this factor at most."""
+_DEVIATIONS, _SHARE = 6.0, 0.1
+"""[choice] An outlier is so many median absolute deviations and this share off the median."""
 
 
 class GradientEvidence(NamedTuple):
@@ -55,7 +63,7 @@ def gradient_similarity(
     Sketches are compared by the same formula: a cosine of sketches estimates that of the vectors.
     With `fade`, alpha is what `faded` makes of it.
     """
-    weight = faded(alpha, fade, _norm(own.g), _norm(own.h))
+    weight = faded(alpha, fade, length(own.g), length(own.h))
     return weight * cosine(own.g, other.g) + (1 - weight) * cosine(own.h, other.h)
 
 
@@ -70,8 +78,8 @@ def faded(alpha: float, fade: float, g: float, h: float) -> float:
     return alpha * (g / (fade * h)) if 0 <= g < fade * h < math.inf else alpha
 
 
-def _norm(vector: Vector) -> float:
-    """Return the Euclidean norm, which may be infinite or not a number."""
+def length(vector: Vector) -> float:
+    """Return the Euclidean norm of a vector [m], which may be infinite or not a number."""
     with np.errstate(invalid="ignore", over="ignore"):
         return math.sqrt(float(np.sum(np.multiply(vector, vector, dtype=np.float64))))
 
@@ -84,13 +92,13 @@ def gradient_similarities(
         return []
     g = _cosines(own.g, np.stack([other.g for other in others]))
     h = _cosines(own.h, np.stack([other.h for other in others]))
-    weight = faded(alpha, fade, _norm(own.g), _norm(own.h))
+    weight = faded(alpha, fade, length(own.g), length(own.h))
     return [weight * a + (1 - weight) * b for a, b in zip(g, h, strict=True)]
 
 
 def _cosines(own: Vector, others: Vector) -> list[float]:
     """Return the `cosine` of `own` [m] with each row of `others` [c, m]."""
-    norm = _norm(own)
+    norm = length(own)
     with np.errstate(invalid="ignore", over="ignore"):
         dots, squares = (
             np.sum(np.multiply(x, others, dtype=np.float64), axis=1).tolist() for x in (own, others)
@@ -100,7 +108,7 @@ def _cosines(own: Vector, others: Vector) -> list[float]:
     ]
 
 
-def corrected_cosines(cosines: npt.ArrayLike) -> npt.NDArray[np.float64]:
+def corrected_cosines(cosines: npt.ArrayLike, lengths: npt.ArrayLike) -> npt.NDArray[np.float64]:
     """Return the cosines [m, m] of what vectors have in common with others, from their own, in
     [-1, 1]; 1 on the diagonal.
 
@@ -112,26 +120,47 @@ def corrected_cosines(cosines: npt.ArrayLike) -> npt.NDArray[np.float64]:
 
     [choice] Spearman knows r_i from a second measurement. Here r_i = max_j cos(h_i, h_j) / r_j: we
     assume that the most similar peer is in the same cluster. That is exact where the peers of a
-    cluster are equally reliable, and wrong for a peer that is alone in its cluster.
+    cluster are equally reliable. A copy shares the noise of its original, so it counts as a usual
+    pair. r_i is too low for a peer that is alone in its cluster; `_without_outliers` mends this by
+    the vectors' `lengths` [m].
     """
     found = np.array(cosines, dtype=np.float64)
     np.fill_diagonal(found, -1.0)
-    r = np.sqrt(found.max(axis=1, initial=-1.0).clip(_LEAST_RELIABLE, 1.0))
+    usual = np.median(found.max(axis=1))
+    independent = np.where(1 - found < _COPY * (1 - usual), usual, found)
+    r = np.sqrt(independent.max(axis=1).clip(_LEAST_RELIABLE, 1.0))
     for _ in range(_STEPS):
-        r = np.sqrt(r * (found / r).max(axis=1, initial=-1.0).clip(_LEAST_RELIABLE, 1.0))
+        r = np.sqrt(r * (independent / r).max(axis=1).clip(_LEAST_RELIABLE, 1.0))
+    r = _without_outliers(r, np.asarray(lengths, dtype=np.float64))
     np.fill_diagonal(found, r * r)
     corrected: npt.NDArray[np.float64] = (found / r / r[:, None]).clip(-1.0, 1.0)
     return corrected
 
 
-def direction_similarities(
-    own: GradientEvidence, others: Sequence[GradientEvidence]
-) -> list[float]:
-    """Return the corrected cosine of one's own h with that of each of `others`."""
-    drifts = np.stack([own.h, *(other.h for other in others)])
-    corrected = corrected_cosines([_cosines(h, drifts) for h in drifts])
-    similarities: list[float] = corrected[0, 1:].tolist()
-    return similarities
+def _without_outliers(
+    r: npt.NDArray[np.float64], lengths: npt.NDArray[np.float64]
+) -> npt.NDArray[np.float64]:
+    """Return the reliabilities [m], each outlier replaced by the median of comparable peers.
+
+    This is Hampel's filter. Peers that have trained about as much have about as much noise.
+    """
+    near = lengths <= _COMPARABLE * lengths[:, None]
+    near &= near.T
+    middle = np.arange(len(r)), (near.sum(axis=1) - 1) // 2
+    median = np.sort(np.where(near, r, np.inf))[middle]
+    deviation = np.sort(np.where(near, np.abs(r - median[:, None]), np.inf))[middle]
+    far = np.abs(r - median) > np.maximum(_DEVIATIONS * deviation, _SHARE * median)
+    return np.where(far & (near.sum(axis=1) > 2), median, r)
+
+
+def direction_similarities(sketches: Vector) -> npt.NDArray[np.float64]:
+    """Return the corrected cosines [m, m] of sketches of h [m, buckets], after `shorten`."""
+    short = shorten(sketches)
+    # Products of such small integers are exact: the order of their sums cannot change a bit.
+    integers = short[:, 1:].astype(np.float64)
+    products = integers @ integers.T
+    norms = np.sqrt(products.diagonal()).clip(1.0)
+    return corrected_cosines(products / np.outer(norms, norms), np.ldexp(norms, short[:, 0]))
 
 
 def _ratio(dot: float, norms: float) -> float:

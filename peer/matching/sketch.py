@@ -48,3 +48,22 @@ class CountSketch:
             signed = np.multiply(part, self._signs[block], dtype=np.float64)
             np.add.at(sums, self._hashes[block], signed)
         return sums.astype(np.float32)
+
+
+def shorten(sketches: npt.NDArray[np.float32]) -> npt.NDArray[np.int8]:
+    """Return sketches [..., buckets] in one byte a bucket, [..., 1 + buckets].
+
+    The first byte is the exponent of their common factor, a power of two. The error of a bucket is
+    at most 1 / 64 of the largest. Shortening what `expand` returns changes nothing.
+    """
+    values = np.nan_to_num(sketches, nan=0.0, posinf=0.0, neginf=0.0)
+    _, exponent = np.frexp(np.abs(values).max(axis=-1, keepdims=True))
+    exponent = (exponent - 7).clip(-100, 100)
+    integers = np.rint(np.ldexp(values, -exponent)).clip(-127, 127)
+    return np.concatenate([exponent, integers], axis=-1).astype(np.int8)
+
+
+def expand(short: npt.NDArray[np.int8]) -> npt.NDArray[np.float32]:
+    """Return the sketches [..., buckets] of what `shorten` returned; finite for any bytes."""
+    values = np.ldexp(short[..., 1:].astype(np.float32), short[..., :1].clip(-100, 100))
+    return np.asarray(values)

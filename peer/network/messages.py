@@ -44,6 +44,8 @@ PeerId = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
 Digest = Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")]
 Address = Annotated[str, Field(pattern=r"^tcp://([0-9a-f]{64}@)?[A-Za-z0-9._-]{1,253}:[0-9]{1,5}$")]
 Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
+Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)]
+Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
 Round = Annotated[int, Field(ge=0, le=10**9)]
 
 
@@ -88,7 +90,7 @@ class PeerRecord(_Part):
     first_round: Round
     model: Digest
     schema_digest: Digest = ""
-    proof: Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")] = ""
+    proof: Proof = ""
 
 
 class State(StrEnum):
@@ -257,6 +259,28 @@ class Sketches(_Message):
     buckets: Annotated[int, Field(ge=1, le=65_536)]
 
 
+class Lookup(_Message):
+    """Send your directory entry of `round`, and those of `others` that you have; see `Probe`."""
+
+    kind: Literal["lookup"] = "lookup"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+    others: Indices = ()
+
+
+class Entries(_Message):
+    """Reply to `Lookup`: chunks that hold the short sketch of each of the `owners`, all of `round`.
+
+    The first owner is the sender. `proofs`: each owner's public key and signature, "" without keys.
+    """
+
+    kind: Literal["entries"] = "entries"
+    round: Round
+    owners: Indices
+    proofs: Annotated[tuple[Proof, ...], Field(max_length=MAX_UPDATES, strict=False)]
+
+
 class Pull(_Message):
     """Send your snapshot of `round`: the model, and the local update g with it if asked for."""
 
@@ -392,7 +416,7 @@ class Observed(_Message):
     kind: Literal["observed"] = "observed"
     index: Index
     size: Annotated[int, Field(ge=0, le=CHUNK)]
-    left_out: Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)] = ()
+    left_out: Indices = ()
 
 
 class Done(_Message):
@@ -417,6 +441,7 @@ Request = (
     | PingRequest
     | Leave
     | Probe
+    | Lookup
     | Pull
     | Await
     | Report
@@ -430,6 +455,7 @@ Reply = (
     | Known
     | Pong
     | Sketches
+    | Entries
     | Model
     | Reached
     | Assignment
@@ -450,6 +476,7 @@ REPLIES: Final[dict[type[Request], type[Reply]]] = {
     PingRequest: Pong,
     Leave: Done,
     Probe: Sketches,
+    Lookup: Entries,
     Pull: Model,
     Await: Reached,
     Report: Assignment,

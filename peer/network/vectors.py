@@ -81,7 +81,7 @@ def take_vector(
         part = vector[filled : filled + len(view) // width]
         widen(view, precision, out=part)
         filled += len(part)
-    _check_values(vector, norm_limit)
+    check_values(vector, norm_limit)
     return vector
 
 
@@ -164,7 +164,8 @@ def _squared_norm(vector: Vector) -> float:
     return square
 
 
-def _check_values(vector: Vector, norm_limit: float) -> None:
+def check_values(vector: Vector, norm_limit: float) -> None:
+    """Raise ProtocolError unless a received vector [e] `is_sound`."""
     square = _squared_norm(vector)
     # One pass for both: a NaN or an infinity anywhere makes the sum neither finite nor small.
     if not np.isfinite(square):

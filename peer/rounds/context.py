@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peer.learning.budget import Budget
 from peer.learning.learner import Learner
@@ -14,13 +14,16 @@ from peer.plan import Plan
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
 
+if TYPE_CHECKING:
+    from peer.network.security.membership_file import Credentials
+
 
 @dataclass(frozen=True)
 class PeerContext:
     """One peer in its federation.
 
     `in_worker` runs a function with its arguments off the event loop, and is awaited; `budget` is
-    what may be spent of the samples' privacy.
+    what may be spent of the samples' privacy; `credentials` are None without keys.
     """
 
     plan: Plan
@@ -32,3 +35,4 @@ class PeerContext:
     recorder: Recorder
     in_worker: Callable[..., Any]
     budget: Budget | None
+    credentials: Credentials | None = None

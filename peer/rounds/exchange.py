@@ -13,8 +13,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
+
+import numpy as np
 
 from peer.aggregation.robust import norm
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
@@ -22,10 +25,12 @@ from peer.files.offload import Offloaded, offload
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence
 from peer.matching.similarity import GradientEvidence
-from peer.matching.sketch import CountSketch
+from peer.matching.sketch import CountSketch, expand, shorten
 from peer.network.messages import (
     CHUNK,
+    MAX_UPDATES,
     Await,
+    Lookup,
     Model,
     Probe,
     Pull,
@@ -37,14 +42,20 @@ from peer.network.messages import (
     State,
     Status,
 )
+from peer.network.quantisation import dequantise
 from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm import Swarm
 from peer.network.transport import Buffer, Transport
 from peer.network.vectors import INLINE, WIDTH, encode_vector, receive_vector, split
 from peer.plan import Plan
+from peer.rng import Purpose, generator
 from peer.rounds import rules
+from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.snapshots import PATIENCE, Snapshot, SnapshotStore
+
+if TYPE_CHECKING:
+    from peer.network.security.membership_file import Credentials
 
 PULLS_AT_ONCE = 4
 """Models in flight towards one peer: more only compete for its link and memory."""
@@ -57,10 +68,20 @@ Item = TypeVar("Item")
 
 @dataclass(frozen=True)
 class Probed:
-    """The answer to a probe: the sketches of g and h, [buckets] each, and the snapshot's round."""
+    """The answer to a probe: the sketches of g and h, [buckets] each, and the snapshot's round.
+
+    `short`: it is an entry of the directory, which has a rounded sketch of h and none of g.
+    """
 
     sketches: GradientEvidence
     round: int
+    short: bool = False
+
+    @classmethod
+    def of(cls, entry: Entry) -> Probed:
+        """Return what an entry of the directory tells."""
+        h = expand(np.frombuffer(entry.sketch, np.int8))
+        return cls(GradientEvidence(h[:0], h), entry.round, short=True)
 
 
 @dataclass(frozen=True)
@@ -95,9 +116,10 @@ class SnapshotExchange:
         initial: Vector,
         trainable: int,
         samples: int,
-        directory: Path | None = None,
+        folder: Path | None = None,
+        credentials: Credentials | None = None,
     ) -> None:
-        """`directory`: where large snapshots are kept; in memory if not given."""
+        """`folder`: where large snapshots are kept; in memory if not given."""
         self._plan = plan
         self._transport = transport
         self._swarm = swarm
@@ -105,7 +127,8 @@ class SnapshotExchange:
         self._size = initial.size
         self._trainable = trainable
         self._samples = samples
-        self._directory = directory
+        self._folder = folder
+        self._credentials = credentials
         self._buckets = plan.sketch_buckets(trainable)
         self._sketch = CountSketch(trainable, self._buckets, plan.seed)
         self._start = initial[:trainable]
@@ -126,14 +149,24 @@ class SnapshotExchange:
         self._deadline = asyncio.get_running_loop().time() + self._plan.network.round_timeout
 
     def snapshot(
-        self, t: int, before: Vector, after: Vector, evidence: Evidence
+        self,
+        t: int,
+        before: Vector,
+        after: Vector,
+        evidence: Evidence,
+        encoded: memoryview | None = None,
     ) -> tuple[Snapshot, GradientEvidence | None]:
         """Return the snapshot of round `t` from w^{t-1} and w^{t-1/2}, both [e], and this peer's
-        own evidence for gradient-based similarity, if the matcher needs it."""
-        model = self._kept(after)
+        own evidence for gradient-based similarity, if the matcher needs it. `encoded`: the bytes of
+        `after`, if it is quantised."""
+        model = self._kept(after, encoded)
         if not rules.compares_updates(evidence):
             return Snapshot(t, model, memoryview(b""), None), None
         trained = after[: self._trainable]
+        if evidence is Evidence.DIRECTION:
+            entry = Entry(t, shorten(self._sketch.apply(trained, self._start)).tobytes())
+            own = {self._swarm.own.record.index: entry.signed(self._plan.digest, self._credentials)}
+            return Snapshot(t, model, memoryview(b""), None, own), Probed.of(entry).sketches
         if not rules.sketches(self._plan, evidence):
             g, h = trained - before[: self._trainable], self.drift(after)
             return Snapshot(t, model, self._kept(g), None), GradientEvidence(g, h)
@@ -141,17 +174,17 @@ class SnapshotExchange:
         sketches = GradientEvidence(g, self._sketch.apply(trained, self._start))
         return Snapshot(t, model, memoryview(b""), sketches), sketches
 
-    def _kept(self, vector: Vector) -> memoryview | Offloaded:
+    def _kept(self, vector: Vector, encoded: memoryview | None = None) -> memoryview | Offloaded:
         """Return a vector [e] as a snapshot keeps it."""
-        encoded = encode_vector(vector, self._plan.network.precision)
-        return encoded if self._directory is None else offload(encoded, self._directory)
+        encoded = encoded or encode_vector(vector, self._plan.network.precision)
+        return encoded if self._folder is None else offload(encoded, self._folder)
 
     def drift(self, model: Vector) -> Vector:
         """Return h = w - w_0 [trainable] of a model [e]."""
         return model[: self._trainable] - self._start
 
     async def serve(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer a probe, a pull or an await. Raises RefusedError."""
+        """Answer a probe, a lookup, a pull or an await. Raises RefusedError."""
         match request:
             case Probe():
                 snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
@@ -160,6 +193,9 @@ class SnapshotExchange:
                 g, h = snapshot.sketches
                 reply = Sketches(round=snapshot.t, buckets=self._buckets)
                 return reply, [encode_vector(g, "float32"), encode_vector(h, "float32")]
+            case Lookup():
+                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
+                return reply_with(snapshot.directory, request)
             case Pull():
                 snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
                 parts = [snapshot.model]
@@ -217,6 +253,45 @@ class SnapshotExchange:
 
         return await self._persist(index, "probe", ask)
 
+    async def read_directory(self, wanted: Sequence[int], own: Snapshot) -> dict[int, Probed]:
+        """Return the entries of `wanted` for the round of this peer's snapshot, by owner.
+
+        The snapshot keeps those of its round, to pass them on.
+        """
+
+        async def look_up(asked: Sequence[int], others: Sequence[int]) -> dict[int, Entry]:
+            replies = await self.gather(asked, lambda j: self._look_up(j, own.t, others))
+            found = {j: entry for entries in replies.values() for j, entry in entries.items()}
+            own.directory.update({j: entry for j, entry in found.items() if entry.round == own.t})
+            return found
+
+        index = self._swarm.own.record.index
+        rng = generator(self._plan.seed, Purpose.DIRECTORY, index=index, t=own.t)
+        entries = await collect(wanted, look_up, rng, gossip=self._credentials is not None)
+        return {j: Probed.of(entry) for j, entry in entries.items()}
+
+    async def _look_up(self, index: int, t: int, others: Sequence[int]) -> dict[int, Entry] | None:
+        """Return the entry of peer `index` and those that it has of `others`, or None."""
+        size, more = 1 + self._buckets, tuple(others[: MAX_UPDATES - 1])
+
+        async def ask() -> dict[int, Entry]:
+            request = Lookup(round=t, staleness=self._staleness, wait=self._wait, others=more)
+            reply, chunks = await self._ask(index, "data", request, size * (1 + len(more)))
+            entries = read_entries(reply, chunks, [index, *more], size)
+            self._check_round(entries[index].round, t)
+            if self._credentials is None:
+                return entries
+            digest = self._plan.digest
+            signers = {j: entry.signer(digest, self._credentials) for j, entry in entries.items()}
+            # An index may have changed hands: another's valid signature is no offence.
+            return {
+                j: entry
+                for j, entry in entries.items()
+                if (owner := self._swarm.member(j)) and owner.record.peer == signers[j]
+            }
+
+        return await self._persist(index, "probe", ask)
+
     async def pull(
         self,
         index: int,
@@ -247,21 +322,35 @@ class SnapshotExchange:
                 )
             if not isinstance(reply, Model):
                 raise ProtocolError("not the model that was asked for")
+            if self._plan.quantisation:
+                expected[0] = min(expected[0], reply.model_bytes)
             if [reply.model_bytes, reply.gradient_bytes] != expected:
                 raise ProtocolError(f"a model of {reply.model_bytes} bytes, not {expected[0]}")
             self._check_round(reply.round, t, newest=newest)
             if probed is not None and reply.round < probed.round:
                 raise ProtocolError(f"a model of round {reply.round}, older than its sketch")
-            vectors = 1 + gradient
-            whole = await receive_vector(
-                chunks, sum(expected) // width, network.precision, network.norm_limit * vectors
-            )
-            model, g = whole[: self._size], whole[self._size :]
+            model, g = await self._decoded(reply, chunks)
             if probed is not None and reply.round == probed.round:
-                await self._check_sketch(model, probed.sketches)
-            return Received(model, g if gradient else None, reply.samples, reply.round)
+                await self._check_sketch(model, probed)
+            return Received(model, g, reply.samples, reply.round)
 
         return await self._persist(index, "pull", ask, newest=newest)
+
+    async def _decoded(
+        self, reply: Model, chunks: list[memoryview]
+    ) -> tuple[Vector, Vector | None]:
+        """Return the model [e] of a reply, and its g [trainable] if any. Raises ProtocolError."""
+        network, g = self._plan.network, None
+        if reply.gradient_bytes:
+            count = -(-reply.gradient_bytes // CHUNK)
+            last, chunks[-count:] = chunks[-count:], []
+            g = await receive_vector(last, self._trainable, network.precision, network.norm_limit)
+        if not self._plan.quantisation:
+            return await receive_vector(
+                chunks, self._size, network.precision, network.norm_limit
+            ), g
+        decode = partial(dequantise, chunks, self._start, self._size, network.norm_limit)
+        return decode() if self._size <= INLINE else await asyncio.to_thread(decode), g
 
     async def wait_for_all(self, round_: int, seconds: float) -> bool:
         """Return whether all live peers of `round_` finished it in `seconds`.
@@ -447,21 +536,24 @@ class SnapshotExchange:
             if not wanted - self._staleness <= got <= latest:
                 raise ProtocolError(f"a snapshot of round {got}, not {wanted}")
 
-    async def _check_sketch(self, model: Vector, sketches: GradientEvidence) -> None:
+    async def _check_sketch(self, model: Vector, probed: Probed) -> None:
         """Raise ForgedError when a pulled model [e] contradicts the sketch of h that came before.
 
         g has no such check: only its owner knows w^{t-1}.
         """
         if model.size <= INLINE:
-            differs = self._differs(model, sketches)
+            differs = self._differs(model, probed)
         else:
-            differs = await asyncio.to_thread(self._differs, model, sketches)
+            differs = await asyncio.to_thread(self._differs, model, probed)
         if differs:
             raise ForgedError("the model contradicts its sketch")
 
-    def _differs(self, model: Vector, sketches: GradientEvidence) -> bool:
+    def _differs(self, model: Vector, probed: Probed) -> bool:
         trained = model[: self._trainable]
-        difference = norm(self._sketch.apply(trained, self._start), sketches.h)
+        h = self._sketch.apply(trained, self._start)
+        difference = norm(h, probed.sketches.h)
+        if probed.short:
+            difference -= 2 * norm(h, expand(shorten(h)))
         # The model's h carries the wire's rounding error; the sketch does not.
         rounding = {"float32": 1e-5, "float16": 1e-3, "bfloat16": 8e-3}[
             self._plan.network.precision

@@ -18,25 +18,25 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.aggregation.defence import Aggregated
 from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
 from peer.files.user_files import user_path
-from peer.learning.learner import Scores, Vector, local_state, restore
+from peer.learning.learner import Scores, Vector, local_state, proximal, restore
 from peer.learning.trial import SCALE_HINT
 from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
-from peer.network.messages import Await, Probe, Pull, Reason, Reply, Request, Status
+from peer.network.messages import Await, Lookup, Probe, Pull, Reason, Reply, Request, Status
+from peer.network.quantisation import Quantised
 from peer.network.transport import Buffer
 from peer.rng import Purpose, generator
 from peer.rounds import rules
 from peer.rounds.context import PeerContext
 from peer.rounds.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.hooks import Hooks
-from peer.rounds.rules import Trained
-from peer.rounds.snapshots import SnapshotStore
+from peer.rounds.rules import Aggregated, Trained
+from peer.rounds.snapshots import Snapshot, SnapshotStore
 from peer.storage.recorder import Stopwatch
 from peer.storage.state import Checkpoint
 
@@ -50,8 +50,8 @@ ACQUAINTANCE = 3.0
 
 @dataclass(frozen=True)
 class Result:
-    """A peer's result: index, finished rounds, model w^T [e], scores on its test set, bag,
-    directory.
+    """A peer's result: index, finished rounds, model [e] (w^T, or its personal model), scores on
+    its test set, bag, directory.
 
     `keeps` keeps a temporary directory alive. `diverged` counts rounds with diverged training;
     `untrained`: all diverged.
@@ -113,13 +113,16 @@ class GossipRounds:
             initial=self._initial,
             trainable=self._trainable,
             samples=learner.samples,
-            directory=context.state.path,
+            folder=context.state.path,
+            credentials=context.credentials,
         )
         self._matcher: Matcher = create_matcher(
-            plan.method, MatcherSettings.from_plan(plan, context.index)
+            plan.method,
+            MatcherSettings.from_plan(plan, context.index, hooks.degrees if hooks else None),
         )
         self._model = self._own = self._initial
         self._previous: Vector | None = None  # w^{t-2}, where outer momentum needs it
+        self._personal: Vector | None = None
         self._restored: int | None = None
         self._scores = Scores(0.0, float("inf"))
         self._notes: dict[str, Any] = {}
@@ -129,9 +132,13 @@ class GossipRounds:
         """This peer's status."""
         return self.snapshots.status
 
+    @property
+    def _exported(self) -> Vector:
+        return self._model if self._personal is None else self._personal
+
     async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
         """Answer one request. Raises RefusedError."""
-        if isinstance(request, Probe | Pull | Await):
+        if isinstance(request, Probe | Lookup | Pull | Await):
             if request.plan != self.plan.digest:
                 raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
             return await self.exchange.serve(request)
@@ -145,6 +152,7 @@ class GossipRounds:
             self._own = self._set_aside(checkpoint.own)
         if checkpoint.previous is not None:
             self._previous = self._set_aside(checkpoint.previous)
+        self._personal = checkpoint.personal
         self._recorder.resume(checkpoint)
         try:
             self._matcher.restore(checkpoint.matcher)
@@ -165,7 +173,7 @@ class GossipRounds:
         return Result(
             index=self.index,
             rounds=self.snapshots.status.finished,
-            model=self._model,
+            model=self._exported,
             scores=self._scores,
             bag=self._matcher.bag,
             state=self.state.path,
@@ -180,7 +188,7 @@ class GossipRounds:
             self.snapshots.first = finished + 1
             await self._advance(Status(finished=finished))
         if finished >= self.plan.rounds:
-            self._scores = await self._in_worker(self.learner.evaluate, self._model)
+            self._scores = await self._in_worker(self.learner.evaluate, self._exported)
             return finished + 1
         await self._gather_quorum(restarted=self._restored is not None)
         return await self._keep_up(finished + 1)
@@ -301,7 +309,7 @@ class GossipRounds:
             self._notes["left_out"] = left_out
         rng = generator(self.plan.seed, Purpose.CANDIDATES, index=self.index, t=t)
         candidates = self._matcher.candidates(t, known, rng)
-        training = await self._train(t)
+        training, encoded = await self._train(t)
         self._model, self._own = training.start, training.model
         trained = training.model
         step = rules.outer_step(self.plan, t, training, self._previous, self._trainable)
@@ -312,17 +320,13 @@ class GossipRounds:
             # The oldest snapshot must not be dropped while another peer still needs it.
             await self.exchange.wait_for_stragglers(t - self.plan.network.history)
         self.exchange.begin_round()
-        evidence = self._matcher.evidence
-        shown = trained if self._forge is None else self._forge(t, self._model, trained)
-        snapshot, own = await self._in_worker(
-            self.exchange.snapshot, t, self._model, shown, evidence
-        )
+        snapshot, own = await self._in_worker(self._snapshot, t, training, encoded)
         await self.snapshots.publish(snapshot)
         if not self.plan.defence.measures:
             # Nobody asks for w^{t-1} any more: it makes room for the others' models.
             self._model, training = trained, training._replace(start=trained)
         self.swarm.set_status(self.snapshots.status)
-        similarities, probed, models = await self._hear(t, candidates, own)
+        similarities, probed, models = await self._hear(snapshot, candidates, own)
         rng = generator(self.plan.seed, Purpose.SETTLE, index=self.index, t=t)
         neighbours = self._matcher.settle(t, known, similarities, rng)
         models |= await self.exchange.gather(
@@ -331,11 +335,24 @@ class GossipRounds:
         )
         used = [index for index in neighbours if index in models]
         clock.lap("match")
-        mixed = await self._aggregate(training, {index: models[index] for index in used}, step)
+        mixed = await self._aggregate(t, training, {index: models[index] for index in used}, step)
         self._model = mixed.model
         models.clear()
+        if mixed.took_over:
+            self._previous = None
+        if self.plan.has_personal_model:
+            self._personal = await self._in_worker(
+                rules.personal_model, self.plan, self._personal, self._model,
+                lambda model, anchor: proximal(self.learner).fit_near(model, anchor, t),
+            )  # fmt: skip
         clock.lap("aggregate")
-        self._scores = await self._in_worker(self.learner.evaluate, self._model)
+        await self._close_round(t, training, mixed, clock)
+
+    async def _close_round(
+        self, t: int, training: Trained, mixed: Aggregated, clock: Stopwatch
+    ) -> None:
+        """Evaluate, write the row and the checkpoint, and tell the others."""
+        self._scores = await self._in_worker(self.learner.evaluate, self._exported)
         clock.lap("evaluate")
         # The row first: a round whose row was not written is run again after a crash.
         self._recorder.record(
@@ -353,7 +370,9 @@ class GossipRounds:
         )
         self._notes = {}
         local = local_state(self.learner)
-        save = partial(self._recorder.save, own=self._own, previous=self._previous)
+        save = partial(
+            self._recorder.save, own=self._own, previous=self._previous, personal=self._personal
+        )
         await self._in_worker(save, t, self._model, self._matcher.state(), local)
         self._own = await self._in_worker(self._set_aside, self._own)
         await self._advance(
@@ -366,8 +385,8 @@ class GossipRounds:
             )
         )
 
-    async def _train(self, t: int) -> Trained:
-        """Return the local training of round t, by the rule for those that diverge."""
+    async def _train(self, t: int) -> tuple[Trained, memoryview | None]:
+        """Return the local training of round t, and its model's bytes if it is quantised."""
         training: Trained = await self._in_worker(
             rules.train, lambda model: self.learner.fit(model, t), self._model, self._own, self.plan
         )
@@ -376,7 +395,27 @@ class GossipRounds:
             self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
         elif training.diverged:
             self._recorder.warn_of_divergence(t, "this peer's own last model stays as it is")
-        return training
+        if not self.plan.quantisation:
+            return training, None
+        model, encoded = await self._in_worker(self._quantised, t, training.start, training.model)
+        return training._replace(model=model), encoded
+
+    def _quantised(self, t: int, before: Vector, model: Vector) -> Quantised:
+        initial = self._initial[: self._trainable]
+        return rules.quantised(
+            self.plan, self.index, t, before=before, model=model, initial=initial
+        )
+
+    def _snapshot(
+        self, t: int, training: Trained, encoded: memoryview | None
+    ) -> tuple[Snapshot, GradientEvidence | None]:
+        """Return what this peer publishes of its training, and its own evidence."""
+        before, shown = training.start, training.model
+        if self._forge is not None:
+            shown = self._forge(t, before, shown)
+        if encoded is not None and shown is not training.model:
+            shown, encoded = self._quantised(t, before, shown)
+        return self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
 
     def _set_aside(self, vector: Vector) -> Vector:
         """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""
@@ -389,14 +428,17 @@ class GossipRounds:
         return isinstance(self._matcher, Local)
 
     async def _hear(
-        self, t: int, candidates: list[int], own: GradientEvidence | None
+        self, snapshot: Snapshot, candidates: list[int], own: GradientEvidence | None
     ) -> tuple[dict[int, float], dict[int, Probed], dict[int, Received]]:
         """Return similarities, probes and models of the candidates that answered."""
-        exchange, evidence = self.exchange, self._matcher.evidence
+        exchange, evidence, t = self.exchange, self._matcher.evidence, snapshot.t
         compare = partial(rules.similarities, self.plan, evidence, own)
         match evidence:
             case Evidence.GRADIENT | Evidence.DIRECTION if rules.sketches(self.plan, evidence):
-                probed = await exchange.gather(candidates, lambda j: exchange.probe(j, t))
+                if evidence is Evidence.DIRECTION:
+                    probed = await exchange.read_directory(candidates, snapshot)
+                else:
+                    probed = await exchange.gather(candidates, lambda j: exchange.probe(j, t))
                 told = [(j, item.sketches) for j, item in probed.items()]
                 return await self._in_worker(compare, told), probed, {}
             case Evidence.GRADIENT:
@@ -424,7 +466,7 @@ class GossipRounds:
                 yield j, GradientEvidence(item.gradient, self.exchange.drift(item.model))
 
     async def _aggregate(
-        self, training: Trained, received: dict[int, Received], step: Vector | None
+        self, t: int, training: Trained, received: dict[int, Received], step: Vector | None
     ) -> Aggregated:
         """Return w^t [e] from w^{t-1/2} and the neighbours' models, as the plan defends it, and the
         outer step."""
@@ -434,10 +476,13 @@ class GossipRounds:
                 self.plan,
                 training,
                 {index: item.model for index, item in received.items()},
+                matcher=self._matcher,
+                index=self.index,
+                t=t,
                 trainable=self._trainable,
-                samples=lambda j: self.learner.samples if j is None else received[j].samples,
-                judge=self.learner.held_losses,
-                weights=rules.shares_of(self._matcher, self.index),
+                samples=lambda j: self.learner.samples if j == self.index else received[j].samples,
+                train_losses=lambda models: self.learner.train_losses(models, t),
+                held_losses=self.learner.held_losses,
                 step=step,
             )
         )
@@ -463,7 +508,7 @@ class GossipRounds:
                 precision=self._recorder.precision,
             )
         )
-        await self._in_worker(self._recorder.write_model, self._model, local_state(self.learner))
+        await self._in_worker(self._recorder.write_model, self._exported, local_state(self.learner))
         self._recorder.write_account()
         linger = self.plan.network.linger
         if not await self.exchange.wait_for_all(self.plan.rounds, linger):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from peer.learning.learner import Vector
@@ -18,10 +18,11 @@ class Hooks:
 
     `reach`: indices of the peers that it can reach; it hears of no others. `quorum`: peers that
     must be present before round 1, itself included. `shaper`: emulates links. `forge`: replaces the
-    models that it trained before they are sent.
+    models that it trained before they are sent. `degrees`: as `MatcherSettings` has them.
     """
 
     reach: frozenset[int]
     quorum: int
     shaper: Shaper | None = None
     forge: Forge | None = None
+    degrees: Mapping[int, int] | None = None

@@ -5,16 +5,19 @@ They are pure: training and losses are passed in as functions, and nothing waits
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from peer.aggregation import defence
-from peer.aggregation.defence import Aggregated, refusals
+from peer.aggregation.defence import refusals
 from peer.aggregation.mean import with_own_statistics
+from peer.errors import UserError
 from peer.learning.learner import Vector
-from peer.matching.base import Evidence, Matcher
+from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.selection import draw
 from peer.matching.similarity import (
     GradientEvidence,
@@ -24,14 +27,13 @@ from peer.matching.similarity import (
     loss_similarity,
 )
 from peer.metrics import WENT_BACK
+from peer.network.quantisation import Quantised, quantise, step_size
 from peer.network.vectors import WIDTH, Precision, is_sound
 from peer.plan import NetworkPlan, Plan
 from peer.rng import Purpose, generator
 
 Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
-Losses = Callable[[list[Vector]], list[float]]
-"""Takes the mean loss of each model [e] on samples of the peer."""
 SKETCH_PRECISION: Precision = "float32"
 """Sketches are small: they travel as they are, whatever the plan says of models."""
 
@@ -73,6 +75,20 @@ def train(
     return Trained(own, own, diverged=True)
 
 
+def quantised(
+    plan: Plan, index: int, t: int, *, before: Vector, model: Vector, initial: Vector
+) -> Quantised:
+    """Return the `model` [e] that peer `index` made of `before` [e] in round t, quantised around
+    w_0, `initial` [trainable]. For plans with quantisation.
+
+    [choice] The peer itself goes on with the quantised model. So its evidence describes exactly
+    what others receive, and the check of a sketch needs no tolerance that a liar could widen.
+    """
+    delta = step_size(model, before, initial, plan.quantisation)
+    rng = generator(plan.seed, Purpose.QUANTISATION, index=index, t=t)
+    return quantise(model, initial, delta, rng)
+
+
 def has_diverged(sent: Vector, plan: Plan) -> bool:
     """Tell whether a training gave no usable vector for a coordinator. The round goes on without
     the peer, which begins the next one with its cluster's model, as always."""
@@ -104,7 +120,8 @@ def similarities(
     assert own is not None, "gradient-based similarity has an own side"
     if evidence is Evidence.DIRECTION:
         found = dict(others)
-        return dict(zip(found, direction_similarities(own, [*found.values()]), strict=True))
+        table = direction_similarities(np.stack([own.h, *(other.h for other in found.values())]))
+        return dict(zip(found, table[0, 1:].tolist(), strict=True))
     alpha, fade = plan.matching.alpha, plan.matching.fade
     if plan.matching.evidence == "sketch":
         found = dict(others)
@@ -136,19 +153,47 @@ def outer_step(
 
 
 OWN_WEIGHT = -1
-"""Key of one's own weight in what `shares_of` returns."""
+"""Key of one's own weight in what `choose` returns."""
 _LEAST_OWN = 1e-9
 """[choice] One's own model counts at least so much: it is what is left when nobody's arrives."""
 
 
-def shares_of(matcher: Matcher, index: int) -> dict[int, float] | None:
-    """Return the weights of a matcher's last `settle`, by peer, one's own by `OWN_WEIGHT`; None
-    where it has none."""
-    weights: Mapping[int, float] | None = getattr(matcher, "weights", None)
+def choose(plan: Plan, matcher: Matcher, index: int, t: int, pulled: PulledModels) -> Choice:
+    """Return the models that peer `index` averages in round t, with its own weight filled in.
+
+    Raises UserError when a method's answer cannot be averaged.
+    """
+    rng = partial(generator, plan.seed, Purpose.WEIGH, index=index, t=t)
+    neighbours, weights, take_over = choice_of(matcher, pulled, rng)
+    neighbours = sorted({*neighbours})
+    if not {*neighbours} <= {*pulled.accepted} or (take_over and len(neighbours) != 1):
+        raise UserError(
+            f"the method {plan.method} chose {neighbours} of the models of {pulled.accepted}",
+            "weigh must name accepted peers, and exactly one to take over",
+        )
+    if take_over:
+        return Choice(neighbours, {OWN_WEIGHT: 0.0, neighbours[0]: 1.0}, take_over=True)
     if weights is None:
-        return None
-    own = max(_LEAST_OWN, weights.get(index, 0.0))
-    return {OWN_WEIGHT: own} | {j: weight for j, weight in weights.items() if j != index}
+        return Choice(neighbours)
+    shares = {OWN_WEIGHT: weights.get(index, 0.0)} | {j: weights.get(j, -1.0) for j in neighbours}
+    if not all(0 <= share < math.inf for share in shares.values()):
+        raise UserError(
+            f"the method {plan.method} gave the weights {dict(weights)} to the peers {neighbours}",
+            "every neighbour needs a finite weight of 0 or more",
+        )
+    return Choice(neighbours, shares | {OWN_WEIGHT: max(_LEAST_OWN, shares[OWN_WEIGHT])})
+
+
+class Aggregated(NamedTuple):
+    """The end of a round: w_i^t [e], whose models are in it, and whose the gate refused.
+
+    `took_over`: it is another peer's model; the next round has no outer momentum.
+    """
+
+    model: Vector
+    used: list[int]
+    refused: list[int]
+    took_over: bool
 
 
 def aggregate(
@@ -156,38 +201,62 @@ def aggregate(
     training: Trained,
     received: Mapping[int, Vector],
     *,
+    matcher: Matcher,
+    index: int,
+    t: int,
     trainable: int,
-    samples: Callable[[int | None], float],
-    judge: Losses,
-    weights: Mapping[int, float] | None = None,
+    samples: Callable[[int], int],
+    train_losses: Losses,
+    held_losses: Losses,
     step: Vector | None = None,
 ) -> Aggregated:
-    """Return w_i^t from w_i^{t-1/2} and the neighbours' models [e] that arrived, by peer.
+    """Return w_i^t of peer `index` from w_i^{t-1/2} and the models [e] that arrived, by peer.
 
-    The plan decides weights and defence, and whether a peer keeps its own BatchNorm statistics (the
-    values after the first `trainable`). `samples` returns a peer's number of training samples (None
-    is this peer); `judge` returns losses on held-out samples. `weights` are the matcher's own, by
-    peer (see `shares_of`); the plan's weighting does not count then. `step` is the `outer_step`.
+    The gate comes first, then the matcher's choice, then the plan's rule. The plan decides whether
+    a peer keeps its own BatchNorm statistics (the values after the first `trainable`). `samples`
+    returns a peer's number of training samples. `step` is the `outer_step`. Raises like `choose`.
     """
+    own, used = training.model, plan.defence_in_use
+    if plan.held_out(samples(index)):
+        accepted = defence.gate(used, own, received, held_losses)
+    else:
+        accepted, held_losses = [*received], train_losses
+    refused = [j for j in received if j not in accepted]
+    models = {index: own, **received}
+    pulled = PulledModels(accepted, refused, models.__getitem__, train_losses, held_losses)
+    neighbours, weights, take_over = choose(plan, matcher, index, t, pulled)
     shares = None
     if weights is not None:
-        shares = [weights[OWN_WEIGHT], *(weights[j] for j in received)]
+        shares = [weights[j] for j in (OWN_WEIGHT, *neighbours)]
     elif plan.matching.weighting == "samples":
-        shares = [float(samples(j)) for j in (None, *received)]
-    used = plan.defence_in_use
-    if used.gate and not plan.held_out(int(samples(None))):
-        used = used.model_copy(update={"gate": False})  # a peer with too few samples to judge by
-    mixed = defence.aggregate(
-        used, training.model, training.start, received, weights=shares, judge=judge
-    )
+        shares = [float(samples(j)) for j in (index, *neighbours)]
+    chosen = [received[j] for j in neighbours]
+    mixed = chosen[0] if take_over else defence.aggregate(used, own, training.start, chosen, shares)
     if plan.training.statistics == "local":
-        own = with_own_statistics(mixed.model, training.model, trainable)
-        mixed = mixed._replace(model=own)
-    if step is not None:
-        moved = mixed.model.copy()  # a robust rule may return one of the models themselves
-        moved[:trainable] += step
-        mixed = mixed._replace(model=moved)
-    return mixed
+        mixed = with_own_statistics(mixed, own, trainable)
+    if step is not None and not take_over:
+        mixed = mixed.copy()  # a robust rule may return one of the models themselves
+        mixed[:trainable] += step
+    return Aggregated(mixed, neighbours, refused, take_over)
+
+
+def personal_model(
+    plan: Plan, last: Vector | None, shared: Vector, fit_near: Callable[[Vector, Vector], Vector]
+) -> Vector | None:
+    """Return the model [e] that a peer evaluates and exports instead of w^t, `shared` [e]; None
+    where the plan has none. `last` [e] is that of the round before, None in a peer's first round.
+
+    With `ema` it is the moving average of the w^t (B. T. Polyak, A. B. Juditsky, 1992). With
+    `proximal` it is Ditto's: `fit_near` trains it towards `shared`. If that diverges, it stays.
+    """
+    if not plan.has_personal_model:
+        return None
+    last = shared if last is None else last
+    if plan.ema:
+        average: Vector = shared + np.float32(plan.ema) * (last - shared)
+        return average
+    trained = fit_near(last, shared)
+    return trained if is_sound(trained, plan.network.norm_limit) else last
 
 
 def notes_of(
@@ -199,8 +268,8 @@ def notes_of(
 
 
 class Payload(NamedTuple):
-    """Bytes that a neighbour sends: of a model, of a candidate's evidence beyond its model, and
-    whether evidence comes with the model or alone (sketches)."""
+    """Bytes that a neighbour sends: of a model unless it is quantised, of a candidate's evidence
+    beyond its model, and whether evidence comes with the model or alone (sketches)."""
 
     model: int
     evidence: int
@@ -210,6 +279,8 @@ class Payload(NamedTuple):
     def of(cls, plan: Plan, evidence: Evidence, size: int, trainable: int) -> Payload:
         """Return the sizes for a model of `size` values, `trainable` of them trained."""
         item = WIDTH[plan.network.precision]
+        if evidence is Evidence.DIRECTION:
+            return cls(size * item, 1 + plan.sketch_buckets(trainable), sketched=True)
         if sketches(plan, evidence):
             both = 2 * plan.sketch_buckets(trainable) * WIDTH[SKETCH_PRECISION]
             return cls(size * item, both, sketched=True)
@@ -217,15 +288,15 @@ class Payload(NamedTuple):
             return cls(size * item, 0, sketched=False)
         return cls(size * item, trainable * item, sketched=False)
 
-    @property
-    def answer(self) -> int:
-        """Bytes of a candidate's answer."""
-        return self.evidence if self.sketched else self.model + self.evidence
+    def received(
+        self, heard: Collection[int], neighbours: Collection[int], quantised: Mapping[int, int]
+    ) -> int:
+        """Return the bytes that a peer receives in a round from those heard and its neighbours.
 
-    def received(self, heard: Collection[int], neighbours: Collection[int]) -> int:
-        """Return the bytes that a peer receives in a round from those heard and its neighbours."""
-        pulled = neighbours if self.sketched else {*neighbours} - {*heard}
-        return len(heard) * self.answer + len(pulled) * self.model
+        `quantised` has the bytes of the quantised models, by peer.
+        """
+        pulled = neighbours if self.sketched else {*neighbours, *heard}
+        return len(heard) * self.evidence + sum(quantised.get(j, self.model) for j in pulled)
 
 
 def slack(network: NetworkPlan) -> int:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from peer.errors import RefusedError
 from peer.files.offload import Offloaded
 from peer.matching.similarity import GradientEvidence
 from peer.network.messages import Reason, Status
+from peer.rounds.directory import Entry
 
 PATIENCE = 5.0
 """Longest wait, in seconds, that a request asks of the other side before it asks again."""
@@ -25,13 +26,14 @@ class Snapshot:
 
     `model` is w^{t-1/2} [e] in the wire's precision. `gradient` is g [trainable] in the wire's
     precision for exact evidence, else empty; `sketches` are those of g and h for sketched evidence,
-    else None.
+    else None. `directory` has the entries of round `t` that this peer has, its own first.
     """
 
     t: int
     model: memoryview | Offloaded
     gradient: memoryview | Offloaded
     sketches: GradientEvidence | None
+    directory: dict[int, Entry] = field(default_factory=dict)
 
 
 class SnapshotStore:

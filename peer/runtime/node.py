@@ -273,8 +273,9 @@ class Peer:
         )
         self._journal = recorder.journal
         context = PeerContext(
-            plan, index, learner, state, swarm, transport, recorder, self._in_worker, budget
-        )
+            plan, index, learner, state, swarm, transport, recorder, self._in_worker, budget,
+            credentials,
+        )  # fmt: skip
         if not plan.traits.is_central:
             return GossipRounds(context, self._hooks)
         permutation, secret = None, self._settings.shared_secret()

@@ -42,7 +42,7 @@ class LearnedModel:
     @property
     def arrays(self) -> LocalState:
         """The model's tensors by name: its weights, and integers if it has any."""
-        return self._learner.manifest.named(self.checkpoint.model, self.checkpoint.local)
+        return self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
 
     def predict(self, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
         """Return the class [m] of each input [m, *shape], given as the training's data were: bytes,
@@ -54,7 +54,7 @@ class LearnedModel:
 
     def classes_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
         """Return the class [m] of each input [m, *shape] as the model takes it."""
-        return self._learner.predict(self.checkpoint.model, inputs)
+        return self._learner.predict(self.checkpoint.exported, inputs)
 
     def labels(self, classes: npt.NDArray[np.int64]) -> list[str]:
         """Return the names of classes, their numbers where they have no names."""
@@ -137,7 +137,7 @@ class LearnedModel:
             raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
         from peer.learning.training.models import Standardised
 
-        module = self._learner.module(self.checkpoint.model)
+        module = self._learner.module(self.checkpoint.exported)
         schema = self.card.schema
         if self.card.statistics is not None:
             module = Standardised(module, self.card.statistics, schema.shape).eval()

@@ -131,10 +131,11 @@ class Recorder:
         *,
         own: Vector | None = None,
         previous: Vector | None = None,
+        personal: Vector | None = None,
     ) -> None:
         """Write the checkpoint of round t: w^t [e], the states of matcher and learner, the last
-        model `own` [e] that the peer trained itself, if it trains its own, and w^{t-1} [e] if the
-        next round needs it."""
+        model `own` [e] that the peer trained itself, if it trains its own, w^{t-1} [e] if the
+        next round needs it, and its `personal` model [e] if it has one."""
         self._state.save(
             Checkpoint(
                 plan=self.plan.digest,
@@ -147,6 +148,7 @@ class Recorder:
                 schema=self._schema,
                 local=local,
                 previous=previous,
+                personal=personal,
             )
         )
 

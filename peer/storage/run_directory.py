@@ -275,6 +275,7 @@ class RunTally:
             "n": plan.n,
             "seed": plan.seed,
             "rounds": plan.rounds,
+            "options": plan.options,
             "accuracy_mean": _mean(accuracies),
             "accuracy_worst": min(accuracies, default=None),
             "precision": _mean(_present(row.precision for row in honest)),

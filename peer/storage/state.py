@@ -46,7 +46,7 @@ IDENTITY = "identity.json"
 PEERS = "peers.json"
 LEDGER = "privacy.json"
 _CHECKPOINTS = "checkpoint-*.safetensors"
-_MODEL, _OWN, _PREVIOUS, _LOCAL = "model", "own", "previous", "local/"
+_MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
 """The tensors of a checkpoint, the last one a prefix."""
 GENERATIONS = 2
 RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another --state"
@@ -89,7 +89,7 @@ class Checkpoint:
 
     `own` [e] is the last model that it trained itself, for `peer.rounds.rules.train`; the same
     array as `model` where there is no other. `previous` [e] is w^{t-1}, where outer momentum needs
-    it.
+    it. `personal` [e] is the `peer.rounds.rules.personal_model`, where the plan has one.
     """
 
     plan: str
@@ -102,6 +102,12 @@ class Checkpoint:
     schema: Schema | None = None
     local: LocalState = field(default_factory=dict)
     previous: Vector | None = None
+    personal: Vector | None = None
+
+    @property
+    def exported(self) -> Vector:
+        """The model [e] that is the peer's result."""
+        return self.model if self.personal is None else self.personal
 
 
 class _Ledger(Checksummed):
@@ -198,8 +204,9 @@ class StateDirectory:
         tensors: LocalState = {_MODEL: np.ascontiguousarray(checkpoint.model, dtype=np.float32)}
         if not np.array_equal(checkpoint.own, checkpoint.model):
             tensors[_OWN] = np.ascontiguousarray(checkpoint.own, dtype=np.float32)
-        if checkpoint.previous is not None:
-            tensors[_PREVIOUS] = np.ascontiguousarray(checkpoint.previous, dtype=np.float32)
+        for name, vector in ((_PREVIOUS, checkpoint.previous), (_PERSONAL, checkpoint.personal)):
+            if vector is not None:
+                tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
         tensors |= {f"{_LOCAL}{name}": value for name, value in checkpoint.local.items()}
         content = tensor_file(tensors, {"meta": meta, "sha256": _checksum(meta, tensors)})
         self._write(f"checkpoint-{checkpoint.t % GENERATIONS}.safetensors", content)
@@ -296,7 +303,7 @@ def _read(path: Path) -> Checkpoint | None:
         own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
         meta = _Meta.model_validate_json(metadata["meta"])
         whole = _checksum(metadata["meta"], tensors) == metadata["sha256"]
-        vectors = [v for v in (model, own, previous) if v is not None]
+        vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
         whole = whole and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         whole = False
@@ -318,4 +325,5 @@ def _read(path: Path) -> Checkpoint | None:
             if name.startswith(_LOCAL)
         },
         previous=previous,
+        personal=tensors.get(_PERSONAL),
     )

@@ -209,6 +209,9 @@ def paper(
     full: Annotated[bool, typer.Option("--full", help="The paper's size: many hours.")] = False,
     show: Annotated[bool, typer.Option("--list", help="Say which tables there are.")] = False,
     seeds: Annotated[str | None, typer.Option(help="Seeds, as 0,1,2 or 0-9.")] = None,
+    only: Annotated[
+        str, typer.Option(help="Methods and settings to run, as the table names them, by commas.")
+    ] = "",
     overrides: Overrides = None,
     exact: Exact = False,
     device: OnDevice = ComputeDevice.CPU,
@@ -234,6 +237,7 @@ def paper(
         table,
         out or Path("runs") / f"paper-{table}{size}",
         full=full,
+        only=[name.strip() for name in only.split(",") if name.strip()],
         seeds=None if seeds is None else parse_seeds(seeds),
         overrides=overrides or [],
         compute=ComputeOptions(False, exact, device.value, precision=precision.value),

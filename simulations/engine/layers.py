@@ -98,9 +98,7 @@ class _Parameter:
         gradient = gradient.reshape(self.velocity.shape)
         if not momentum:
             self.velocity.copy_(gradient)
-        elif gradient.dtype is self.velocity.dtype:
-            self.velocity.mul_(momentum).add_(gradient)
-        else:  # one pass less, and a rounding less
+        else:
             torch.add(gradient, self.velocity, alpha=momentum, out=self.velocity)
 
     def operand(self, *, rounded: bool) -> Tensor:
@@ -122,6 +120,7 @@ class Linear(Layer):
 
     def __init__(self, weight: _Parameter, bias: _Parameter | None) -> None:
         self._weight, self._bias = weight, bias
+        self.shape, self.biased = weight.shape, bias is not None
 
     @override
     def bind(self, rows: Tensor, velocity: Tensor | None) -> None:
@@ -390,7 +389,8 @@ class Stack:
     """A model of c clients: `bind` rows, then `forward`, then `backward`.
 
     `images` says whether inputs are image batches or vectors (see the module's text), `dtype` in
-    which precision; `alike_sizes`, whether the clients of a chunk must have batches of one size.
+    which precision; `alike_sizes`, whether the clients of a chunk must have batches of one size;
+    `draws`, whether training needs generators.
     """
 
     def __init__(self, layers: Sequence[Layer], *, images: bool) -> None:
@@ -398,6 +398,7 @@ class Stack:
         self.images = images
         self.dtype = _given(layers)
         self.alike_sizes = any(layer.alike_sizes for layer in self._layers)
+        self.draws = any(isinstance(layer, Dropout) for layer in self._layers)
         self._first = next(i for i, layer in enumerate(self._layers) if layer.parametric)
 
     def bind(self, rows: Tensor, velocity: Tensor | None = None) -> None:
@@ -411,12 +412,30 @@ class Stack:
             x = layer.forward(x, context)
         return x
 
-    def backward(self, gradient: Tensor, momentum: float) -> None:
-        """Update the velocities, given the loss's gradient by the logits [c, b, classes]."""
+    def backward(self, gradient: Tensor, momentum: float, *, inputs: bool = False) -> Tensor | None:
+        """Update the velocities, given the loss's gradient by the logits [c, b, classes].
+
+        Returns the gradient by the inputs, if `inputs`.
+        """
         dy: Tensor | None = gradient
-        for place in range(len(self._layers) - 1, self._first - 1, -1):
+        first = 0 if inputs else self._first
+        for place in range(len(self._layers) - 1, first - 1, -1):
             assert dy is not None
-            dy = self._layers[place].backward(dy, momentum, inputs=place > self._first)
+            dy = self._layers[place].backward(dy, momentum, inputs=inputs or place > first)
+        return dy
+
+    def split(self) -> tuple[Shape, Stack] | None:
+        """Return the shape of the first layer's weights, and the stack of all later layers.
+
+        None unless that layer is linear, in float32, has a bias, and gets the inputs unchanged.
+        """
+        first, later = self._layers[self._first], self._layers[self._first + 1 :]
+        unchanged = all(isinstance(layer, Flatten) for layer in self._layers[: self._first])
+        if not (unchanged and isinstance(first, Linear) and first.biased and not first.rounds):
+            return None
+        if not any(layer.parametric for layer in later):
+            return None
+        return first.shape, Stack(later, images=False)
 
 
 def loss_gradient(logits: Tensor, labels: Tensor, weights: Tensor | float) -> Tensor:

@@ -116,6 +116,8 @@ class Engine:
         }
         if plan.outer_momentum:
             fields["previous"] = ((n, e), "<f4")
+        if plan.has_personal_model:
+            fields["personal"] = ((n, e), "<f4")
         if shard is not None:
             fields["lent"] = ((max(LENT, e),), "<f4")
         if workers is None:
@@ -171,6 +173,11 @@ class Engine:
         """w_i^{t-1/2} [n, e]: on the CPU the memory itself, from elsewhere a copy."""
         return self._fetch("trained")
 
+    @property
+    def exported(self) -> Array:
+        """The models [n, e] that peers evaluate and export: their personal ones, or `models`."""
+        return self._arena["personal"] if self.plan.has_personal_model else self.models
+
     def trained_by(self, i: int) -> Vector:
         """Return a copy of w_i^{t-1/2} [e] of one peer."""
         trained: Vector = self._fetch("trained", i).copy()
@@ -205,10 +212,19 @@ class Engine:
         told = self._crew.everyone("train", t, peers, go_back)
         return {i: went_back for own in told for i, went_back in own.items()}
 
-    def fit_alone(self, i: int, model: Vector, t: int) -> Vector:
-        """Return what peer i makes of `model` [e] in round t; no matrix changes."""
-        fitted: Vector = self._crew.one(int(self._owner[i]), "fit_alone", i, model, t)
+    def fit_alone(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
+        """Return what peer i makes of `model` [e] in round t, with the proximal term towards
+        `anchor` [e] if there is one; no matrix changes."""
+        fitted: Vector = self._crew.one(int(self._owner[i]), "fit_alone", i, model, anchor, t)
         return fitted
+
+    def quantise(self, t: int) -> dict[int, int]:
+        """Quantise every w_i^{t-1/2} of round t; return their bytes by the plan's index."""
+        return {i: size for own in self._crew.everyone("quantise", t) for i, size in own.items()}
+
+    def personalise(self, t: int) -> None:
+        """Compute every peer's `peer.rounds.rules.personal_model` after round t."""
+        self._crew.everyone("personalise", t)
 
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon in this run, None without privacy."""
@@ -278,17 +294,19 @@ class Engine:
         weights: Sequence[float],
         clips: Sequence[Mapping[int, float]] | None = None,
         shares: Sequence[Mapping[int, float] | None] | None = None,
+        *,
         momentum: float = 0.0,
+        restarted: Sequence[int] = (),
     ) -> None:
         """w_i^t = the mean of w_i^{t-1/2} and its neighbours', weighted by `weights` [n].
 
         `clips`: by i and j, to what share (1 if not given) w_j's difference from w_i is shortened.
-        `shares`: for each i weights of its own (`rules.shares_of`), None for `weights`. `momentum`:
-        of `rules.outer_step`, for an engine whose plan has some.
+        `shares`: for each i weights of its own (`rules.choose`), None for `weights`. `momentum`:
+        of `rules.outer_step`, for an engine whose plan has some; the peers `restarted` lose theirs.
         """
         peers = range(self.plan.n)
         mixture = mixture_of(peers, neighbours, weights, clips, shares, exact=self.exact)
-        self.mix_columns(mixture._replace(momentum=momentum))
+        self.mix_columns(mixture._replace(momentum=momentum, restarted=(*restarted,)))
 
     def mix_columns(self, mixture: Mixture, lent: Lent | None = None) -> None:
         """Mix all columns, or those of the models that are `lent`."""
@@ -307,7 +325,7 @@ class Engine:
             start += len(model)
 
     def evaluate(self, peers: Sequence[int] | None = None) -> list[Scores]:
-        """Return every peer's scores of w_i^t on its own test set, earlier ones beyond `peers`."""
+        """Return every peer's scores of `exported` on its test set, earlier ones beyond `peers`."""
         self._crew.everyone("evaluate", peers)
         return [Scores(a, loss, tuple(own)) for a, loss, *own in self._arena["scores"].tolist()]
 

@@ -84,9 +84,25 @@ class Shard:
         """Return what peer i has spent of epsilon."""
         return self._engine.epsilon_of(i - self._first)
 
-    def models(self, start: int, stop: int) -> npt.NDArray[np.float32]:
-        """Return w_i^t [stop - start, e] of the peers in that range."""
-        return np.array(self._engine.models[start - self._first : stop - self._first])
+    def models(self, exported: bool) -> npt.NDArray[np.float32]:
+        """Return w_i^t [own, e] of all peers, or their `exported` models."""
+        return np.array(self._engine.exported if exported else self._engine.models)
+
+    def quantise(self, t: int) -> dict[int, int]:
+        """Quantise the trained models; return their bytes by peer."""
+        return self._engine.quantise(t)
+
+    def personalise(self, t: int) -> None:
+        """Compute the personal models after round t."""
+        self._engine.personalise(t)
+
+    def trained_by(self, i: int) -> Vector:
+        """Return w_i^{t-1/2} [e]."""
+        return self._engine.trained_by(i - self._first)
+
+    def losses_of(self, i: int, models: Sequence[Vector], t: int, held: bool) -> list[float]:
+        """Return F_i of `models`, each [e]."""
+        return self._engine.losses_of(i - self._first, models, t, held=held)
 
     def memory(self) -> float:
         """Return MiB in use by the shard's processes."""

@@ -2,7 +2,7 @@
 
 It has the methods of `Engine` that a population of peers among themselves uses. Models go from
 shard to shard, in parts of at most `LENT` values; only sketches, choices, losses and scores come
-here. So no process ever holds the models of all peers.
+here, and the few models that one matcher weighs. So no process ever holds the models of all peers.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
-from peer.learning.learner import Scores
+from peer.learning.learner import Scores, Vector
 from peer.network.vectors import WIDTH
 from peer.plan import Plan
 from simulations.engine.pool import LENT, mixture_of
@@ -85,14 +85,12 @@ class ShardedEngine:
     @property
     def models(self) -> npt.NDArray[np.float32]:
         """w_i^t [n, e]: all of them, here."""
-        return np.concatenate(
-            self._calls.results(
-                [
-                    self._calls.submit(shard, "models", own.start, own.stop)
-                    for shard, own in enumerate(self._ranges)
-                ]
-            )
-        )
+        return np.concatenate(self._everyone("models", False))
+
+    @property
+    def exported(self) -> npt.NDArray[np.float32]:
+        """The models [n, e] that peers evaluate and export: all of them, here."""
+        return np.concatenate(self._everyone("models", True))
 
     def begin(self) -> None:
         """Begin a run."""
@@ -110,9 +108,30 @@ class ShardedEngine:
         """Return what peer i has spent of epsilon in this run, None without privacy."""
         if not self.plan.privacy.enabled:
             return None
-        call = self._calls.submit(int(self._owner[i]), "epsilon_of", i)
-        epsilon: float | None = self._calls.results([call])[0]
+        epsilon: float | None = self._of_peer("epsilon_of", i)
         return epsilon
+
+    def quantise(self, t: int) -> dict[int, int]:
+        """Quantise every w_i^{t-1/2} of round t; return their bytes by peer."""
+        return {i: size for own in self._everyone("quantise", t) for i, size in own.items()}
+
+    def personalise(self, t: int) -> None:
+        """Compute every peer's personal model after round t."""
+        self._everyone("personalise", t)
+
+    def trained_by(self, i: int) -> Vector:
+        """Return w_i^{t-1/2} [e] of one peer."""
+        model: Vector = self._of_peer("trained_by", i)
+        self.moved += model.nbytes
+        return model
+
+    def losses_of(
+        self, i: int, models: Sequence[Vector], t: int, *, held: bool = False
+    ) -> list[float]:
+        """Return F_i of `models`, each [e]; see `Engine.losses_of`."""
+        self.moved += sum(model.nbytes for model in models)
+        losses: list[float] = self._of_peer("losses_of", i, models, t, held)
+        return losses
 
     def sketch(self) -> None:
         """Sketch every g_i and h_i of the last training."""
@@ -160,20 +179,23 @@ class ShardedEngine:
         weights: Sequence[float],
         clips: Sequence[Mapping[int, float]] | None = None,
         shares: Sequence[Mapping[int, float] | None] | None = None,
+        *,
         momentum: float = 0.0,
+        restarted: Sequence[int] = (),
     ) -> None:
         """Average every peer with its neighbours; see `Engine.mix`. Models cross by columns."""
         assert clips is None, "shards do not clip"
         lent = []
         for shard, own in enumerate(self._ranges):
             part = slice(own.start, own.stop)
+            rows = tuple(i - own.start for i in restarted if i in own)
             mixture = mixture_of(
                 own,
                 neighbours[part],
                 weights,
                 shares=None if shares is None else shares[part],
                 exact=self.exact,
-            )._replace(momentum=momentum)
+            )._replace(momentum=momentum, restarted=rows)
             lent.append(self._by_owner(np.unique(mixture.columns), but=shard))
             self._calls.submit(shard, "prepare_mix", mixture, lent[-1])
         e, most = self.manifest.size, max(sum(map(len, own)) for own in lent)
@@ -203,6 +225,11 @@ class ShardedEngine:
     def close(self) -> None:
         """End the shards."""
         self._calls.close()
+
+    def _of_peer(self, name: str, i: int, *arguments: Any) -> Any:
+        return self._calls.results([self._calls.submit(int(self._owner[i]), name, i, *arguments)])[
+            0
+        ]
 
     def _everyone(self, name: str, *arguments: Any) -> list[Any]:
         shards = range(self._calls.count)

@@ -7,8 +7,10 @@ clients which still have a batch are always the first few rows.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -19,6 +21,7 @@ from peer.learning.learner import Scores, own_figures
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
 from peer.plan import Plan
 from peer.rng import Purpose, integer_seed
+from simulations.engine.dual import GRAM_BYTES, DualLinear, is_cheaper
 from simulations.engine.layers import Context, Stack, image_batch, loss_gradient, losses
 
 Indices = npt.NDArray[np.int64]
@@ -54,6 +57,14 @@ class Table:
         return x if self.scale == 1 else x.mul_(self.scale)
 
 
+class _Client(NamedTuple):
+    """A peer's index, its rows of the table [m], and its batches as places in these rows."""
+
+    peer: int
+    rows: Indices
+    batches: Sequence[Indices]
+
+
 class StackTrainer:
     """Trains clients of one stack on the rows of a table, at most `chunk` of them side by side."""
 
@@ -65,45 +76,50 @@ class StackTrainer:
         self._table = table
         self._plan = plan
         self._trainable = trainable
+        plain = table.x.device.type == "cpu" and not plan.training.weight_decay
+        self._split = stack.split() if plain else None
+        self._grams: dict[bytes, Tensor] = {}
+        self._room = GRAM_BYTES
 
     def fit(
-        self, models: Tensor, trained: Tensor, peers: Sequence[int], rows: Sequence[Indices], t: int
+        self,
+        models: Tensor,
+        trained: Tensor,
+        peers: Sequence[int],
+        rows: Sequence[Indices],
+        t: int,
+        *,
+        anchors: Tensor | None = None,
     ) -> dict[int, Tensor]:
         """Train `models` [c, e] of `peers`, E local epochs of round t on their `rows`, into
-        `trained` [c, e].
+        `trained` [c, e]. The plan's proximal term pulls them towards `anchors` [c, e], if given.
 
         Returns, by place, what was in those rows of `trained` before that are not finite now, or of
         a norm above network.norm_limit.
         """
         replaced: dict[int, Tensor] = {}
-        schedules = [self._schedule(peer, own, t) for peer, own in zip(peers, rows, strict=True)]
+        schedules = [
+            self._schedule(peer, len(own), t) for peer, own in zip(peers, rows, strict=True)
+        ]
         for places in self._chunks(schedules):
-            chunk = [schedules[place] for place in places]
-            seeds = [
-                integer_seed(self._plan.seed, Purpose.DROPOUT, index=peers[place], t=t)
-                for place in places
-            ]
-            start = places[0]
-            if places == list(range(start, start + len(places))):
-                part = slice(start, start + len(places))
-                before, results = trained[part].clone(), trained[part].copy_(models[part])
-                self._train(results, chunk, seeds, t)
+            clients = [_Client(peers[place], rows[place], schedules[place]) for place in places]
+            results = models.index_select(0, torch.tensor(places, device=models.device))
+            if anchors is None and self._takes_dual_form(clients):
+                self._train_dual(results, clients, t)
             else:
-                index = torch.tensor(places, device=models.device)
-                before, results = trained[index], models[index]
-                self._train(results, chunk, seeds, t)
-                trained[index] = results
-            norms = torch.linalg.vector_norm(results, dim=1, dtype=torch.float64)
-            sound = (norms <= self._plan.network.norm_limit).tolist()
-            replaced |= {place: before[row] for row, place in enumerate(places) if not sound[row]}
+                self._train(results, clients, t, None if anchors is None else anchors[places])
+            for place, result in zip(places, results, strict=True):
+                if not norm(result) <= self._plan.network.norm_limit:
+                    replaced[place] = trained[place].clone()
+                trained[place] = result
         return replaced
 
-    def _schedule(self, peer: int, rows: Indices, t: int) -> list[Indices]:
-        """Return the table's rows of every batch of a peer's round."""
+    def _schedule(self, peer: int, samples: int, t: int) -> list[Indices]:
+        """Return which of its samples are in every batch of a peer's round."""
         fewest = 2 if self._stack.alike_sizes else 1
         return [
-            rows[batch]
-            for order in epoch_orders(self._plan, peer, t, len(rows))
+            batch
+            for order in epoch_orders(self._plan, peer, t, samples)
             for batch in batches(order, self._plan.training.batch, fewest=fewest)
         ]
 
@@ -122,7 +138,7 @@ class StackTrainer:
             yield from balanced(group, self.chunk)
 
     def _train(
-        self, models: Tensor, schedules: Sequence[Sequence[Indices]], seeds: list[int], t: int
+        self, models: Tensor, clients: Sequence[_Client], t: int, anchors: Tensor | None
     ) -> None:
         """Run the clients' schedules, the longest first.
 
@@ -130,9 +146,9 @@ class StackTrainer:
         """
         training, device = self._plan.training, models.device
         lr = learning_rate(self._plan, t)
-        steps = np.array([len(schedule) for schedule in schedules])
+        steps = np.array([len(client.batches) for client in clients])
         velocity = torch.empty(len(models), self._trainable, device=device)
-        generators = [torch.Generator(device).manual_seed(seed) for seed in seeds]
+        generators = self._generators(clients, t, device)
         bound = 0
         for step in range(steps[0]):
             active = int((steps > step).sum())
@@ -140,7 +156,7 @@ class StackTrainer:
                 rows, speed = models[:active], velocity[:active]
                 self._stack.bind(rows, speed)
                 trained, bound = rows[:, : self._trainable], active
-            places, sizes = _padded([schedule[step] for schedule in schedules[:active]])
+            places, sizes = _padded([own.rows[own.batches[step]] for own in clients[:active]])
             batch = torch.from_numpy(places).to(device)
             context = Context(sizes, generators[:active])
             logits = self._stack.forward(self._table.inputs(batch, self._stack), context)
@@ -151,7 +167,69 @@ class StackTrainer:
             )
             if training.weight_decay:
                 speed.add_(trained, alpha=training.weight_decay)
+            if anchors is not None:
+                speed.add_(trained - anchors[:active, : self._trainable], alpha=self._plan.proximal)
             trained.add_(speed, alpha=-lr)
+
+    def _takes_dual_form(self, clients: Sequence[_Client]) -> bool:
+        samples, seen = len(clients[0].rows), sum(map(len, clients[0].batches))
+        alike = all(len(client.rows) == samples for client in clients)
+        return alike and self._split is not None and is_cheaper(self._split[0], samples, seen)
+
+    def _train_dual(self, models: Tensor, clients: Sequence[_Client], t: int) -> None:
+        """Do what `_train` does, with the first layer in its dual form."""
+        assert self._split is not None
+        shape, later = self._split
+        lr, momentum = learning_rate(self._plan, t), self._plan.training.momentum
+        rows = torch.from_numpy(np.stack([client.rows for client in clients]))
+        inputs, labels = self._table.inputs(rows, self._stack), self._table.y[rows]
+        grams = [self._gram(client.rows, x) for client, x in zip(clients, inputs, strict=True)]
+        order = torch.from_numpy(np.stack([np.concatenate(own.batches) for own in clients]))
+        steps = torch.split(order, [len(batch) for batch in clients[0].batches], dim=1)
+        weights = math.prod(shape)
+        rest = slice(weights + shape[0], self._trainable)
+        parameters = models[:, :weights].view(-1, *shape), models[:, weights : rest.start]
+        first = DualLinear(parameters, inputs, grams, steps, lr=lr, momentum=momentum)
+        velocity = torch.empty(len(models), self._trainable)
+        later.bind(models, velocity)
+        trained, speed = models[:, rest], velocity[:, rest]
+        generators = self._generators(clients, t, models.device)
+        for step, batch in enumerate(steps):
+            size = batch.shape[1]
+            logits = later.forward(first.forward(step), Context([size] * len(models), generators))
+            gradient = loss_gradient(logits, labels.gather(1, batch), 1 / size)
+            by_outputs = later.backward(gradient, momentum if step else 0.0, inputs=True)
+            assert by_outputs is not None
+            first.backward(by_outputs)
+            trained.add_(speed, alpha=-lr)
+        first.finish()
+
+    def _gram(self, rows: Indices, inputs: Tensor) -> Tensor:
+        """Return X X^T + 1 [m, m] of the table's `rows` [m], whose `inputs` are X [m, in]."""
+        gram = self._grams.get(rows.tobytes())
+        if gram is None:
+            gram = (inputs @ inputs.T).add_(1)
+            if gram.nbytes <= self._room:
+                self._grams[rows.tobytes()] = gram
+                self._room -= gram.nbytes
+        return gram
+
+    def _generators(
+        self, clients: Sequence[_Client], t: int, device: torch.device
+    ) -> list[torch.Generator]:
+        """Return each client's generator of round t; none for a model without dropout."""
+        if not self._stack.draws:
+            return []
+        seeds = (integer_seed(self._plan.seed, Purpose.DROPOUT, index=c.peer, t=t) for c in clients)
+        return [torch.Generator(device).manual_seed(seed) for seed in seeds]
+
+
+def norm(model: Tensor) -> float:
+    """Return the Euclidean norm of a model [e]; in float64 only where float32 overflows."""
+    found = float(torch.linalg.vector_norm(model))
+    if math.isinf(found):
+        return float(torch.linalg.vector_norm(model, dtype=torch.float64))
+    return found
 
 
 def balanced(members: Sequence[int], chunk: int) -> Iterator[list[int]]:

@@ -31,7 +31,16 @@ from peer.catalog import model_of
 from peer.errors import UserError
 from peer.learning.budget import spent_by
 from peer.learning.datasets.dataset import is_text
-from peer.learning.learner import Learner, Manifest, Scores, Vector, digest, local_state, restore
+from peer.learning.learner import (
+    Learner,
+    Manifest,
+    Scores,
+    Vector,
+    digest,
+    local_state,
+    proximal,
+    restore,
+)
 from peer.learning.local_import import import_module
 from peer.learning.partition import blank_inputs
 from peer.learning.training import sklearn_learner
@@ -110,13 +119,14 @@ class Pairs(NamedTuple):
 class Mixture(NamedTuple):
     """w_i = sum_j weight_ij w_j, the weights [entries] by rows (CSR), and where in them each row's
     own is [n]. Columns are those of the engine's models and the lent ones, by the plan's index.
-    `momentum` is beta of `peer.rounds.rules.outer_step`."""
+    `momentum` is beta of `peer.rounds.rules.outer_step`; the rows `restarted` lose theirs."""
 
     starts: Rows
     columns: Rows
     weights: npt.NDArray[np.float64]
     own: Rows
     momentum: float = 0.0
+    restarted: tuple[int, ...] = ()
 
 
 class Lent(NamedTuple):
@@ -202,7 +212,7 @@ class Worker:
                 self._put("trained", i, self._learner(i).fit(self.fetch("models", i), t))
             if go_back and i in replaced:
                 result = rules.train(
-                    partial(self._fit, i, t=t),
+                    partial(self.fit_alone, i, anchor=None, t=t),
                     self.fetch("models", i).copy(),
                     replaced[i].cpu().numpy(),
                     self._job.plan,
@@ -215,7 +225,7 @@ class Worker:
                     if self._previous is not None:
                         self._previous[i] = self._models[i]
             replaced.pop(i, None)
-            self._arena["norms"][i] = self._norm(i)
+            self._arena["norms"][i] = trainer.norm(self._wire(self._trained[i]))
         return told
 
     def _train_stacked(self, own: Sequence[int], t: int) -> dict[int, Tensor]:
@@ -235,19 +245,43 @@ class Worker:
             self._trained[own] = trained
         return {own[place]: before for place, before in found.items()}
 
-    def _fit(self, i: int, model: Vector, t: int) -> Vector:
-        """Return what peer i makes of `model` [e] in round t."""
+    def fit_alone(self, i: int, model: Vector, anchor: Vector | None, t: int) -> Vector:
+        """Return what peer i makes of `model` [e] in round t, near `anchor` [e] if there is one.
+
+        The matrices stay as they are.
+        """
         if not self._job.stacked:
-            return self._learner(i).fit(model, t)
+            own = self._learner(i)
+            return own.fit(model, t) if anchor is None else proximal(own).fit_near(model, anchor, t)
         models = self._tensor(model)[None]
+        anchors = None if anchor is None else self._tensor(anchor)[None]
         trained = torch.empty_like(models)
-        self._stack_trainer.fit(models, trained, self._named([i]), [self._rows[i]], t)
+        self._stack_trainer.fit(
+            models, trained, self._named([i]), [self._rows[i]], t, anchors=anchors
+        )
         result: Vector = trained[0].cpu().numpy()
         return result
 
-    def fit_alone(self, i: int, model: Vector, t: int) -> Vector:
-        """Return what peer i makes of `model` [e] in round t; its matrices stay as they are."""
-        return self._fit(i, model, t)
+    def quantise(self, t: int) -> dict[int, int]:
+        """Quantise w_i^{t-1/2} of the worker's peers; return their bytes by the plan's index."""
+        initial, sizes = self._arena["initial"][0, : self._job.manifest.trainable], {}
+        for i in range(*self._job.peers):
+            before, w, index = (
+                self.fetch("models", i),
+                self.fetch("trained", i),
+                self._job.first + i,
+            )
+            sent = rules.quantised(self._plan, index, t, before=before, model=w, initial=initial)
+            self._put("trained", i, sent.model)
+            sizes[index] = len(sent.encoded)
+        return sizes
+
+    def personalise(self, t: int) -> None:
+        """Compute the personal models of the worker's peers after round t."""
+        personal = self._arena["personal"]
+        for i in range(*self._job.peers):
+            last, fit = personal[i] if t > 1 else None, partial(self.fit_alone, i, t=t)
+            personal[i] = rules.personal_model(self._plan, last, self.fetch("models", i), fit)
 
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon, None without privacy."""
@@ -273,9 +307,6 @@ class Worker:
             for place, origin in enumerate((before, initial)):
                 update = (w - origin)[:trainable]
                 self._arena["sketches"][i, place] = self._sketch.apply(update)
-
-    def _norm(self, i: int) -> float:
-        return float(torch.linalg.vector_norm(self._wire(self._trained[i]), dtype=torch.float64))
 
     @cached_property
     def _stack(self) -> Stack:
@@ -313,7 +344,9 @@ class Worker:
         inputs = torch.zeros(1, *self._job.shape)
         bytes_per_sample = 4 * _activations(self._module(), inputs)
         used = self._plan.training.batch * bytes_per_sample + 24 * self._job.manifest.size
-        budget = _IN_CACHE if self._device.type == "cpu" else 1 << 32
+        # Measured: the steps of dense models are short, and Python's share of them is larger.
+        cached = _IN_CACHE if self._stack.images else 2 * _IN_CACHE
+        budget = cached if self._device.type == "cpu" else 1 << 32
         most = 20 if self._device.type == "cpu" else 1 << 10
         return int(max(1, min(most, budget // used)))
 
@@ -419,18 +452,21 @@ class Worker:
                 wire = torch.cat([others_wire[: lent.before], wire, others_wire[lent.before :]])
             mixed = mix(mixture, w, wire)
             if self._previous is not None:
-                self._add_outer_step(mixed, block, mixture.momentum)
+                self._add_outer_step(mixed, block, mixture)
             self._models[:, block] = mixed
 
-    def _add_outer_step(self, mixed: Tensor, block: slice, momentum: float) -> None:
+    def _add_outer_step(self, mixed: Tensor, block: slice, mixture: Mixture) -> None:
         """Add `peer.rounds.rules.outer_step` to the averages [n, columns] of a block."""
         assert self._previous is not None
         learned = slice(block.start, min(block.stop, self._job.manifest.trainable))
-        if momentum and learned.start < learned.stop:
+        restarted = [*mixture.restarted]
+        if mixture.momentum and learned.start < learned.stop:
             step = self._models[:, learned] - self._previous[:, learned]
-            step *= momentum
+            step *= mixture.momentum
+            step[restarted] = 0
             mixed[:, : learned.stop - learned.start] += step
         self._previous[:, block] = self._models[:, block]
+        self._previous[restarted, block] = mixed[restarted]
 
     def _mix_by_products(self, mixture: Mixture, sources: int, before: int) -> _Mix:
         """Return what mixes [n, columns] by one sparse product."""
@@ -469,11 +505,12 @@ class Worker:
     # Evaluating
 
     def evaluate(self, peers: Sequence[int] | None = None) -> None:
-        """Return accuracy and mean loss of w_i^t on own test sets, for the worker's `peers`."""
+        """Compute the scores of the exported models on own test sets, for the worker's `peers`."""
         own = self._own(peers)
+        exported = self._matrix("personal") if self._plan.has_personal_model else self._models
         if not self._job.stacked:
             for i in own:
-                found = self._learner(i).evaluate(self.fetch("models", i))
+                found = self._learner(i).evaluate(exported[i].cpu().numpy())
                 self._arena["scores"][i] = _row(found)
             return
         table = self._tables["test"]
@@ -482,7 +519,8 @@ class Worker:
             chosen = [i for i in members if i in asked]
             for chunk in balanced(chosen, self._stack_trainer.chunk):
                 rows = self._test_rows[chunk[0]]
-                scores = trainer.evaluate(self._stack, self._models[chunk], table, rows)
+                models = exported.index_select(0, torch.tensor(chunk, device=self._device))
+                scores = trainer.evaluate(self._stack, models, table, rows)
                 self._arena["scores"][chunk] = [_row(own) for own in scores]
 
     @cached_property

@@ -44,6 +44,7 @@ def run_paper(
     out: Path,
     *,
     full: bool = False,
+    only: Sequence[str] = (),
     seeds: Sequence[int] | None = None,
     overrides: Sequence[str] = (),
     compute: ComputeOptions,
@@ -54,13 +55,14 @@ def run_paper(
 
     `overrides` are texts KEY=VALUE for every run, above the table's. Settings whose data are not on
     this machine are left out, with a message; without any data they run on the embedded digits.
-    Raises UserError.
+    `only`: names of methods and labels of settings; of each kind that it names, others are left
+    out. Raises UserError.
     """
     if name not in TABLES:
         raise UserError(f"there is no table {name}", f"choose of {', '.join(TABLES)}")
     table, console = TABLES[name], make_console()
     study = _study(table, full=full, seeds=seeds, overrides=overrides)
-    study = _with_data(study, compute, console)
+    study = _with_data(_part(study, only), compute, console)
     lines = run_study(study, out, compute=compute, overwrite=overwrite, console=console, ray=ray)
     out.mkdir(parents=True, exist_ok=True)
     report = {"iii": _report_purity, "cfl": _report_separation, "rivals": _report_ranks}.get(
@@ -155,6 +157,20 @@ def _study(
     )
 
 
+def _part(study: Study, only: Sequence[str]) -> Study:
+    """Return the part of a study that `only` names. Raises UserError for a name that it has not."""
+    labels = [label for setting in study.settings for label in setting.labels.items()]
+    names = dict.fromkeys([*(own.name for own in study.variants), *(text for _, text in labels)])
+    if unknown := [name for name in only if name not in names]:
+        raise UserError(f"--only: this table has no {unknown[0]}", f"it has {', '.join(names)}")
+    narrowed = {key for key, text in labels if text in only}
+    return replace(
+        study,
+        settings=[own for own in study.settings if all(own.labels[k] in only for k in narrowed)],
+        variants=[own for own in study.variants if own.name in only] or study.variants,
+    )
+
+
 def _with_data(study: Study, compute: ComputeOptions, console: Console) -> Study:
     """Return the study without the settings whose data are not there, and say which."""
     if compute.data is not None:
@@ -202,6 +218,8 @@ def _report_ranks(
     table: PaperTable, study: Study, lines: Sequence[Line], out: Path, console: Console
 ) -> None:
     _report(table, study, lines, out, console)
+    if all(line.variant != OURS for line in lines):
+        return
     found = ranks(lines, OURS)
     console.print(ranks_table(found, OURS))
     _write_rows([vars(own) for own in found], out / "ranks.csv")

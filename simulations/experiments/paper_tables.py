@@ -292,10 +292,17 @@ def _with_keys(*names: str) -> tuple[Variant, ...]:
 
 
 def _everywhere(full: bool) -> list[StudySetting]:
-    """Return two partitions of two data sets, and of Fashion-MNIST two models if `full`."""
+    """Return two partitions of two data sets, with 100 peers and lenet too if `full`."""
     images = ("mlp", "lenet") if full else ("mlp",)
     fashion = [
-        (f"fashion {name}", {"model": name, "training.lr": 0.05 if name == "mlp" else 0.02})
+        (
+            f"fashion {name}",
+            {
+                "n": 100 if full else 20,
+                "model": name,
+                "training.lr": 0.05 if name == "mlp" else 0.02,
+            },
+        )
         for name in images
     ]
     digits = {**ON_DIGITS, "n": 40, "partition.train_per_peer": 50}
@@ -308,7 +315,7 @@ def _everywhere(full: bool) -> list[StudySetting]:
 
 _RIVALS = (
     "local", "random", "epidemic", "dpsgd", "dac", "pfedgraph", "pens", "panm-loss", "panm-grad",
-    "oracle", "oracle-mean",
+    "oracle", "oracle-mean", "ditto", "fedfomo", "dpfl",
 )  # fmt: skip
 _ARMED = ("panm-grad", "oracle", "oracle-mean")
 

@@ -265,6 +265,22 @@ class Sybil(LabelFlip):
         return super().forge(view.allies(i)[0], view, rng)
 
 
+@attack("mimic")
+class Mimic(Attack):
+    """Sends the model of one honest peer of its cluster, and so that peer's sketch of h.
+
+    S. P. Karimireddy, L. He, M. Jaggi, "Byzantine-robust learning on heterogeneous datasets via
+    bucketing", 2022. [choice] Each attacker copies another peer, to isolate as many as it can.
+    """
+
+    knows = "its victim's model"
+
+    def forge(self, i: int, view: View, rng: np.random.Generator) -> Vector:
+        """Return the victim's w^{t-1/2}."""
+        honest = view.honest(i) or [i]
+        return super().forge(honest[view.allies(i).index(i) % len(honest)], view, rng)
+
+
 def _moved(origin: Vector, step: Vector, share: float) -> Vector:
     moved: Vector = origin + np.float32(share) * step
     return moved

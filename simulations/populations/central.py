@@ -227,6 +227,11 @@ class CentralPopulation:
         update = self._sent(known)
         return self.clients.initial + (update if self._p is None else self._p.undo(update))
 
+    @property
+    def exported(self) -> Models:
+        """The same: with a coordinator no peer has a personal model."""
+        return self.models
+
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
         """Yield the rows of every round that is left, as `ReferencePopulation.run` does."""
         return run_rounds(self, evaluate_every)

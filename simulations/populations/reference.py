@@ -7,12 +7,12 @@ with it.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from peer.aggregation.defence import Aggregated
 from peer.errors import ProtocolError
 from peer.learning.budget import spent_by
-from peer.learning.learner import Learner, Vector, columns_of, digest
+from peer.learning.learner import Learner, Vector, columns_of, digest, proximal
 from peer.learning.trial import check_same_model
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.indices import others
@@ -24,7 +24,7 @@ from peer.network.vectors import Precision, decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 from peer.rounds import rules
-from peer.rounds.rules import Trained, train
+from peer.rounds.rules import Aggregated, Trained, train
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
@@ -70,7 +70,7 @@ def arrive(vector: Vector, plan: Plan, precision: Precision | None = None) -> Ve
 
 
 def offered(vector: Vector, plan: Plan) -> Vector:
-    """Return a coordinator's vector as it arrives: a mean of what arrived is never refused."""
+    """Return a vector that nobody refuses, such as a coordinator's mean, as it arrives."""
     sent = arrive(vector, plan)
     return vector if sent is None else sent
 
@@ -128,6 +128,8 @@ class ReferencePopulation:
         self.models = [self.initial] * plan.n
         self._own = self.models.copy()  # the last model that each trained itself
         self._previous: list[Vector | None] = [None] * plan.n  # w_i^{t-2} for outer momentum
+        self._personal: list[Vector | None] = [None] * plan.n
+        self._quantised: dict[int, int] = {}  # bytes of this round's models
         self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
         self.t = 0
         trainable = self.manifest.trainable
@@ -135,6 +137,11 @@ class ReferencePopulation:
         self.sketch: CountSketch | None = None
         if rules.sketches(plan, self.evidence):
             self.sketch = CountSketch(trainable, plan.sketch_buckets(trainable), plan.seed)
+
+    @property
+    def exported(self) -> list[Vector]:
+        """The model [e] that each peer evaluates and exports: its personal one, or w_i^t."""
+        return [w if v is None else v for w, v in zip(self.models, self._personal, strict=True)]
 
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
         """Yield the rows of every round that is left, as each is finished.
@@ -150,7 +157,7 @@ class ReferencePopulation:
         trainings = [self._train(i) for i in range(self.plan.n)]
         self.models = [training.start for training in trainings]
         self._own = [training.model for training in trainings]
-        snapshots = _Snapshots(self, self._own)
+        snapshots = _Snapshots(self, self._own, self._forged())
         previous = self._previous
         if self.plan.outer_momentum:
             self._previous = [*self.models]
@@ -162,13 +169,45 @@ class ReferencePopulation:
             )
             mixed = self._aggregate(i, training, neighbours, snapshots, step)
             self.models[i] = mixed.model
-            rows.append(self._row(i, training, mixed, payload, evaluate=evaluate))
+            if mixed.took_over:
+                self._previous[i] = None
+            self._personal[i] = rules.personal_model(
+                self.plan, self._personal[i], mixed.model, partial(self._fit_near, i)
+            )
+            rows.append(self._row(i, training, mixed, payload))
+        if evaluate:
+            for row, learner, model in zip(rows, self.learners, self.exported, strict=True):
+                row.update(columns_of(learner.evaluate(model)))
         return rows
+
+    def _fit_near(self, i: int, model: Vector, anchor: Vector) -> Vector:
+        return proximal(self.learners[i]).fit_near(model, anchor, self.t)
 
     def _train(self, i: int) -> Trained:
         """Return the local training of peer i, by the rule for those that diverge."""
         learner, t = self.learners[i], self.t
-        return train(lambda model: learner.fit(model, t), self.models[i], self._own[i], self.plan)
+        done = train(lambda model: learner.fit(model, t), self.models[i], self._own[i], self.plan)
+        return done._replace(model=self._as_sent(i, done.start, done.model))
+
+    def _as_sent(self, i: int, before: Vector, model: Vector) -> Vector:
+        """Return a model [e] of peer i, quantised if the plan says so, and note its bytes."""
+        if not self.plan.quantisation:
+            return model
+        initial = self.initial[: self.manifest.trainable]
+        sent = rules.quantised(self.plan, i, self.t, before=before, model=model, initial=initial)
+        self._quantised[i] = len(sent.encoded)
+        return sent.model
+
+    def _forged(self) -> dict[int, Vector]:
+        """Return the models [e] that attackers send instead of those that they have trained."""
+        if self.threat is None:
+            return {}
+        forged = self.threat.forge(self.plan, self.t, self.models, self._own)
+        return {
+            i: self._as_sent(i, self.models[i], w)
+            for i, w in forged.items()
+            if w is not self._own[i]
+        }
 
     def _match(self, i: int, snapshots: _Snapshots) -> tuple[list[int], int]:
         """Return N_i^t and the bytes of models and evidence that peer i received for it."""
@@ -179,7 +218,7 @@ class ReferencePopulation:
         rng = generator(seed, Purpose.SETTLE, index=i, t=t)
         settled = matcher.settle(t, known, similarities, rng)
         neighbours = [j for j in settled if snapshots.model(j) is not None]
-        return neighbours, self._payload.received(similarities, neighbours)
+        return neighbours, self._payload.received(similarities, neighbours, self._quantised)
 
     def _similarities(
         self, i: int, asked: Sequence[int], snapshots: _Snapshots
@@ -207,23 +246,23 @@ class ReferencePopulation:
             self.plan,
             training,
             {j: model for j in neighbours if (model := snapshots.model(j)) is not None},
+            matcher=self.matchers[i],
+            index=i,
+            t=self.t,
             trainable=self.manifest.trainable,
-            samples=lambda j: self.learners[i if j is None else j].samples,
-            judge=self.learners[i].held_losses,
-            weights=rules.shares_of(self.matchers[i], i),
+            samples=lambda j: self.learners[j].samples,
+            train_losses=lambda models: self.learners[i].train_losses(models, self.t),
+            held_losses=self.learners[i].held_losses,
             step=step,
         )
 
-    def _row(
-        self, i: int, training: Trained, mixed: Aggregated, payload: int, *, evaluate: bool
-    ) -> Row:
+    def _row(self, i: int, training: Trained, mixed: Aggregated, payload: int) -> Row:
         bag = self.matchers[i].bag
-        scores = self.learners[i].evaluate(self.models[i]) if evaluate else None
         return {
             "t": self.t,
             "index": i,
             "cluster": self.plan.true_cluster(i),
-            **columns_of(scores),
+            **columns_of(None),
             "bag": sorted(bag),
             "neighbours": mixed.used,
             **precision_and_recall(self.method, bag, mixed.used, i, self._clusters),
@@ -242,7 +281,9 @@ class _Snapshots:
     A model or an evidence that the receiver would refuse (not finite, norm over the limit) is None.
     """
 
-    def __init__(self, population: ReferencePopulation, trained: Sequence[Vector]) -> None:
+    def __init__(
+        self, population: ReferencePopulation, trained: Sequence[Vector], forged: dict[int, Vector]
+    ) -> None:
         self._plan = population.plan
         self._sketch = population.sketch
         self._trainable = population.manifest.trainable
@@ -250,10 +291,9 @@ class _Snapshots:
         self._before = population.models.copy()
         self._trained = trained
         self._threat = population.threat
-        self._forged: dict[int, Vector] = {}
-        if self._threat is not None:
-            self._forged = self._threat.forge(population.plan, population.t, self._before, trained)
+        self._forged = forged
         self._models: dict[int, Vector | None] = {}
+        self._sketches: dict[int, GradientEvidence | None] = {}
         self._own: dict[int, GradientEvidence] = {}
 
     def model(self, j: int) -> Vector | None:
@@ -290,6 +330,13 @@ class _Snapshots:
 
     def evidence(self, j: int) -> GradientEvidence | None:
         """Return the evidence of peer j as it arrives: both sketches, or g_j, and h_j from w_j."""
+        if self._sketch is None:
+            return self._arriving(j)  # as large as two models: it is not kept
+        if j not in self._sketches:
+            self._sketches[j] = self._arriving(j)
+        return self._sketches[j]
+
+    def _arriving(self, j: int) -> GradientEvidence | None:
         told = self._told(j)
         if self._sketch is not None:
             g, h = (arrive(part, self._plan, rules.SKETCH_PRECISION) for part in told)

@@ -10,6 +10,7 @@ import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
@@ -17,10 +18,15 @@ import numpy.typing as npt
 
 from peer.aggregation.defence import admitted
 from peer.learning.learner import Manifest, Scores, Vector, columns_of
-from peer.matching.base import Evidence, MatcherSettings
+from peer.matching.base import Choice, Evidence, MatcherSettings, PulledModels
 from peer.matching.indices import others
 from peer.matching.registry import create_matcher
-from peer.matching.similarity import GradientEvidence, corrected_cosines, faded, loss_similarity
+from peer.matching.similarity import (
+    GradientEvidence,
+    direction_similarities,
+    faded,
+    loss_similarity,
+)
 from peer.metrics import TrueClusters, precision_and_recall
 from peer.network.vectors import is_sound
 from peer.plan import Plan
@@ -29,7 +35,7 @@ from peer.rounds import rules
 from simulations.engine.pool import Engine
 from simulations.engine.sharded import ShardedEngine
 from simulations.engine.shares import Holding
-from simulations.populations.reference import ReferencePopulation, Row, run_rounds
+from simulations.populations.reference import ReferencePopulation, Row, offered, run_rounds
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
@@ -86,6 +92,7 @@ class StackedPopulation:
         self.engine.begin()
         self.t = 0
         self._diverged: dict[int, bool] = {}
+        self._quantised: dict[int, int] = {}
         self.seconds = dict.fromkeys(("train", "match", "aggregate", "evaluate"), 0.0)
         self._sketched = rules.sketches(plan, self.evidence)
         self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
@@ -110,6 +117,11 @@ class StackedPopulation:
         """w_i^t [n, e]."""
         return self.engine.models
 
+    @property
+    def exported(self) -> npt.NDArray[np.float32]:
+        """The models [n, e] that peers evaluate and export."""
+        return self.engine.exported
+
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
         """Yield the rows of every round that is left, as `ReferencePopulation.run` does."""
         return run_rounds(self, evaluate_every)
@@ -125,15 +137,29 @@ class StackedPopulation:
             assert isinstance(self.engine, Engine)
             rows = self._reference.step(evaluate=False)
             self.engine.reset(self._reference.models)
+            if self.plan.has_personal_model:
+                self.engine.exported[:] = self._reference.exported
             clock.lap("match")
             return self._judged(rows, clock) if evaluate else rows
+        if self.plan.quantisation:
+            self._quantised = self.engine.quantise(self.t)
+            clock.lap("aggregate")
         similarities = self._similarities(self._candidates())
         neighbours = [self._settle(i, similarities.get(i, {})) for i in range(self.plan.n)]
         clock.lap("match")
-        used = self._mix(neighbours)
+        pulled = self._gate(neighbours)
+        clock.lap("aggregate")
+        choices = [
+            rules.choose(self.plan, matcher, i, self.t, pulled[i])
+            for i, matcher in enumerate(self.matchers)
+        ]
+        clock.lap("match")
+        self._mix(choices)
+        if self.plan.has_personal_model:
+            self.engine.personalise(self.t)
         clock.lap("aggregate")
         rows = [
-            self._row(i, used[i], neighbours[i], similarities.get(i, {}))
+            self._row(i, choices[i].neighbours, pulled[i], similarities.get(i, {}))
             for i in range(self.plan.n)
         ]
         return self._judged(rows, clock) if evaluate else rows
@@ -207,7 +233,7 @@ class StackedPopulation:
             return self._compare_sketches_exactly(asked)
         units, norms, heard = self._units_heard(asked)
         if self.evidence is Evidence.DIRECTION:
-            return _compare_directions(units[:, 1], heard)
+            return _compare_directions(self.engine.sketches[:, 1], heard)
         matching, found = self.plan.matching, Similarities()
         for i, own in heard.items():
             g, h = (units[own, place] @ units[i, place] for place in range(2))
@@ -263,21 +289,35 @@ class StackedPopulation:
         settled = self.matchers[i].settle(self.t, others(self.plan.n, i), similarities, rng)
         return [j for j in settled if self._arrives(j)]
 
-    def _mix(self, neighbours: Sequence[list[int]]) -> list[list[int]]:
-        """Compute w_i^t of all peers on the engine, by `peer.aggregation.defence`'s rules; return
-        the accepted neighbours of each."""
-        defence = self.plan.defence_in_use
-        used = [own.copy() for own in neighbours]
-        if defence.gate:
-            judges = [bool(self.plan.held_out(own)) for own in self.engine.samples]
-            pairs = [
-                (i, j) for i, own in enumerate(neighbours) if own and judges[i] for j in (i, *own)
-            ]
-            losses = dict(zip(pairs, self.engine.losses(self.t, pairs, held=True), strict=True))
-            used = [
-                [j for j in own if not judges[i] or admitted(losses[i, j], losses[i, i], defence)]
-                for i, own in enumerate(neighbours)
-            ]
+    def _gate(self, neighbours: Sequence[list[int]]) -> list[PulledModels]:
+        """Return what each peer has pulled from its neighbours, with the verdicts of its gate."""
+        defence, engine = self.plan.defence_in_use, self.engine
+        holds_out = [bool(self.plan.held_out(own)) for own in engine.samples]
+        judges = [i for i, own in enumerate(neighbours) if own and defence.gate and holds_out[i]]
+        pairs = [(i, j) for i in judges for j in (i, *neighbours[i])]
+        losses = dict(zip(pairs, engine.losses(self.t, pairs, held=True), strict=True))
+        refused = {(i, j) for i, j in pairs if not admitted(losses[i, j], losses[i, i], defence)}
+        return [
+            PulledModels(
+                accepted=[j for j in own if (i, j) not in refused],
+                refused=[j for j in own if (i, j) in refused],
+                model=partial(self._model_at, i),
+                train_losses=partial(engine.losses_of, i, t=self.t),
+                held_losses=partial(engine.losses_of, i, t=self.t, held=holds_out[i]),
+            )
+            for i, own in enumerate(neighbours)
+        ]
+
+    def _model_at(self, i: int, j: int) -> Vector:
+        """Return w_j^{t-1/2} [e] as peer i has it."""
+        model = self.engine.trained_by(j)
+        unchanged = i == j or self.plan.network.precision == "float32"
+        return model if unchanged else offered(model, self.plan)
+
+    def _mix(self, choices: Sequence[Choice]) -> None:
+        """Compute w_i^t of all peers on the engine, by `peer.aggregation.defence`'s rules."""
+        defence, used = self.plan.defence, [choice.neighbours for choice in choices]
+        restarted = [i for i, choice in enumerate(choices) if choice.take_over]
         clips = None
         if defence.clip is not None:
             assert isinstance(self.engine, Engine), "shards do not clip"
@@ -287,10 +327,13 @@ class StackedPopulation:
                 {j: min(1.0, defence.clip * lengths[i, i] / max(lengths[i, j], 1e-30)) for j in own}
                 for i, own in enumerate(used)
             ]
-        shares = [rules.shares_of(matcher, i) for i, matcher in enumerate(self.matchers)]
+            for i in restarted:
+                clips[i] = {}
+        shares = [choice.weights for choice in choices]
         momentum = self.plan.outer_momentum_in(self.t)
-        self.engine.mix(used, self._weights(), clips, shares, momentum)
-        return used
+        self.engine.mix(
+            used, self._weights(), clips, shares, momentum=momentum, restarted=restarted
+        )
 
     def _arrives(self, j: int) -> bool:
         """Tell whether others would take the model of peer j: finite, and within the norm limit."""
@@ -302,10 +345,10 @@ class StackedPopulation:
         return [1.0] * self.plan.n
 
     def _row(
-        self, i: int, used: list[int], neighbours: Sequence[int], heard: Mapping[int, float]
+        self, i: int, used: list[int], pulled: PulledModels, heard: Mapping[int, float]
     ) -> Row:
         bag = self.matchers[i].bag
-        refused = [j for j in neighbours if j not in used]
+        refused, arrived = pulled.refused, pulled.accepted + pulled.refused
         went_back = self._diverged.get(i, False)
         return {
             "t": self.t,
@@ -315,7 +358,7 @@ class StackedPopulation:
             "bag": sorted(bag),
             "neighbours": used,
             **precision_and_recall(self.method, bag, used, i, self._clusters),
-            "payload_received": self._payload.received(heard, neighbours),
+            "payload_received": self._payload.received(heard, arrived, self._quantised),
             "diverged": i in self._diverged,
             "epsilon": self.engine.epsilon_of(i),
             "notes": rules.notes_of(self.matchers[i].notes, refused, went_back=went_back),
@@ -323,19 +366,15 @@ class StackedPopulation:
 
 
 def _compare_directions(
-    drifts: npt.NDArray[np.float64], heard: Mapping[int, list[int]]
+    sketches: npt.NDArray[np.float32], heard: Mapping[int, list[int]]
 ) -> Similarities:
-    """Return the corrected cosines of the sketches `drifts` [n, buckets], unit vectors of h, with
-    those that each peer hears; computed once for all that hear each other."""
-    corrected: dict[tuple[int, ...], npt.NDArray[np.float64]] = {}
+    """Return the corrected cosines of the `sketches` of h [n, buckets] with those that each peer
+    hears; computed once for all that hear each other."""
+    table = lru_cache(maxsize=1)(lambda peers: direction_similarities(sketches[[*peers]]))
     found = Similarities()
     for i, own in heard.items():
         place = bisect_left(own, i)
-        there = (*own[:place], i, *own[place:])
-        if there not in corrected:
-            compared = drifts[list(there)]
-            corrected[there] = corrected_cosines(compared @ compared.T)
-        values = np.delete(corrected[there][place], place)
+        values = np.delete(table((*own[:place], i, *own[place:]))[place], place)
         found[i] = dict(zip(own, values.tolist(), strict=True))
     return found
 
@@ -378,6 +417,10 @@ class _DeviceLearner:
             return self._engine.fit_alone(self._i, model, t)
         self._t = t
         return self._engine.trained_by(self._i)
+
+    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
+        """Return `model` [e], trained with the proximal term towards `anchor` [e]."""
+        return self._engine.fit_alone(self._i, model, t, anchor)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return F_i of each model."""

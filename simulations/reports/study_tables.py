@@ -53,6 +53,8 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
             human_bytes(line.bytes_moved),
             f"{line.seconds:.1f}",
         )
+    options = dict.fromkeys(f"{line.variant}: {line.options}" for line in lines if line.options)
+    table.caption, table.caption_justify = "\n".join(options) or None, "left"
     return table
 
 
@@ -65,10 +67,10 @@ def write_csv(lines: Sequence[Line], path: Path) -> Path:
     """Write the lines of a study as CSV, figures at full precision, and return `path`."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerow([*lines[0].labels, "method", *lines[0].figures])
+    writer.writerow([*lines[0].labels, "method", *lines[0].figures, "options"])
     for line in lines:
         figures = ["" if value is None else value for value in line.figures.values()]
-        writer.writerow([*line.labels.values(), line.variant, *figures])
+        writer.writerow([*line.labels.values(), line.variant, *figures, line.options])
     write_atomically(path, text.getvalue())
     return path
 

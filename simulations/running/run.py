@@ -228,8 +228,8 @@ class PopulationRounds(Protocol):
         ...
 
     @property
-    def models(self) -> Models:
-        """Every peer's model w_i^t [e]."""
+    def exported(self) -> Models:
+        """The model [e] that each peer evaluates and exports."""
         ...
 
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
@@ -321,17 +321,22 @@ class PopulationMaker:
             "loss_samples": plan.matching.loss_samples,
             "sketch_buckets": plan.matching.sketch_buckets or plan.traits.sketch_buckets,
             "outer_momentum": plan.outer_momentum,
+            "ema": plan.ema,
+            "proximal": plan.proximal or None,
         }
         # What is held out for a gate is not trained on; a method's own gate spares small peers.
         own_gate = plan.defence.gate is None and plan.gated
+        special = own_gate or plan.traits.validates or plan.proximal
+        holds_out = plan.gated or plan.traits.validates
         gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})
         common = plan.model_copy(
             update={
-                # One method stands for all without a gate of their own.
-                "method": plan.method if own_gate else "random",
+                # One method stands for all that train in the usual way.
+                "method": plan.method if special else "random",
                 "rounds": 1,
-                "defence": DefencePlan.model_validate(gate) if plan.gated else UNDEFENDED,
+                "defence": DefencePlan.model_validate(gate) if holds_out else UNDEFENDED,
                 "matching": MatchingPlan.model_validate(matching),
+                "network": plan.network.model_copy(update={"quantisation": plan.quantisation}),
                 "central": CentralPlan(),
                 "cfl": CflPlan(),
             }
@@ -402,13 +407,13 @@ def run_population(
         if plan.traits.sends_updates:
             _keep_tree(population, out)
         if wants_models(plan, models):
-            for i, model in enumerate(population.models):
+            for i, model in enumerate(population.exported):
                 writer.write_model(i, population.manifest.unflatten(model))
         extra: dict[str, Any] = {**_traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
         if threat is not None:
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
-            extra |= _harm(plan, threat, population.models, compute)
+            extra |= _harm(plan, threat, population.exported, compute)
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
 
 

@@ -170,6 +170,7 @@ class Line:
     their own accuracy with `local`; `far_below_local`: largest number that are by more than
     FAR_BELOW. `perplexity`: of text only. `bytes_moved`, `seconds`: of a run. With attackers, all
     are of honest peers; `backdoor`: its success; `chosen`: share of attackers among neighbours.
+    `options`: the keys that were on (`Plan.options`), as KEY=VALUE with spaces between them.
     """
 
     labels: Mapping[str, str]
@@ -192,11 +193,12 @@ class Line:
     precision_sd: float | None = None
     recall_sd: float | None = None
     perplexity_sd: float | None = None
+    options: str = ""
 
     @property
     def figures(self) -> dict[str, float | int | None]:
         """The figures by name, in the order of a table's columns."""
-        skipped = ("labels", "variant", "runs")
+        skipped = ("labels", "variant", "runs", "options")
         return {name: value for name, value in vars(self).items() if name not in skipped}
 
 
@@ -335,6 +337,7 @@ def line_of(
         precision_sd=_sd(summaries, "precision"),
         recall_sd=_sd(summaries, "recall"),
         perplexity_sd=_sd(summaries, "perplexity"),
+        options=" ".join(f"{key}={on}" for key, on in summaries[0].get("options", {}).items()),
     )
 
 

@@ -39,6 +39,8 @@ def test_equal_runs_have_equal_digests_and_others_not() -> None:
         assert same.digest == usual.digest
     for other in (
         plan("kith", defence={"gate": False}),
+        plan("kith", network={"quantisation": 0}),
+        plan("kith", matching={"ema": 0.5}),
         plan("kith", defence={"gate_ratio": 1.05}),
         plan("kith", matching={"merge": "none"}),
         plan("kith", matching={"merge_rounds": 2}),
@@ -68,7 +70,10 @@ def test_only_a_gate_that_was_asked_for_refuses_small_peers() -> None:
 @pytest.mark.parametrize("samples", [3, 8])
 def test_peers_too_small_to_judge_take_part_without_a_gate(samples: int) -> None:
     small = plan(
-        "kith", partition={"train_per_peer": samples, "test_per_peer": 20}, training={"batch": 4}
+        "kith",
+        partition={"train_per_peer": samples, "test_per_peer": 20},
+        training={"batch": 4},
+        network={"quantisation": 0},
     )
     reference = ReferencePopulation(small, "kith")
     expected = list(reference.run())

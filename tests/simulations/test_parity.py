@@ -24,6 +24,7 @@ from peer.plan import PrivacyPlan
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.reference import ReferencePopulation, Row, make_learners
 from simulations.populations.stacked import StackedPopulation
+from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.learners_training import LearnersLearning
@@ -66,6 +67,8 @@ def check(plan: Plan, state: Path, model: str | None = None) -> None:
         assert [row.notes for row in metrics] == [row["notes"] for row in own]
         np.testing.assert_array_equal(result.model, models[result.index])
     check_virtual(plan, results, model)
+    if plan.quantisation:
+        return  # in stacks other roundings move single values by a whole step, and change the bytes
     rows, models = simulated(plan, model, exact=False)
     for result in results:
         check_choices(result.state, rows[result.index])
@@ -106,7 +109,7 @@ def simulated(
     with StackedPopulation(plan, plan.method, model=model, exact=exact, workers=0) as laboratory:
         rounds = list(laboratory.run())
         assert laboratory.engine.stacked != exact
-        return [list(own) for own in zip(*rounds, strict=True)], laboratory.models.copy()
+        return [list(own) for own in zip(*rounds, strict=True)], laboratory.exported.copy()
 
 
 def check_choices(state: Path, rows: list[Row]) -> None:
@@ -119,7 +122,7 @@ def check_choices(state: Path, rows: list[Row]) -> None:
     assert received == list(accumulate(row["payload_received"] for row in rows))
 
 
-@pytest.mark.parametrize("method", ["panm-grad", "random"])
+@pytest.mark.parametrize("method", ["panm-grad", "random", "kith"])
 def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: str) -> None:
     pytest.importorskip("opacus", reason="Opacus is not installed")
     plan = eight(method).model_copy(
@@ -162,6 +165,23 @@ def test_running_statistics_are_averaged_or_stay_everywhere(
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "kith"])
 def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: str) -> None:
     check(eight(method), tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("method", "changes"),
+    [
+        ("fedfomo", {"matching.ema": 0.7}),
+        ("ditto", {}),
+        ("panm-grad", {"matching.evidence": "exact", "network.quantisation": 2}),
+        ("kith", {"network.quantisation": 0, "rounds": 10}),
+        pytest.param("dpfl", {}, marks=pytest.mark.slow),
+        pytest.param("panm-loss", {"network.quantisation": 2}, marks=pytest.mark.slow),
+    ],
+)
+def test_weighed_personal_and_quantised_models_are_the_same_everywhere(
+    tmp_path: Path, method: str, changes: dict[str, Any]
+) -> None:
+    check(changed(eight(method), {"rounds": 4, **changes}), tmp_path)
 
 
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from peer.learning.budget import spent_by
-from peer.learning.learner import Learner, Vector, local_state, restore
+from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from simulations.scenarios.virtual.deferred_training import Judgement, Training
 
 
@@ -31,8 +31,10 @@ class LearnersLearning:
         for own in trainings:
             own.after = self.fit(own.index, own.before, own.t)
 
-    def fit(self, i: int, model: Vector, t: int) -> Vector:
+    def fit(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
         """What the learner of peer i makes of it."""
+        if anchor is not None:
+            return proximal(self._learners[i]).fit_near(model, anchor, t)
         return self._learners[i].fit(model, t)
 
     def epsilon(self, i: int) -> float | None:

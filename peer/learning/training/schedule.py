@@ -43,8 +43,9 @@ def held_out(plan: Plan, index: int, samples: int) -> Indices:
     by, and refuses everybody for ever. Held out for good, they tell it when it falls behind.
     """
     count = plan.held_out(samples)
-    rng = generator(plan.seed, Purpose.HELD_OUT, index=index)
-    return rng.choice(samples, size=count, replace=False) if count else np.empty(0, dtype=np.int64)
+    if not count:
+        return np.empty(0, dtype=np.int64)
+    return generator(plan.seed, Purpose.HELD_OUT, index=index).choice(samples, count, replace=False)
 
 
 def batches(order: Indices, size: int, *, fewest: int = 1) -> list[Indices]:

@@ -111,6 +111,14 @@ class TorchLearner:
 
         [choice] Momentum starts at zero every round: what was averaged in has no velocity.
         """
+        return self._fit(model, t, None)
+
+    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
+        """Return what `fit` does with the plan's proximal term towards `anchor` [e]."""
+        near = torch.tensor(anchor[: self.manifest.trainable], device=self._device)
+        return self._fit(model, t, near)
+
+    def _fit(self, model: Vector, t: int, anchor: torch.Tensor | None) -> Vector:
         if self._private is not None and not self._private.begin(t, self._budget):
             return model.copy()
         self._begin(t)
@@ -119,7 +127,7 @@ class TorchLearner:
         lr = learning_rate(self._plan, t)
         with self._seeded(t), self._flat.momentum():
             for batch in self._batches(t):
-                self._step(torch.from_numpy(batch).to(self._device), lr)
+                self._step(torch.from_numpy(batch).to(self._device), lr, anchor)
         return self._flat.vector()
 
     def local_state(self) -> LocalState:
@@ -189,7 +197,7 @@ class TorchLearner:
         self._flat.load(model)
         return self._module.eval()
 
-    def _step(self, batch: torch.Tensor, lr: float) -> None:
+    def _step(self, batch: torch.Tensor, lr: float, anchor: torch.Tensor | None) -> None:
         """One step of torch.optim.SGD: v <- mu v + (g + lambda w); w <- w - lr v.
 
         The parameters' gradients *are* views of v: the backward pass adds g to mu v by itself.
@@ -207,6 +215,8 @@ class TorchLearner:
         with torch.no_grad():
             if training.weight_decay:
                 flat.velocity.add_(flat.trained, alpha=training.weight_decay)
+            if anchor is not None:
+                flat.velocity.add_(flat.trained - anchor, alpha=self._plan.proximal)
             flat.trained.add_(flat.velocity, alpha=-lr)
 
     @contextmanager

@@ -60,6 +60,8 @@ class SignedPurpose(StrEnum):
     """The index that the signer claims."""
     METRICS = "metrics"
     """How the signer's training goes."""
+    ENTRY = "entry"
+    """The signer's sketch of a round, in the directory."""
     PLAN = "plan"
     """The plan of the federation whose root the signer is."""
 

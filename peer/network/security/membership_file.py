@@ -252,8 +252,7 @@ class Credentials:
 
     def introduction(self, server: bytes) -> str:
         """Return how this peer introduces itself to whoever listens by a CURVE key."""
-        signed = self.key.sign(SignedPurpose.CONNECTION, self._of_federation(server))
-        return signed.public_key.hex() + signed.signature.hex()
+        return self._proof(SignedPurpose.CONNECTION, server)
 
     def admit(self, client: bytes) -> str | None:
         """Return the User-Id of connections by a CURVE key; None where they are refused."""
@@ -305,8 +304,7 @@ class Credentials:
 
     def sign(self, record: PeerRecord) -> PeerRecord:
         """Return this peer's own record, signed."""
-        signed = self.key.sign(SignedPurpose.RECORD, self._of_federation(_said(record)))
-        proof = signed.public_key.hex() + signed.signature.hex()
+        proof = self._proof(SignedPurpose.RECORD, _said(record))
         return record.model_copy(update={"proof": proof})
 
     def objection(self, record: PeerRecord) -> str:
@@ -319,18 +317,35 @@ class Credentials:
         """Return whether a record, a member's or not, is signed by the peer that it is about."""
         if record in self._genuine:
             return True
-        key, signature = bytes.fromhex(record.proof[:64]), bytes.fromhex(record.proof[64:])
-        try:
-            signed = Signed(self._of_federation(_said(record)), key, signature)
-            signed.verify(SignedPurpose.RECORD)
-        except ProtocolError:
-            return False
-        if signed.signer != record.peer:
+        if self._signer(SignedPurpose.RECORD, _said(record), record.proof) != record.peer:
             return False
         if len(self._genuine) >= _REMEMBERED:
             self._genuine.clear()
         self._genuine[record] = None
         return True
+
+    # Entries of the directory.
+
+    def sign_entry(self, statement: bytes) -> str:
+        """Return the proof that this peer has published an entry."""
+        return self._proof(SignedPurpose.ENTRY, statement)
+
+    def signer_of_entry(self, statement: bytes, proof: str) -> str | None:
+        """Return the id of the peer that has signed an entry; None when the proof is wrong."""
+        return self._signer(SignedPurpose.ENTRY, statement, proof)
+
+    def _proof(self, purpose: SignedPurpose, payload: bytes) -> str:
+        signed = self.key.sign(purpose, self._of_federation(payload))
+        return signed.public_key.hex() + signed.signature.hex()
+
+    def _signer(self, purpose: SignedPurpose, payload: bytes, proof: str) -> str | None:
+        key, signature = bytes.fromhex(proof[:64]), bytes.fromhex(proof[64:])
+        signed = Signed(self._of_federation(payload), key, signature)
+        try:
+            signed.verify(purpose)
+        except ProtocolError:
+            return None
+        return signed.signer
 
     def _of_federation(self, payload: bytes) -> bytes:
         """Return what is signed so that it holds in this federation alone."""

@@ -13,6 +13,7 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import closing, nullcontext, suppress
 from dataclasses import asdict
@@ -33,6 +34,7 @@ from peer.learning.learner import (
     Scores,
     Vector,
     local_state,
+    proximal,
     restore,
 )
 from peer.learning.local_import import import_module
@@ -148,8 +150,15 @@ class ScriptedLearner:
                 state = self.local_state()
                 self._learner = self._make()
                 self.restore(state)
+        return self._at_device_speed(lambda: self._learner.fit(model, t), t)
+
+    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
+        """Return the personal model [e] when the device would have it."""
+        return self._at_device_speed(lambda: proximal(self._learner).fit_near(model, anchor, t), t)
+
+    def _at_device_speed(self, train: Callable[[], Vector], t: int) -> Vector:
         began = time.monotonic()
-        after = self._learner.fit(model, t)
+        after = train()
         seconds, samples = time.monotonic() - began, self._plan.training.epochs * self.samples
         self._begin = Begin(t=t, samples=samples, seconds=seconds)
         assert self._line.go is not None
@@ -205,6 +214,7 @@ async def act(scenario: Scenario, settings: PeerSettings, aspects: frozenset[Asp
             quorum=1 + len(neighbours - scenario.absent),
             shaper=links,
             forge=forge,
+            degrees=scenario.degrees(index),
         ),
     )
     try:

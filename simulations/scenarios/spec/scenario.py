@@ -117,6 +117,12 @@ class Scenario(SpecTable):
             for attack in sorted(attacks[i], key=str)
         ]
 
+    def degrees(self, index: int) -> dict[int, int] | None:
+        """Return the degree of each neighbour of a peer; None in the complete topology."""
+        if self.topology.kind == "complete":
+            return None
+        return {j: len(self.graph[j]) for j in self.graph[index]}
+
     def conditions(self) -> Conditions:
         """Return what every link is like at the beginning."""
         devices, centre = self.devices, self.coordinator

@@ -18,7 +18,7 @@ from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.matching.sketch import CountSketch
 from peer.plan import Plan
-from peer.rounds.rules import SKETCH_PRECISION, sketches, train
+from peer.rounds.rules import SKETCH_PRECISION, quantised, sketches, train
 from simulations.engine.pool import Engine
 from simulations.engine.shares import Holding
 from simulations.populations.reference import arrive
@@ -34,6 +34,7 @@ class Training:
 
     `own` [e] is the last model that the peer trained itself, None with a coordinator: where it was
     gone back to, it is `before`. `epsilon` is what the peer has spent with this training.
+    `size`: the bytes of w^{t-1/2}, if it is quantised.
     """
 
     index: int
@@ -45,6 +46,7 @@ class Training:
     diverged: bool = False
     went_back: bool = False
     epsilon: float | None = None
+    size: int | None = None
 
 
 @dataclass(eq=False)
@@ -81,8 +83,8 @@ class DeferredTraining(Protocol):
         """Fill in what the trainings, of distinct peers, lead to."""
         ...
 
-    def fit(self, i: int, model: Vector, t: int) -> Vector:
-        """Return what peer i makes of `model` [e] in round t."""
+    def fit(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
+        """Return what peer i makes of `model` [e] in round t, near `anchor` [e] if there is one."""
         ...
 
     def epsilon(self, i: int) -> float | None:
@@ -132,7 +134,8 @@ class EngineLearning:
         evidence = Evidence.NONE
         if not plan.traits.is_central:
             evidence = create_matcher(plan.method, MatcherSettings.from_plan(plan, 0)).evidence
-        self._sketched = sketches(plan, evidence)
+        # Quantisation comes after the training, and changes the sketches.
+        self._sketched = sketches(plan, evidence) and not plan.quantisation
         self.manifest = self._engine.manifest
         self.initial = self._engine.initial.copy()
 
@@ -159,9 +162,9 @@ class EngineLearning:
                 g, h = engine.sketches[own.index].copy()
                 own.sketches = GradientEvidence(g, h)
 
-    def fit(self, i: int, model: Vector, t: int) -> Vector:
+    def fit(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
         """By whoever has the data of peer i."""
-        return self._engine.fit_alone(i, model, t)
+        return self._engine.fit_alone(i, model, t, anchor)
 
     def epsilon(self, i: int) -> float | None:
         """As the engine has it."""
@@ -170,7 +173,7 @@ class EngineLearning:
     def judge(self, judgements: Sequence[Judgement]) -> None:
         """All together."""
         for own in judgements:
-            self._engine.models[own.index] = own.model
+            self._engine.exported[own.index] = own.model
         scores = self._engine.evaluate([own.index for own in judgements])
         for own in judgements:
             own.scores = scores[own.index]
@@ -248,11 +251,21 @@ class Backlog:
                 self.plan,
                 first=first,
             )
-            training.before, training.after = result.start, result.model
+            training.before = result.start
             training.diverged, training.went_back = result.diverged, result.went_back
             if result.diverged:
                 training.sketches = None
+            training.after, training.size = self.as_sent(training, result.model)
         training.epsilon = self.learning.epsilon(i)
+
+    def as_sent(self, training: Training, model: Vector) -> tuple[Vector, int | None]:
+        """Return a model [e] that comes of a training as it is sent, and its bytes if quantised."""
+        if not self.plan.quantisation:
+            return model, None
+        initial = self.learning.initial[: self.learning.manifest.trainable]
+        i, t, before = training.index, training.t, training.before
+        sent = quantised(self.plan, i, t, before=before, model=model, initial=initial)
+        return sent.model, len(sent.encoded)
 
 
 def _distinct(items: Iterable[Item]) -> list[list[Item]]:
@@ -319,12 +332,24 @@ class VirtualSnapshot:
         return self._training
 
     @cached_property
+    def _sent(self) -> tuple[Vector, int | None]:
+        honest, training, plan = self.honest, self.training, self._rules.plan
+        shown = forged(
+            self._attack, plan, self.index, self.t, before=training.before, trained=honest
+        )
+        return (
+            (honest, training.size) if shown is honest else self._backlog.as_sent(training, shown)
+        )
+
+    @property
     def published(self) -> Vector:
         """What the peer gives out as its model [e]."""
-        honest, before = self.honest, self.training.before
-        return forged(
-            self._attack, self._rules.plan, self.index, self.t, before=before, trained=honest
-        )
+        return self._sent[0]
+
+    @property
+    def size(self) -> int | None:
+        """The bytes of that model if it is quantised; only then the training is computed now."""
+        return self._sent[1] if self._rules.plan.quantisation else None
 
     @cached_property
     def model(self) -> Vector | None:

@@ -18,7 +18,6 @@ from peer.learning.learner import Vector
 from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
-from peer.plan import Plan
 from peer.rng import Purpose, generator
 from peer.rounds import rules
 from peer.rounds.exchange import PULLS_AT_ONCE
@@ -58,12 +57,13 @@ class PendingExchange:
 
 class SavedState(NamedTuple):
     """What a peer has on its disk: its last finished round t, w^t [e], the last model that it
-    trained itself [e], w^{t-1} [e], the matcher's state."""
+    trained itself [e], w^{t-1} [e], its personal model [e], the matcher's state."""
 
     t: int
     model: Vector
     own: Vector
     previous: Vector | None
+    personal: Vector | None
     matcher: dict[str, Any]
 
 
@@ -143,7 +143,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                 model=learning.initial,
                 trained_itself=learning.initial,
                 attack=device.attack,
-                matcher=_matcher(plan, i),
+                matcher=_matcher(scenario, i),
             )
             for i, device in enumerate(scenario.devices)
         ]
@@ -289,7 +289,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         assert peer.own is not None
         used = [j for j in peer.settled if j in peer.models and peer.models[j].model is not None]
         others = {j: model for j in used if (model := peer.models[j].model) is not None}
-        mine, models = peer.own, peer.models
+        mine, models, i, t = peer.own, peer.models, peer.index, peer.t
         own, training = mine.honest, mine.training
         trained = rules.Trained(training.before, own, training.diverged, training.went_back)
         trainable = self.learning.manifest.trainable
@@ -297,20 +297,30 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             self.plan,
             trained,
             others,
+            matcher=peer.matcher,
+            index=i,
+            t=t,
             trainable=trainable,
-            samples=lambda j: (mine if j is None else models[j]).samples,
-            judge=lambda models: self.learning.losses(peer.index, models, peer.t, held=True),
-            weights=rules.shares_of(peer.matcher, peer.index),
+            samples=lambda j: (mine if j == i else models[j]).samples,
+            train_losses=lambda vectors: self.learning.losses(i, vectors, t),
+            held_losses=lambda vectors: self.learning.losses(i, vectors, t, held=True),
             step=rules.outer_step(self.plan, peer.t, trained, peer.previous, trainable),
         )
         model = mixed.model
-        peer.previous = training.before if self.plan.outer_momentum else None
+        peer.previous = (
+            training.before if self.plan.outer_momentum and not mixed.took_over else None
+        )
+        peer.personal = rules.personal_model(
+            self.plan, peer.personal, model, lambda v, anchor: self.learning.fit(i, v, t, anchor)
+        )
         peer.model, peer.trained_itself, peer.epsilon = model, own, training.epsilon
         peer.diverged_in = peer.t if training.diverged else peer.diverged_in
         peer.finished = peer.t
         peer.heard, peer.models = {}, {}
         if self._script.restarts:
-            peer.saved = SavedState(peer.t, model, own, peer.previous, peer.matcher.state())
+            peer.saved = SavedState(
+                peer.t, model, own, peer.previous, peer.personal, peer.matcher.state()
+            )
         self._progress.note(peer.index, peer.t)
         notes = rules.notes_of(peer.matcher.notes, mixed.refused, went_back=training.went_back)
         self._record(peer, peer.t, neighbours=mixed.used, bag=peer.matcher.bag, notes=notes)
@@ -390,7 +400,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         if snapshot is None:
             self.wire.tell(exchange.j, exchange.i, self._refused, exchange, lives)
             return
-        size = self._size(exchange.kind)
+        size = self._size(exchange.kind, snapshot)
         server.sent += size
         self.wire.carry(
             exchange.j, exchange.i, size, self._delivered, exchange, snapshot, size, lives
@@ -406,9 +416,10 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             return False
         return server.published < max(1, exchange.t - self._staleness)
 
-    def _size(self, kind: Kind) -> int:
+    def _size(self, kind: Kind, snapshot: VirtualSnapshot) -> int:
         """Return the payload bytes of a reply, as live peers send it."""
-        return self._payload.answer if kind in ("probe", "pull-both") else self._payload.model
+        evidence = self._payload.evidence if kind in ("probe", "pull-both") else 0
+        return evidence if kind == "probe" else evidence + (snapshot.size or self._payload.model)
 
     def _delivered(
         self,
@@ -512,12 +523,12 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
     def start(self, peer: VirtualPeer) -> None:
         if self.world.alive[peer.index]:
             return
-        peer.matcher = _matcher(self.plan, peer.index)
+        peer.matcher = _matcher(self.scenario, peer.index)
         peer.model = peer.trained_itself = self.learning.initial
-        peer.previous = None
+        peer.previous = peer.personal = None
         if peer.saved is not None:
             peer.model, peer.trained_itself = peer.saved.model, peer.saved.own
-            peer.previous = peer.saved.previous
+            peer.previous, peer.personal = peer.saved.previous, peer.saved.personal
             peer.matcher.restore(peer.saved.matcher)
         peer.first = peer.finished + 1
         over = peer.finished >= self.plan.rounds
@@ -579,5 +590,6 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         self._release()
 
 
-def _matcher(plan: Plan, i: int) -> Matcher:
-    return create_matcher(plan.method, MatcherSettings.from_plan(plan, i))
+def _matcher(scenario: Scenario, i: int) -> Matcher:
+    settings = MatcherSettings.from_plan(scenario.plan, i, scenario.degrees(i))
+    return create_matcher(scenario.plan.method, settings)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import pytest
 
-from peer.aggregation.defence import Aggregated, admitted, aggregate, pool, refusals
+from peer.aggregation.defence import admitted, aggregate, gate, pool, refusals
 from peer.aggregation.mean import average
 from peer.errors import UserError
 from peer.learning.build import prepare
@@ -23,6 +24,8 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import DefencePlan, Plan
 from peer.plan_check import check_plan
 from peer.rng import Purpose, generator
+from peer.rounds import rules
+from peer.rounds.rules import Aggregated
 
 
 def vector(*values: float) -> Vector:
@@ -39,8 +42,13 @@ RECEIVED = {3: vector(3, 1), 5: vector(1, 5), 8: vector(-1, 1)}
 
 def mixed(judge: Callable[[list[Vector]], list[float]] = nobody, **keys: Any) -> Aggregated:
     weights = keys.pop("weights", None)
-    defence = DefencePlan.model_validate(keys)
-    return aggregate(defence, OWN, BEFORE, RECEIVED, weights=weights, judge=judge)
+    shares = None if weights is None else dict(zip([0, *RECEIVED], weights, strict=True))
+    matcher: Any = SimpleNamespace(weights=shares)
+    return rules.aggregate(
+        Plan.model_validate({"n": 9, "defence": keys}), rules.Trained(BEFORE, OWN), RECEIVED,
+        matcher=matcher, index=0, t=1, trainable=2, samples=lambda _: 100,
+        train_losses=nobody, held_losses=judge,
+    )  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -101,8 +109,8 @@ def test_rules(keys: dict[str, Any], model: list[float]) -> None:
 
 def test_alone_there_is_nobody_to_judge() -> None:
     keys: dict[str, Any] = {"gate": True, "clip": 1.0, "rule": "trimmed-mean"}
-    made = aggregate(DefencePlan(**keys), OWN, BEFORE, {}, weights=None, judge=nobody)
-    assert made.model.tolist() == OWN.tolist()
+    assert gate(DefencePlan(**keys), OWN, {}, nobody) == []
+    assert aggregate(DefencePlan(**keys), OWN, BEFORE, [], None).tolist() == OWN.tolist()
 
 
 def test_plans_that_contradict_themselves() -> None:

@@ -12,16 +12,20 @@ from hypothesis import strategies as st
 
 from peer.errors import UserError
 from peer.matching.base import Evidence, Matcher, MatcherSettings
-from peer.matching.baselines import DPsgd, Epidemic, OracleMean
-from peer.matching.pfedgraph import PFedGraph
+from peer.matching.baselines import OracleMean
 from peer.matching.registry import create_matcher, method, method_names
+from peer.matching.rivals.dpfl import Dpfl
+from peer.matching.rivals.dpsgd import DPsgd
+from peer.matching.rivals.epidemic import Epidemic
+from peer.matching.rivals.fedfomo import FedFomo
+from peer.matching.rivals.pfedgraph import PFedGraph
 
 NAMES = [
-    "dac", "dpsgd", "epidemic", "fixed", "kith", "local", "oracle", "oracle-mean", "panm-grad",
-    "panm-loss", "pens", "pfedgraph", "random",
+    "dac", "ditto", "dpfl", "dpsgd", "epidemic", "fedfomo", "fixed", "kith", "local", "oracle",
+    "oracle-mean", "panm-grad", "panm-loss", "pens", "pfedgraph", "random",
 ]  # fmt: skip
-FREE = OracleMean | Epidemic | PFedGraph | DPsgd
-"""Methods whose neighbours may be more than k."""
+FREE = OracleMean | Epidemic | PFedGraph | DPsgd | Dpfl | FedFomo
+"""Methods that may pull more than k models."""
 N = 12
 CLUSTERS = tuple(j % 3 for j in range(N))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from itertools import product
 from typing import Any
@@ -10,21 +11,27 @@ import numpy as np
 import pytest
 
 from peer.matching.base import Matcher, MatcherSettings
-from peer.matching.dac import TAU, temperature
-from peer.matching.pfedgraph import LAMBDA, collaboration_weights, project
 from peer.matching.registry import create_matcher
+from peer.matching.rivals.dac import TAU, temperature
+from peer.matching.rivals.pfedgraph import LAMBDA, collaboration_weights, project
 from peer.plan import Plan
 from peer.rounds import rules
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
+from simulations.running.run import changed
 from tests.simulations.engine.test_sharded import LocalShards
+from tests.support.pulled import pulled
 
 SETTINGS = MatcherSettings(index=0, n=6, seed=3, l=3, k=2, t1=2, tau=1, rounds=10)
 
 
 def rng() -> np.random.Generator:
     return np.random.default_rng(0)
+
+
+def shares_of(matcher: Matcher, arrived: list[int]) -> Mapping[int, float] | None:
+    return rules.choose(Plan(n=12), matcher, 0, 1, pulled(dict.fromkeys(arrived, 0.0))).weights
 
 
 def test_the_projection_is_the_nearest_point_of_the_simplex() -> None:
@@ -55,14 +62,14 @@ def test_pfedgraph_leaves_strangers_out() -> None:
     assert peer.candidates(1, [1, 2, 3, 4, 5], rng()) == [1, 2, 3, 4, 5]
     similarities = {1: 0.95, 2: 0.9, 3: -0.9, 4: -0.8, 5: -1.0}
     assert peer.settle(1, [1, 2, 3, 4, 5], similarities, rng()) == [1, 2] == sorted(peer.bag)
-    shares = rules.shares_of(peer, 0)
+    shares = shares_of(peer, [1, 2])
     assert shares is not None
     assert sum(shares.values()) == pytest.approx(1.0)
     assert shares[rules.OWN_WEIGHT] > shares[1] > shares[2]
 
 
 def test_a_method_without_weights_has_no_shares() -> None:
-    assert rules.shares_of(create_matcher("random", SETTINGS), 0) is None
+    assert shares_of(create_matcher("random", SETTINGS), [1]) is None
 
 
 @pytest.mark.parametrize(("merge", "whom"), [("bag", [1, 3, 4]), ("all", [1, 2, 3, 4, 5])])
@@ -113,7 +120,7 @@ def test_the_graph_of_dpsgd_is_symmetric_and_its_weights_keep_the_mean() -> None
     # A neighbour that is away leaves its weight to the peer itself.
     gone = min(peers[0].bag)
     peers[0].settle(2, sorted(everybody - {0, gone}), {}, rng())
-    shares = rules.shares_of(peers[0], 0)
+    shares = shares_of(peers[0], sorted(peers[0].bag - {gone}))
     assert shares is not None
     assert shares[rules.OWN_WEIGHT] == pytest.approx(weights[0, 0] + weights[0, gone])
 
@@ -155,11 +162,15 @@ def make_plan(method: str, **matching: Any) -> Plan:
         make_plan("pfedgraph", merge="all", merge_rounds=1),
         make_plan("epidemic"),
         make_plan("panm-grad", merge="bag", merge_rounds=2, outer_momentum=0.5),
-        make_plan("kith"),
+        changed(make_plan("kith"), {"network.quantisation": 0}),
         make_plan("dpsgd"),
         make_plan("dac"),
+        make_plan("ditto"),
+        make_plan("fedfomo"),
+        make_plan("dpfl"),
+        make_plan("random", ema=0.7),
     ],
-    ids=["pfedgraph", "pfedgraph-merged", "epidemic", "panm-grad-merged", "kith", "dpsgd", "dac"],
+    ids=lambda plan: "-".join([plan.method, *plan.options]),
 )
 def test_the_laboratory_and_shards_average_as_the_reference_does(plan: Plan) -> None:
     reference = ReferencePopulation(plan, plan.method)
@@ -175,12 +186,12 @@ def test_the_laboratory_and_shards_average_as_the_reference_does(plan: Plan) -> 
                 assert [[row["neighbours"] for row in own] for own in rows] == [
                     [row["neighbours"] for row in own] for own in expected
                 ]
-                models = np.stack(list(population.models))
+                models = np.stack(list(population.exported))
                 if exact:
                     assert rows == expected
-                    assert np.array_equal(models, np.stack(reference.models))
+                    assert np.array_equal(models, np.stack(reference.exported))
                 else:
-                    assert np.allclose(models, np.stack(reference.models), atol=1e-3)
+                    assert np.allclose(models, np.stack(reference.exported), atol=1e-3)
         sharded.close()
 
 

@@ -351,8 +351,8 @@ def test_a_share_of_a_round_includes_what_a_device_is_still_at(
     laboratory = StackedPopulation(pair.plan, "random", engine=pair)
     mix, waits = pair.mix, [0.0]
 
-    def begin(*arguments: Any) -> None:
-        mix(*arguments)
+    def begin(*arguments: Any, **named: Any) -> None:
+        mix(*arguments, **named)
         waits.append(0.5)
 
     monkeypatch.setattr(pair, "mix", begin)

@@ -77,6 +77,22 @@ async def test_fresh_peers_learn_what_they_would_without_keys(
     assert token.get_secret_value() not in said
 
 
+async def test_signed_entries_spread_by_gossip_and_change_no_bit(
+    tmp_path: Path, file: Path
+) -> None:
+    network = PLAN.network.model_copy(update={"probe_timeout": 10.0, "suspicion": 30.0})
+    plan = PLAN.model_copy(update={"method": "kith", "n": 12, "network": network})
+    assert await learn(plan, tmp_path / "keys", file) == await learn(plan, tmp_path / "none", None)
+    gossip, direct = (
+        [row for state in replica_states(tmp_path / name / "peers") for row in read_metrics(state)]
+        for name in ("keys", "none")
+    )
+    assert sum(row.exchanges for row in gossip) < sum(row.exchanges for row in direct)
+    assert sum(row.payload_received for row in gossip) == sum(
+        row.payload_received for row in direct
+    )
+
+
 @pytest.mark.parametrize("informed", [True, False])
 async def test_one_that_is_revoked_ends_or_says_so(
     tmp_path: Path, file: Path, informed: bool, caplog: pytest.LogCaptureFixture

@@ -1,0 +1,1 @@
+"""Methods of other papers, one module each, to compare with. Pure, as all of `peer.matching`."""

@@ -1,0 +1,68 @@
+"""`dpsgd`: one model for all, averaged along the edges of a graph."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+
+import numpy as np
+
+from peer.matching.base import MatcherSettings
+from peer.matching.baselines import Uniform
+from peer.matching.registry import method
+from peer.matching.selection import check_round
+from peer.rng import Purpose, generator
+
+
+@method("dpsgd")
+class DPsgd(Uniform):
+    """Averages with its neighbours on a fixed graph, by Metropolis weights.
+
+    X. Lian, C. Zhang, H. Zhang, C. Hsieh, W. Zhang, J. Liu, "Can decentralized algorithms
+    outperform centralized algorithms?", NeurIPS 2017; weights: L. Xiao, S. Boyd, S. Kim,
+    "Distributed average consensus with least-mean-square deviation", 2007. The graph is the
+    scenario's. [choice] Where all peers reach each other, it is drawn once, of degree about k. A
+    neighbour that is known to be absent leaves its weight to the peer itself.
+    """
+
+    def __init__(self, settings: MatcherSettings) -> None:
+        super().__init__(settings)
+        degrees = settings.degrees
+        if degrees is None:
+            graph = _graph(settings.n, settings.k, settings.seed)
+            degrees = {j: len(graph[j]) for j in graph[settings.index]}
+        self._shares = {j: 1 / (1 + max(len(degrees), degree)) for j, degree in degrees.items()}
+        self.pool = sorted(degrees)
+        self.weights: Mapping[int, float] | None = None
+
+    def settle(
+        self,
+        t: int,
+        known: Sequence[int],
+        similarities: Mapping[int, float],
+        rng: np.random.Generator,  # noqa: ARG002
+    ) -> list[int]:
+        """Return all known neighbours."""
+        check_round(self._settings, t, known, similarities)
+        here = [*self._here(known)]
+        shares = {j: self._shares[j] for j in here}
+        self.weights = {self._settings.index: 1 - sum(shares.values()), **shares}
+        return here
+
+
+@lru_cache(maxsize=2)
+def _graph(n: int, k: int, seed: int) -> list[frozenset[int]]:
+    """Return each peer's neighbours on a connected random graph: at least 2, about k.
+
+    Every two of the k are a ring in random order; an odd one is a random pairing.
+    """
+    rng = generator(seed, Purpose.TOPOLOGY)
+    found: list[set[int]] = [set() for _ in range(n)]
+    for ring in range(max(1, (k + 1) // 2)):
+        order = rng.permutation(n).tolist()
+        pairing = 0 < 2 * ring == k - 1
+        for place in range(0, n, 2 if pairing else 1):
+            i, j = order[place], order[(place + 1) % n]
+            found[i].add(j)
+            found[j].add(i)
+    return [frozenset(own - {i}) for i, own in enumerate(found)]

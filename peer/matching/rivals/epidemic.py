@@ -1,0 +1,48 @@
+"""`epidemic`: one model for all, pushed to random peers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
+
+import numpy as np
+
+from peer.matching.baselines import Random
+from peer.matching.indices import others
+from peer.matching.registry import method
+from peer.matching.selection import check_round, draw
+from peer.rng import Purpose, generator
+
+
+@method("epidemic")
+class Epidemic(Random):
+    """Everybody pushes its model to k random others; a peer averages with all that reach it.
+
+    M. de Vos, S. Farhadkhani, R. Guerraoui, A. Kermarrec, R. Pires, R. Sharma, "Epidemic learning:
+    boosting decentralized learning with randomized communication", NeurIPS 2023, EL-Local.
+    [choice] The draws follow from (seed, sender, round), so that a peer knows who pushes to it, and
+    pulls: nobody sends what is not wanted. N_i^t may be empty, and has k members on average.
+    """
+
+    def settle(
+        self,
+        t: int,
+        known: Sequence[int],
+        similarities: Mapping[int, float],
+        rng: np.random.Generator,  # noqa: ARG002
+    ) -> list[int]:
+        """Return those whose push of round t reaches this peer."""
+        s = self._settings
+        check_round(s, t, known, similarities)
+        pushes = _pushes(s.n, s.k, s.seed, t)
+        self._neighbours = [j for j in known if s.index in pushes[j]]
+        return self._neighbours.copy()
+
+
+@lru_cache(maxsize=2)
+def _pushes(n: int, k: int, seed: int, t: int) -> list[frozenset[int]]:
+    """Return to whom each peer pushes in round t: one table for all peers of a process."""
+    return [
+        frozenset(draw(others(n, j), k, generator(seed, Purpose.PUSHES, index=j, t=t)))
+        for j in range(n)
+    ]
