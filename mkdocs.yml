@@ -61,6 +61,7 @@ nav:
   - Home: README.md
   - Tutorial: tutorial.md
   - Algorithms: algorithms.md
+  - kith: kith.md
   - Researcher:
       - The laboratory: laboratory.md
       - Plans: plans.md

@@ -89,12 +89,12 @@ class MatchingPlan(_Table):
         description="beta, the share of a model's last change that is added to the next average; "
         "as the method has it if not given",
     )
-    ema: float = Field(
-        default=0.0,
+    ema: float | None = Field(
+        default=None,
         ge=0,
         lt=1,
         description="peers evaluate and export a moving average of their models over the rounds, "
-        "in which the past has this weight; 0: the last model",
+        "in which the past has this weight; the last model if not given",
     )
     proximal: float | None = Field(
         default=None,
@@ -295,7 +295,12 @@ class DefencePlan(_Table):
     @property
     def enabled(self) -> bool:
         """Whether models are mixed in any other way than by their mean."""
-        return bool(self.gate) or self.clip is not None or self.rule != "mean"
+        return bool(self.gate) or self.is_robust
+
+    @property
+    def is_robust(self) -> bool:
+        """Whether clipping or a rule bounds the influence of a single model."""
+        return self.clip is not None or self.rule != "mean"
 
     def gate_numbers(self, usual: Gate = USUAL_GATE) -> Gate:
         """Return the numbers of the gate, those of `usual` where they are not given."""
@@ -604,7 +609,7 @@ class Plan(_Table):
     @property
     def ema(self) -> float:
         """Weight of the past in the moving average of a peer's models, 0 where there is none."""
-        return self.matching.ema if self._gossip_reads("matching.ema") else 0.0
+        return (self.matching.ema or 0.0) if self._gossip_reads("matching.ema") else 0.0
 
     @property
     def proximal(self) -> float:

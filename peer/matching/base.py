@@ -44,6 +44,7 @@ class MatcherSettings:
         clusters: true cluster of every index (length n), for `oracle` only; None where they are not
             known.
         private: whether the plan has differential privacy, which losses would circumvent.
+        robust: whether the plan bounds the influence of one model, so that none is taken over.
         rounds: T. merge, merge_rounds: whom to average with in the last rounds, and how many
             those are (`peer.matching.merging`).
         degrees: the degree of each neighbour on a scenario's graph; None where all peers reach
@@ -59,6 +60,7 @@ class MatcherSettings:
     tau: int
     clusters: tuple[int, ...] | None = None
     private: bool = False
+    robust: bool = False
     rounds: int = 0
     merge: str | None = None
     merge_rounds: int = 0
@@ -77,6 +79,7 @@ class MatcherSettings:
             tau=plan.matching.tau,
             clusters=tuple(map(plan.cluster_of, range(plan.n))) if plan.knows_clusters else None,
             private=plan.privacy.enabled,
+            robust=plan.defence.is_robust,
             rounds=plan.rounds,
             merge=plan.merge,
             merge_rounds=plan.matching.merge_rounds,
@@ -158,7 +161,7 @@ class Choice(NamedTuple):
     """The accepted peers to average with, sorted, and their `weights` as a `Matcher` has them.
 
     `take_over`: the peer drops its own model and its momentum, and goes on from the model of its
-    one neighbour.
+    one neighbour. With clipping or a robust rule in the plan, it averages with that one instead.
     """
 
     neighbours: list[int]

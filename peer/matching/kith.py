@@ -106,7 +106,8 @@ class Kith:
         if t == self._settings.rounds and counts.unserved > max(1, OFTEN * t):
             return []
         pulled = draw(members, self._settings.k, rng)
-        if 0 < counts.alarms <= SEARCHES or counts.alarms.bit_count() == 1:
+        searches = 0 < counts.alarms <= SEARCHES or counts.alarms.bit_count() == 1
+        if searches and not self._settings.robust:
             pulled += draw(Without(known, members), self._settings.l, rng)
         return sorted(pulled)
 

@@ -27,11 +27,15 @@ FEW = 3
 
 class Entry(NamedTuple):
     """A peer's sketch of a round (`peer.matching.sketch.shorten`), and the proof that the peer has
-    signed it: public key and signature in hexadecimal digits, empty without keys."""
+    signed it: public key and signature in hexadecimal digits, empty without keys.
+
+    `relayed`: it came from another peer, which may have kept it from an earlier run.
+    """
 
     round: int
     sketch: bytes
     proof: str = ""
+    relayed: bool = False
 
     def signed(self, plan: str, credentials: Credentials | None) -> Entry:
         """Return the entry with this peer's proof for a plan's digest, where there are keys."""
@@ -74,9 +78,10 @@ def read_entries(
     sketches, count = b"".join(chunks), len(reply.owners)
     if (len(sketches), len(reply.proofs), len({*reply.owners})) != (count * size, count, count):
         raise ProtocolError("not one sketch and one proof for each owner")
+    parts = (sketches[start : start + size] for start in range(0, len(sketches), size))
     return {
-        j: Entry(reply.round, sketches[place * size : (place + 1) * size], reply.proofs[place])
-        for place, j in enumerate(reply.owners)
+        j: Entry(reply.round, sketch, proof, relayed=j != asked[0])
+        for j, sketch, proof in zip(reply.owners, parts, reply.proofs, strict=True)
     }
 
 

@@ -71,17 +71,19 @@ class Probed:
     """The answer to a probe: the sketches of g and h, [buckets] each, and the snapshot's round.
 
     `short`: it is an entry of the directory, which has a rounded sketch of h and none of g.
+    `relayed`: another peer has passed it on.
     """
 
     sketches: GradientEvidence
     round: int
     short: bool = False
+    relayed: bool = False
 
     @classmethod
     def of(cls, entry: Entry) -> Probed:
         """Return what an entry of the directory tells."""
         h = expand(np.frombuffer(entry.sketch, np.int8))
-        return cls(GradientEvidence(h[:0], h), entry.round, short=True)
+        return cls(GradientEvidence(h[:0], h), entry.round, short=True, relayed=entry.relayed)
 
 
 @dataclass(frozen=True)
@@ -279,6 +281,8 @@ class SnapshotExchange:
             reply, chunks = await self._ask(index, "data", request, size * (1 + len(more)))
             entries = read_entries(reply, chunks, [index, *more], size)
             self._check_round(entries[index].round, t)
+            if entries[index].round <= t - rules.slack(self._plan.network):
+                entries = {index: entries[index]}  # a slow peer does not speak for faster ones
             if self._credentials is None:
                 return entries
             digest = self._plan.digest
@@ -327,11 +331,9 @@ class SnapshotExchange:
             if [reply.model_bytes, reply.gradient_bytes] != expected:
                 raise ProtocolError(f"a model of {reply.model_bytes} bytes, not {expected[0]}")
             self._check_round(reply.round, t, newest=newest)
-            if probed is not None and reply.round < probed.round:
-                raise ProtocolError(f"a model of round {reply.round}, older than its sketch")
             model, g = await self._decoded(reply, chunks)
-            if probed is not None and reply.round == probed.round:
-                await self._check_sketch(model, probed)
+            if probed is not None:
+                await self._check_evidence(index, model, reply.round, probed)
             return Received(model, g, reply.samples, reply.round)
 
         return await self._persist(index, "pull", ask, newest=newest)
@@ -535,6 +537,25 @@ class SnapshotExchange:
             latest = wanted if self._staleness == 0 else got
             if not wanted - self._staleness <= got <= latest:
                 raise ProtocolError(f"a snapshot of round {got}, not {wanted}")
+
+    async def _check_evidence(self, index: int, model: Vector, t: int, probed: Probed) -> None:
+        """Raise ProtocolError when a peer's model [e] of round t does not fit its evidence.
+
+        Nobody is blamed for a relayed entry: the peer itself is asked again, and its answer counts.
+        """
+        try:
+            if t < probed.round:
+                raise ProtocolError(f"a model of round {t}, older than its sketch")
+            if t == probed.round:
+                await self._check_sketch(model, probed)
+        except ProtocolError:
+            if not probed.relayed:
+                raise
+            entry = (await self._look_up(index, t, []) or {}).get(index)
+            if entry is None:
+                raise RefusedError(Reason.GONE, "its entry of the directory") from None
+            if entry.round == t:
+                await self._check_sketch(model, Probed.of(entry))
 
     async def _check_sketch(self, model: Vector, probed: Probed) -> None:
         """Raise ForgedError when a pulled model [e] contradicts the sketch of h that came before.

@@ -339,7 +339,7 @@ class GossipRounds:
         self._model = mixed.model
         models.clear()
         if mixed.took_over:
-            self._previous = None
+            self._previous = self._personal = None
         if self.plan.has_personal_model:
             self._personal = await self._in_worker(
                 rules.personal_model, self.plan, self._personal, self._model,

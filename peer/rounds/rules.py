@@ -171,7 +171,7 @@ def choose(plan: Plan, matcher: Matcher, index: int, t: int, pulled: PulledModel
             f"the method {plan.method} chose {neighbours} of the models of {pulled.accepted}",
             "weigh must name accepted peers, and exactly one to take over",
         )
-    if take_over:
+    if take_over and not plan.defence.is_robust:
         return Choice(neighbours, {OWN_WEIGHT: 0.0, neighbours[0]: 1.0}, take_over=True)
     if weights is None:
         return Choice(neighbours)
@@ -244,7 +244,8 @@ def personal_model(
     plan: Plan, last: Vector | None, shared: Vector, fit_near: Callable[[Vector, Vector], Vector]
 ) -> Vector | None:
     """Return the model [e] that a peer evaluates and exports instead of w^t, `shared` [e]; None
-    where the plan has none. `last` [e] is that of the round before, None in a peer's first round.
+    where the plan has none. `last` [e] is that of the round before, None at the start and after
+    the peer has taken over another's model.
 
     With `ema` it is the moving average of the w^t (B. T. Polyak, A. B. Juditsky, 1992). With
     `proximal` it is Ditto's: `fit_near` trains it towards `shared`. If that diverges, it stays.

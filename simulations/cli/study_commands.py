@@ -210,8 +210,9 @@ def paper(
     show: Annotated[bool, typer.Option("--list", help="Say which tables there are.")] = False,
     seeds: Annotated[str | None, typer.Option(help="Seeds, as 0,1,2 or 0-9.")] = None,
     only: Annotated[
-        str, typer.Option(help="Methods and settings to run, as the table names them, by commas.")
-    ] = "",
+        list[str] | None,
+        typer.Option(help="A method or setting to run, as the table names it; repeatable."),
+    ] = None,
     overrides: Overrides = None,
     exact: Exact = False,
     device: OnDevice = ComputeDevice.CPU,
@@ -237,7 +238,7 @@ def paper(
         table,
         out or Path("runs") / f"paper-{table}{size}",
         full=full,
-        only=[name.strip() for name in only.split(",") if name.strip()],
+        only=only or [],
         seeds=None if seeds is None else parse_seeds(seeds),
         overrides=overrides or [],
         compute=ComputeOptions(False, exact, device.value, precision=precision.value),

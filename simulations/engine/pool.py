@@ -222,9 +222,12 @@ class Engine:
         """Quantise every w_i^{t-1/2} of round t; return their bytes by the plan's index."""
         return {i: size for own in self._crew.everyone("quantise", t) for i, size in own.items()}
 
-    def personalise(self, t: int) -> None:
-        """Compute every peer's `peer.rounds.rules.personal_model` after round t."""
-        self._crew.everyone("personalise", t)
+    def personalise(self, t: int, restarted: Sequence[int]) -> None:
+        """Compute every peer's `peer.rounds.rules.personal_model` after round t.
+
+        That of the peers `restarted`, by the plan's index, begins anew.
+        """
+        self._crew.everyone("personalise", t, restarted)
 
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon in this run, None without privacy."""

@@ -92,9 +92,9 @@ class Shard:
         """Quantise the trained models; return their bytes by peer."""
         return self._engine.quantise(t)
 
-    def personalise(self, t: int) -> None:
+    def personalise(self, t: int, restarted: Sequence[int]) -> None:
         """Compute the personal models after round t."""
-        self._engine.personalise(t)
+        self._engine.personalise(t, restarted)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e]."""

@@ -115,9 +115,9 @@ class ShardedEngine:
         """Quantise every w_i^{t-1/2} of round t; return their bytes by peer."""
         return {i: size for own in self._everyone("quantise", t) for i, size in own.items()}
 
-    def personalise(self, t: int) -> None:
+    def personalise(self, t: int, restarted: Sequence[int]) -> None:
         """Compute every peer's personal model after round t."""
-        self._everyone("personalise", t)
+        self._everyone("personalise", t, restarted)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e] of one peer."""
@@ -298,7 +298,7 @@ def check(plan: Plan) -> None:
             f"{plan.method} has a coordinator, which holds the models of all peers",
             "several nodes share a population of peers among themselves",
         )
-    if plan.defence.rule != "mean" or plan.defence.clip is not None:
+    if plan.defence.is_robust:
         raise UserError(
             "several nodes share a population without a defence, or with the gate alone",
             "leave out defence.rule and defence.clip",

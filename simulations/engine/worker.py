@@ -276,11 +276,12 @@ class Worker:
             sizes[index] = len(sent.encoded)
         return sizes
 
-    def personalise(self, t: int) -> None:
+    def personalise(self, t: int, restarted: Sequence[int]) -> None:
         """Compute the personal models of the worker's peers after round t."""
         personal = self._arena["personal"]
         for i in range(*self._job.peers):
-            last, fit = personal[i] if t > 1 else None, partial(self.fit_alone, i, t=t)
+            anew = t == 1 or self._job.first + i in restarted
+            last, fit = None if anew else personal[i], partial(self.fit_alone, i, t=t)
             personal[i] = rules.personal_model(self._plan, last, self.fetch("models", i), fit)
 
     def epsilon_of(self, i: int) -> float | None:

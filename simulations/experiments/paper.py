@@ -64,6 +64,8 @@ def run_paper(
     study = _study(table, full=full, seeds=seeds, overrides=overrides)
     study = _with_data(_part(study, only), compute, console)
     lines = run_study(study, out, compute=compute, overwrite=overwrite, console=console, ray=ray)
+    if only:
+        out /= "part"  # the files of the whole table stay
     out.mkdir(parents=True, exist_ok=True)
     report = {"iii": _report_purity, "cfl": _report_separation, "rivals": _report_ranks}.get(
         name, _report
@@ -219,6 +221,7 @@ def _report_ranks(
 ) -> None:
     _report(table, study, lines, out, console)
     if all(line.variant != OURS for line in lines):
+        (out / "ranks.csv").unlink(missing_ok=True)
         return
     found = ranks(lines, OURS)
     console.print(ranks_table(found, OURS))

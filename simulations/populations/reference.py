@@ -170,7 +170,7 @@ class ReferencePopulation:
             mixed = self._aggregate(i, training, neighbours, snapshots, step)
             self.models[i] = mixed.model
             if mixed.took_over:
-                self._previous[i] = None
+                self._previous[i] = self._personal[i] = None
             self._personal[i] = rules.personal_model(
                 self.plan, self._personal[i], mixed.model, partial(self._fit_near, i)
             )

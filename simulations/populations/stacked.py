@@ -155,8 +155,6 @@ class StackedPopulation:
         ]
         clock.lap("match")
         self._mix(choices)
-        if self.plan.has_personal_model:
-            self.engine.personalise(self.t)
         clock.lap("aggregate")
         rows = [
             self._row(i, choices[i].neighbours, pulled[i], similarities.get(i, {}))
@@ -327,13 +325,13 @@ class StackedPopulation:
                 {j: min(1.0, defence.clip * lengths[i, i] / max(lengths[i, j], 1e-30)) for j in own}
                 for i, own in enumerate(used)
             ]
-            for i in restarted:
-                clips[i] = {}
         shares = [choice.weights for choice in choices]
         momentum = self.plan.outer_momentum_in(self.t)
         self.engine.mix(
             used, self._weights(), clips, shares, momentum=momentum, restarted=restarted
         )
+        if self.plan.has_personal_model:
+            self.engine.personalise(self.t, restarted)
 
     def _arrives(self, j: int) -> bool:
         """Tell whether others would take the model of peer j: finite, and within the norm limit."""

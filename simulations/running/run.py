@@ -325,7 +325,7 @@ class PopulationMaker:
             "proximal": plan.proximal or None,
         }
         # What is held out for a gate is not trained on; a method's own gate spares small peers.
-        own_gate = plan.defence.gate is None and plan.gated
+        own_gate = plan.traits.gate is not None and plan.gated
         special = own_gate or plan.traits.validates or plan.proximal
         holds_out = plan.gated or plan.traits.validates
         gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})

@@ -11,7 +11,7 @@ from peer.errors import UserError
 from peer.learning.trial import check_samples
 from peer.plan import Plan
 from simulations.populations.reference import ReferencePopulation
-from simulations.running.run import PopulationMaker
+from simulations.running.run import ComputeOptions, PopulationMaker
 
 
 def plan(method: str, **tables: Any) -> Plan:
@@ -83,3 +83,10 @@ def test_peers_too_small_to_judge_take_part_without_a_gate(samples: int) -> None
         assert np.allclose(np.stack([*population.models]), np.stack(reference.models), atol=1e-3)
     for own, other in zip(rows, expected, strict=True):
         assert [row["neighbours"] for row in own] == [row["neighbours"] for row in other]
+
+
+@pytest.mark.parametrize(("method", "gate"), [("kith", True), ("kith", False), ("fedfomo", None)])
+def test_a_shared_engine_holds_out_what_the_plan_does(method: str, gate: bool | None) -> None:
+    own = plan(method, rounds=2, defence={"gate": gate}, partition={"train_per_peer": 60})
+    with PopulationMaker(ComputeOptions(exact=True), workers=0) as maker:
+        assert list(maker.make(own).run()) == list(ReferencePopulation(own, method).run())

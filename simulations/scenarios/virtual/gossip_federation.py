@@ -307,9 +307,9 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             step=rules.outer_step(self.plan, peer.t, trained, peer.previous, trainable),
         )
         model = mixed.model
-        peer.previous = (
-            training.before if self.plan.outer_momentum and not mixed.took_over else None
-        )
+        peer.previous = training.before if self.plan.outer_momentum else None
+        if mixed.took_over:
+            peer.previous = peer.personal = None
         peer.personal = rules.personal_model(
             self.plan, peer.personal, model, lambda v, anchor: self.learning.fit(i, v, t, anchor)
         )

@@ -169,3 +169,9 @@ def test_a_peer_that_was_often_not_served_keeps_its_own_model_at_the_end() -> No
         play(peer, t, {1: 0.3, 2: 0.3}, refused=(1, 2))
         merging.restore(peer.state())
         assert merging.settle(12, KNOWN, {}, rng()) == expected
+
+
+def test_with_a_robust_defence_no_model_is_taken_over() -> None:
+    peer = settled(replace(SETTINGS, robust=True))
+    for t in range(10, 14):
+        assert play(peer, t, {1: 3.0, 2: 3.0, 4: 0.1}) == Choice([1, 2])

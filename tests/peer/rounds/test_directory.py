@@ -36,7 +36,9 @@ async def test_gossip_brings_every_entry_once_in_few_requests(dead: int, most: i
     async def read(i: int) -> None:
         wanted = [j for j in range(100) if j != i]
         entries = await collect(wanted, partial(look_up, i), np.random.default_rng(i), gossip=True)
-        assert [*entries.items()] == [(j, Entry(1, bytes([j]))) for j in living if j != i]
+        assert [(j, own.sketch[0]) for j, own in entries.items()] == [
+            (j, j) for j in living if j != i
+        ]
 
     await asyncio.gather(*map(read, living))
     assert len(requests) / len(living) <= most

@@ -12,7 +12,10 @@ import pytest
 
 from peer.errors import RefusedError
 from peer.matching.base import Evidence
+from peer.matching.sketch import shorten
 from peer.network.messages import (
+    Entries,
+    Lookup,
     Model,
     PeerRecord,
     Reached,
@@ -30,7 +33,8 @@ from peer.network.transport import Transport
 from peer.network.vectors import encode_vector
 from peer.plan import Plan
 from peer.rounds import snapshots as module
-from peer.rounds.exchange import Received, SnapshotExchange
+from peer.rounds.directory import Entry
+from peer.rounds.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.rules import confirmed, typical
 from peer.rounds.snapshots import Snapshot, SnapshotStore
 
@@ -293,3 +297,28 @@ def test_half_of_them_send_nobody_ahead(rounds: list[int], front: int) -> None:
     assert typical(rounds) == front
     # One alone is believed only if there is nobody else.
     assert confirmed(rounds) == (0 if sorted(rounds)[:-1] == [0] else front)
+
+
+@pytest.mark.parametrize(
+    ("relayed", "honest", "offences"),
+    [(True, True, []), (True, False, [Offence.FORGED]), (False, True, [Offence.FORGED])],
+)
+async def test_a_peer_is_blamed_only_for_an_entry_that_it_has_sent_itself(
+    monkeypatch: pytest.MonkeyPatch, relayed: bool, honest: bool, offences: list[Offence]
+) -> None:
+    other, model = Scripted(), INITIAL + np.float32(0.5)
+    exchange = exchange_with(other, 0)
+    _, evidence = exchange.snapshot(4, INITIAL, model, Evidence.GRADIENT)
+    assert evidence is not None
+    right, wrong = (shorten(h).tobytes() for h in (evidence.h, -evidence.h))
+
+    async def request(_: str, asked: object, **__: object) -> tuple[Reply, list[memoryview]]:
+        if isinstance(asked, Lookup):
+            return Entries(round=4, owners=(1,), proofs=("",)), [
+                memoryview(right if honest else wrong)
+            ]
+        return Model(round=4, model_bytes=4 * E, samples=1), [encode_vector(model, "float32")]
+
+    monkeypatch.setattr(other, "request", request)
+    received = await exchange.pull(1, 4, probed=Probed.of(Entry(4, wrong, relayed=relayed)))
+    assert (other.offences, received is None) == (offences, bool(offences))

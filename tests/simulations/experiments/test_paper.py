@@ -261,3 +261,14 @@ def test_pure_are_those_whose_whole_list_is_true() -> None:
     ]  # fmt: skip
     assert share_pure(plan, rows) == {1: 0.5, 2: 0.75}
     assert purity_rows([]) == []
+
+
+def test_a_part_of_a_table_has_files_of_its_own_that_name_the_options(tmp_path: Path) -> None:
+    compute, only = ComputeOptions(reference=True), ["kith", "oracle +", "digits mlp", "rotation"]
+    with pytest.raises(UserError, match="has no kit"):
+        run_paper("rivals", tmp_path, only=["kit"], compute=compute)
+    run_paper("rivals", tmp_path, only=only, overrides=["rounds=1"], compute=compute)
+    lines = (tmp_path / "part" / "table.csv").read_text().splitlines()
+    both = "merge=bag outer_momentum=0.5"
+    assert [line.split(",")[-1] for line in lines] == ["options", both, f"{both} quantisation=4.0"]
+    assert not (tmp_path / "table.csv").exists()

@@ -269,3 +269,10 @@ def test_results_of_other_threats_are_told_apart() -> None:
     assert json.dumps(attack_names())
     with pytest.raises(ValueError, match="already"):
         attack("ipm")(Backdoor)
+
+
+def test_mimics_send_the_models_of_different_honest_peers() -> None:
+    plan, threat = Plan(n=6), Threat("mimic", 0.34)
+    models = [np.full(1, i, np.float32) for i in range(6)]
+    copied = {int(w[0]) for w in threat.forge(plan, 1, models, models).values()}
+    assert len(copied - {*threat.attackers(plan)}) == 2

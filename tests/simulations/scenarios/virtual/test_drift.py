@@ -50,7 +50,7 @@ def test_nobody_moves_in_400_quiet_rounds() -> None:
 
 
 def test_shards_quantise_and_take_over_as_the_reference_does() -> None:
-    plan = changed(PLAN, {"n": 8, "rounds": 12})
+    plan = changed(PLAN, {"n": 8, "rounds": 12, "matching.ema": 0.9})
     engine = ShardedEngine(plan, LocalShards(plan, (0, 3, 8), exact=True), exact=True)
     both = ReferencePopulation(plan, "kith"), StackedPopulation(plan, "kith", engine=engine)
     rows = []
@@ -61,6 +61,7 @@ def test_shards_quantise_and_take_over_as_the_reference_does() -> None:
         misled.restore(misled.state() | {"likeness": [[0, 1.0]], "alarms": 1, "quiet": 9})
         rows.append(list(population.run()))
     assert rows[0][0][5]["notes"]["took_over"] == 1
+    assert rows[0][0][5]["loss"] < 0.7 * rows[0][0][1]["loss"]  # its average began anew
     assert rows[0] == rows[1]
-    np.testing.assert_array_equal(both[0].models, both[1].models)
+    np.testing.assert_array_equal(both[0].exported, both[1].exported)
     engine.close()
