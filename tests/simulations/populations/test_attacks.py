@@ -169,7 +169,8 @@ def test_evidence_agrees_with_the_model_that_is_sent_unless_g_is_feigned() -> No
         )
         population.t = 1
         trained = [learner.fit(population.initial, 1) for learner in learners]
-        snapshots = _Snapshots(population, trained)
+        forged = Threat("sign-flip").forge(plan, 1, population.models, trained)
+        snapshots = _Snapshots(population, trained, forged)
         i = min(Threat("sign-flip").attackers(plan))
         honest = trained[i] - population.initial
         told, seen = snapshots.evidence(i), snapshots.model(i)
