@@ -23,7 +23,7 @@ _COPY = 0.1
 """[choice] A vector is a copy if 1 - cos is below this share of that of the usual nearest pair."""
 _COMPARABLE = 1.5
 """[choice] Peers have trained about as much if their ||h|| differ by this factor at most."""
-_DEVIATIONS, _SHARE = 6.0, 0.1
+_DEVIATIONS, _SHARE = 6.0, 0.2
 """[choice] An outlier is so many median absolute deviations and this share off the median."""
 
 

@@ -175,3 +175,7 @@ def test_with_a_robust_defence_no_model_is_taken_over() -> None:
     peer = settled(replace(SETTINGS, robust=True))
     for t in range(10, 14):
         assert play(peer, t, {1: 3.0, 2: 3.0, 4: 0.1}) == Choice([1, 2])
+
+
+def test_a_member_with_somewhat_more_noise_is_not_taken_for_a_lone_peer() -> None:
+    assert corrected(ways([0] * 10, [0.72] + [0.87] * 9, between=0.0)).min() > ENTER
