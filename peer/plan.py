@@ -15,9 +15,11 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 import tomli_w
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import Field, ValidationError, model_validator
 
 from peer.catalog import OWN
+from peer.data_plan import Encoding, TablePlan, TaskPlan
+from peer.data_plan import PlanTable as _Table
 from peer.errors import UserError
 from peer.files.user_files import text_of
 from peer.methods import USUAL_GATE, Gate, MethodTraits, traits_of
@@ -32,14 +34,17 @@ _OPTIONAL_KEYS = (
     ("network", "quantisation"),
 )
 """Keys that are no part of a plan's digest while they are off: older plans keep their digests."""
+_LATER_KEYS = (
+    "task",
+    "table",
+    "encoding",
+    "partition.names",
+    "training.optimiser",
+    "training.steps",
+)
+"""Keys that release 5db6c07 refuses. At their defaults they are in neither digest nor TOML."""
 ClassName = Annotated[str, Field(min_length=1, max_length=200)]
 Name = Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9_-]{0,63}$")]
-
-
-class _Table(BaseModel):
-    """A table of the plan: immutable, and a key it does not know is an error."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
 
 class MatchingPlan(_Table):
@@ -108,8 +113,15 @@ class MatchingPlan(_Table):
 class PartitionPlan(_Table):
     """How the named data set is dealt to the peers."""
 
-    kind: Literal["none", "rotation", "label-swap", "label-permutation", "natural"] = Field(
-        default="none", description="how clusters differ; none: all peers share one distribution"
+    kind: Literal["none", "rotation", "label-swap", "label-permutation", "natural", "sites"] = (
+        Field(
+            default="none",
+            description="how clusters differ; none: all peers share one distribution; sites: "
+            "each peer has all rows of one site, and no clusters are known",
+        )
+    )
+    names: tuple[ClassName, ...] | None = Field(
+        default=None, description="name of each peer's site, by index (sites)"
     )
     clusters: int = Field(default=1, ge=1, le=1000, description="number of true clusters, K")
     sizes: tuple[Annotated[int, Field(ge=1, le=MAX_PEERS)], ...] | None = Field(
@@ -137,7 +149,7 @@ class PartitionPlan(_Table):
 
     @model_validator(mode="after")
     def _clusters_fit(self) -> Self:
-        allowed = {"none": (1,), "rotation": (1, 2, 4), "label-swap": (1, 2, 4)}
+        allowed = {"none": (1,), "sites": (1,), "rotation": (1, 2, 4), "label-swap": (1, 2, 4)}
         if self.kind in allowed and self.clusters not in allowed[self.kind]:
             known = " or ".join(", ".join(map(str, allowed[self.kind])).rsplit(", ", 1))
             raise ValueError(f"{self.kind} knows clusters = {known}")
@@ -146,8 +158,15 @@ class PartitionPlan(_Table):
         return self
 
     @property
+    def makes_clusters(self) -> bool:
+        """Whether the partition says which peers belong together."""
+        return self.kind not in ("none", "sites")
+
+    @property
     def label(self) -> str:
         """How summaries call it: rotation-4, or none-1+dirichlet-0.1."""
+        if self.kind == "sites":
+            return self.kind
         skew = "" if self.skew == "none" else f"+{self.skew}-{self.concentration:g}"
         sizes = "" if self.sizes is None else f"({','.join(map(str, self.sizes))})"
         return f"{self.kind}-{self.clusters}{sizes}{skew}"
@@ -360,8 +379,15 @@ class PrivacyPlan(_Table):
 
 
 class TrainingPlan(_Table):
-    """Local training: momentum SGD, a fresh optimiser every round."""
+    """Local training: momentum SGD or AdamW, a fresh optimiser every round."""
 
+    optimiser: Literal["sgd", "adamw"] = Field(default="sgd", description="the optimiser")
+    steps: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="batches per round, whatever a peer's size; whole epochs if not given",
+    )
     epochs: int = Field(default=2, ge=1, le=1000, description="local epochs, E")
     batch: int = Field(default=50, ge=1, description="batch size")
     lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
@@ -457,6 +483,9 @@ class Plan(_Table):
         max_length=10_000,
         description="names of all classes in the order of their numbers, where own data name them",
     )
+    task: TaskPlan = TaskPlan()
+    table: TablePlan = TablePlan()
+    encoding: Encoding = Encoding()
     matching: MatchingPlan = MatchingPlan()
     partition: PartitionPlan = PartitionPlan()
     central: CentralPlan = CentralPlan()
@@ -477,6 +506,10 @@ class Plan(_Table):
             raise ValueError(f"class_names are {len(names)}, but classes = {self.classes}")
         if (sizes := self.partition.sizes) is not None and sum(sizes) != self.n:
             raise ValueError(f"partition.sizes are {sum(sizes)} peers in sum, not n = {self.n}")
+        if (sites := self.partition.names) is not None and not len(set(sites)) == len(
+            sites
+        ) == self.n:
+            raise ValueError(f"partition.names must be n = {self.n} different names")
         if self.matching.t1 is not None and self.matching.t1 > self.rounds:
             raise ValueError(
                 f"matching.t1 = {self.matching.t1} is more than rounds = {self.rounds}"
@@ -571,7 +604,11 @@ class Plan(_Table):
     def knows_clusters(self) -> bool:
         """Whether the partition makes the true clusters. Of data that peers bring themselves, and
         that it neither transforms nor deals by their groups, nobody knows them."""
-        return self.partition.kind != "none" or self.data != OWN
+        return self.partition.makes_clusters or (self.partition.kind == "none" and self.data != OWN)
+
+    def name_of(self, index: int) -> str:
+        """Name of a peer for people: that of its site, else its index."""
+        return str(index) if self.partition.names is None else self.partition.names[index]
 
     def true_cluster(self, index: int) -> int | None:
         """True cluster of a peer, None where nobody knows it."""
@@ -640,10 +677,23 @@ class Plan(_Table):
     def _gossip_reads(self, key: str) -> bool:
         return not self.traits.is_central and self.traits.reads(key)
 
+    def _dump(self, *, exclude_none: bool = False) -> dict[str, Any]:
+        """Return the plan's keys, of `_LATER_KEYS` only those that differ from their defaults."""
+        table = self.model_dump(mode="json", exclude_none=exclude_none)
+        given = self.model_dump(mode="json", exclude_defaults=True)
+        for dotted in _LATER_KEYS:
+            part, _, key = dotted.rpartition(".")
+            target, source = (table[part], given.get(part, {})) if part else (table, given)
+            if key in source:
+                target[key] = source[key]
+            else:
+                target.pop(key, None)
+        return table
+
     @property
     def digest(self) -> str:
         """32 hex digits; equal iff the plans are."""
-        table = self.model_dump(mode="json")
+        table = self._dump()
         if self.partition.sizes is None:  # plans from before this key keep their digest
             del table["partition"]["sizes"]
         # What the method decides counts as if the plan said it.
@@ -665,7 +715,7 @@ class Plan(_Table):
 
     def to_toml(self) -> str:
         """Return the plan as TOML that `from_toml` reads back."""
-        return tomli_w.dumps(self.model_dump(mode="json", exclude_none=True))
+        return tomli_w.dumps(self._dump(exclude_none=True))
 
     @classmethod
     def from_toml(cls, text: str, *, source: str = "the plan") -> Self:

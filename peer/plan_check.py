@@ -70,7 +70,7 @@ def knows_clusters(plan: Plan, *, data: str | None) -> bool:
 
     `data` is a spec of one's own data, used or dealt instead of the plan's, if there is one.
     """
-    return plan.partition.kind != "none" or (plan.knows_clusters and data is None)
+    return plan.partition.makes_clusters or (plan.knows_clusters and data is None)
 
 
 def check_clusters(plan: Plan, *, data: str | None) -> None:

@@ -16,8 +16,10 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
+from peer.data_plan import Encoding
 from peer.errors import UserError
 from peer.learning.schema import Schema, Statistics
+from peer.learning.tables.table import Dialect
 from peer.learning.user_code import user_code_errors
 from peer.metrics import METRICS
 
@@ -118,7 +120,9 @@ class ModelCard:
 
     `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of
     inputs and classes. `left_out`: the table's columns that were no features. `statistics`: of the
-    inputs' standardisation, if any.
+    inputs' standardisation, if any. `encoding`: how rows become inputs and labels. `dialect`: how
+    the training's file was written. `labels`: its label columns. `task`: classification,
+    regression, or the import path of a custom task.
     """
 
     model: str
@@ -127,6 +131,10 @@ class ModelCard:
     schema: Schema
     left_out: tuple[str, ...] = ()
     statistics: Statistics | None = None
+    encoding: Encoding | None = None
+    dialect: Dialect | None = None
+    labels: tuple[str, ...] = ()
+    task: str = "classification"
 
 
 class Scores(NamedTuple):

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from peer.data_plan import Scale
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset, is_text
 from peer.plan import Plan
@@ -24,14 +25,18 @@ Indices = npt.NDArray[np.int64]
 
 @dataclass(frozen=True)
 class PeerData:
-    """One peer's data: inputs [m, *shape], scaled float32 or token ids int32; labels int64 [m]."""
+    """One peer's data: inputs [m, *shape], scaled float32 or token ids int32; labels as
+    `peer.data_plan.Targets` says. Where they are numbers, `classes` counts the label columns, and
+    `target` is the scale by which they were standardised. The test set may be empty."""
 
     train_x: Array
-    train_y: Labels
+    train_y: Array
     test_x: Array
-    test_y: Labels
+    test_y: Array
     classes: int
     shape: tuple[int, ...]
+    class_names: tuple[str, ...] | None = None
+    target: Scale | None = None
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
@@ -75,6 +80,8 @@ def deal(
         test_y,
         dataset.classes,
         dataset.shape,
+        dataset.class_names,
+        dataset.target,
     )
 
 
@@ -383,6 +390,7 @@ def permute_labels(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels
 TRANSFORMS: dict[str, Transform] = {
     "none": keep,
     "natural": keep,
+    "sites": keep,
     "rotation": rotate,
     "label-swap": swap_labels,
     "label-permutation": permute_labels,

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from peer.data_plan import Encoding, Scale
 from peer.learning.schema import Schema, Statistics
 
 Array = npt.NDArray[Any]
@@ -28,9 +29,9 @@ class Dataset:
     """
 
     train_x: Array
-    train_y: Labels
+    train_y: Array
     test_x: Array
-    test_y: Labels
+    test_y: Array
     classes: int
     shape: tuple[int, ...]
     class_names: tuple[str, ...] | None = None
@@ -42,6 +43,12 @@ class Dataset:
     features: tuple[str, ...] | None = None
     colour: str | None = None
     statistics: Statistics | None = None
+    encoding: Encoding | None = None
+
+    @property
+    def target(self) -> Scale | None:
+        """The scale by which the labels of a regression were standardised."""
+        return None if self.encoding is None else self.encoding.target
 
     @property
     def schema(self) -> Schema:

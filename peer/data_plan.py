@@ -1,0 +1,121 @@
+"""The plan's tables about data: the task, the roles of columns, and the encoding."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Annotated, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, model_validator
+
+MAX_COLUMNS = 100_000
+MAX_CATEGORIES = 1000
+MAX_NAME = 1000
+
+Text = Annotated[str, Field(min_length=1, max_length=MAX_NAME)]
+Finite = Annotated[float, Field(ge=-1e100, le=1e100)]
+Targets = Literal["classes", "number", "numbers"]
+"""The labels that a task takes: class numbers int64 [m]; one standardised number float32 [m]; or
+the label columns as they are, float32 [m, labels]."""
+
+
+class PlanTable(BaseModel):
+    """A table of the plan: immutable, and a key it does not know is an error."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+
+class TaskPlan(PlanTable):
+    """What is predicted, and how it is scored."""
+
+    kind: Literal["classification", "regression", "custom"] = Field(
+        default="classification", description="custom: every peer names its own with --task"
+    )
+    metric: str | None = Field(
+        default=None,
+        pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,63}$",
+        description="the headline metric; accuracy, rmse (regression) or loss (custom) if not "
+        "given",
+    )
+    direction: Literal["max", "min"] | None = Field(
+        default=None, description="which way a metric of one's own is better; max if not given"
+    )
+    class_weights: (
+        Literal["balanced"] | dict[Text, Annotated[float, Field(gt=0, le=1e6)]] | None
+    ) = Field(
+        default=None,
+        description="weights in the loss: balanced (inverse to each peer's class shares), or a "
+        "weight by class name; equal if not given",
+    )
+
+
+class TablePlan(PlanTable):
+    """The roles of a table's columns at every peer. An option of --data replaces its key."""
+
+    label: Text | tuple[Text, ...] | None = Field(
+        default=None, description="column of the label; a custom task may have several"
+    )
+    omit: tuple[Text, ...] = Field(default=(), description="columns that are no features")
+    keep: tuple[Text, ...] = Field(
+        default=(), description="columns that are features although they look like identifiers"
+    )
+    categorical: tuple[Text, ...] = Field(
+        default=(), description="columns whose numbers are codes of categories"
+    )
+    positive: tuple[Text, ...] = Field(
+        default=(),
+        description="labels, or a comparison such as >0, that make the positive one of two classes",
+    )
+    group: Text | None = Field(default=None, description="column that names the site of a row")
+    split_column: Text | None = Field(default=None, description="column that holds train or test")
+    split_by_time: tuple[Text, ...] = Field(
+        default=(), description="columns that order rows in time; the last rows are for testing"
+    )
+    test: float | None = Field(
+        default=None, gt=0, lt=1, description="share of the rows for testing; 0.2 if not given"
+    )
+
+
+class Scale(PlanTable):
+    """A number x enters a model as (x - centre) / scale."""
+
+    centre: Finite = Field(default=0.0, description="is subtracted; it also fills missing cells")
+    scale: float = Field(default=1.0, ge=1e-100, le=1e100, description="divides the difference")
+
+
+class ColumnEncoding(Scale):
+    """How one column becomes inputs of a model. Dates count days since 1970."""
+
+    name: Text = Field(description="name of the column; its number from 1 without a header")
+    kind: Literal["number", "yes-no", "category", "date", "date-time"] = Field(
+        default="number", description="what the cells hold"
+    )
+    categories: tuple[Text, ...] = Field(
+        default=(), max_length=MAX_CATEGORIES, description="each has an input; others have none"
+    )
+    indicator: bool = Field(default=False, description="whether an input marks missing cells")
+
+    @model_validator(mode="after")
+    def _has_categories(self) -> Self:
+        if (self.kind == "category") != bool(self.categories):
+            raise ValueError('kind = "category" and categories go together')
+        return self
+
+
+class Encoding(PlanTable):
+    """How rows become inputs and labels. Without it, the first peers agree on one."""
+
+    columns: tuple[ColumnEncoding, ...] = Field(
+        default=(), max_length=MAX_COLUMNS, description="the features, in the order of the inputs"
+    )
+    clip: float | None = Field(
+        default=None, gt=0, le=1e6, description="largest size of a scaled number; any if not given"
+    )
+    classes: tuple[Text, ...] = Field(
+        default=(), max_length=100_000, description="the labels, unless class_names lists them"
+    )
+    target: Scale | None = Field(default=None, description="scale of the label (regression)")
+
+    @property
+    def digest(self) -> str:
+        """32 hex digits; equal iff the encodings are."""
+        return hashlib.sha256(self.model_dump_json(exclude_defaults=True).encode()).hexdigest()[:32]
