@@ -26,3 +26,8 @@ def percent(share: float | None) -> str:
 def ratio(share: float | None) -> str:
     """Return precision or recall with two decimals, or a dash where there is none."""
     return "-" if share is None else f"{share:.2f}"
+
+
+def significant(value: float) -> str:
+    """Return a number of any unit with at least four significant digits: 0.01234, 12.30, 25,310."""
+    return f"{value:,.0f}" if 999.95 <= abs(value) < 1e9 else f"{value:#.4g}"

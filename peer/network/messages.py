@@ -17,9 +17,18 @@ from enum import StrEnum
 from typing import Annotated, Any, Final, Literal
 
 import msgpack
-from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    SerializerFunctionWrapHandler,
+    TypeAdapter,
+    ValidationError,
+    model_serializer,
+)
 
 from peer.errors import ProtocolError, UserError, VersionError
+from peer.headline import MAX_SCORE
 from peer.plan import MAX_PEERS, Plan
 
 PROTOCOL: Final = 2
@@ -105,13 +114,23 @@ class State(StrEnum):
 class Status(_Part):
     """How far a peer is: the round of its newest snapshot, its last finished round, and whether it
     is done. For observers: `accuracy` of its model on its own test set, and `precision` of its bag,
-    where true clusters are known; None if it does not tell."""
+    where true clusters are known; None if it does not tell. `score` is the plan's headline metric
+    on that test set, unless that metric is accuracy."""
 
     published: Round = 0
     finished: Round = 0
     done: bool = False
     accuracy: Annotated[float, Field(ge=0, le=1)] | None = None
     precision: Annotated[float, Field(ge=0, le=1)] | None = None
+    score: Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)] | None = None
+
+    @model_serializer(mode="wrap")
+    def _without_empty_score(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        # Release 5db6c07 refuses the key, even with a null.
+        fields: dict[str, Any] = serialise(self)
+        if self.score is None:
+            fields.pop("score", None)
+        return fields
 
     @property
     def reached(self) -> int:
@@ -507,9 +526,10 @@ def fitting(updates: Iterable[Update]) -> tuple[Update, ...]:
     # Beside the updates: ids, plan, and the receiver's two addresses of at most 330 bytes each.
     room = MAX_HEADER - 1536
     for update in updates:
-        # All else is at most 410 bytes long.
+        # All else is at most 410 bytes long, and a score adds 15.
         record = update.record
         room -= 410 + len(record.control) + len(record.data) + len(record.proof)
+        room -= 0 if update.status.score is None else 15
         if room < 0 or len(chosen) == MAX_UPDATES:
             break
         chosen.append(update)
