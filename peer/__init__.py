@@ -17,6 +17,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from peer.learning.training.tasks import Task
     from peer.plan import Plan
     from peer.rounds.gossip import Result
     from peer.runtime.node import Peer
@@ -29,12 +30,13 @@ _HOMES = {
     "PeerSettings": "peer.runtime.settings",
     "Plan": "peer.plan",
     "Result": "peer.rounds.gossip",
+    "Task": "peer.learning.training.tasks",
     "export_model": "peer.storage.export",
     "load_model": "peer.storage.export",
     "run": "peer.runtime.runner",
 }
 
-__all__ = ["Peer", "PeerSettings", "Plan", "Result", "export_model", "load_model", "run"]
+__all__ = ["Peer", "PeerSettings", "Plan", "Result", "Task", "export_model", "load_model", "run"]
 
 
 def __getattr__(name: str) -> Any:

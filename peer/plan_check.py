@@ -12,6 +12,7 @@ from peer.catalog import CUSTOM, DATA_SETS, MODELS, OWN, model_of
 from peer.errors import UserError
 from peer.matching.registry import check_method
 from peer.plan import Plan
+from peer.task_check import check_learning
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +42,7 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     if plan.model not in (*MODELS, CUSTOM):
         known = ", ".join((*MODELS, CUSTOM))
         raise UserError(f"model: there is no built-in model {plan.model!r}", f"there are {known}")
+    check_learning(plan)
     if plan.proximal and model_of(plan.model).library == "sklearn":
         raise UserError(
             f"model: {plan.model} cannot be trained with the proximal term of {plan.method}",
@@ -144,6 +146,11 @@ def _check_data(plan: Plan) -> None:
     if plan.data not in DATA_SETS:
         known = ", ".join((*DATA_SETS, OWN))
         raise UserError(f"data: there is no data set {plan.data!r}", f"there are {known}")
+    if plan.task.kind == "regression":
+        raise UserError(
+            f"task: regression needs numbers as labels, and {plan.data} has classes",
+            'set data = "own"; give it --data csv:FILE#label=COLUMN',
+        )
     if model_of(plan.model).text:
         raise UserError(
             f"model: {plan.model} needs text, and {plan.data} has images",

@@ -7,6 +7,7 @@ from __future__ import annotations
 import logging
 import shlex
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -19,8 +20,13 @@ from peer.learning.datasets.unit_scale import far_from_unit
 from peer.learning.learner import Learner, ModelCard
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal
 from peer.learning.training import sklearn_learner
+from peer.learning.training.tasks import output_count, task_of
+from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
 from peer.learning.trial import try_learner
 from peer.plan import Plan
+
+if TYPE_CHECKING:
+    from torch import nn
 
 log = logging.getLogger(__name__)
 
@@ -56,23 +62,28 @@ def prepare(
     cluster: int | None = None,
     part: float = 1.0,
     budget: Budget | None = None,
+    task: str | None = None,
+    dataset: Dataset | None = None,
 ) -> tuple[Learner, ModelCard]:
     """Return the learner of peer `index`, and what is needed to build its model again.
 
     `data`: a spec of the peer's own data, or, if `dealt`, of data that are dealt to all peers
     instead of the plan's. `model`: import path of a module factory, for plans with model `custom`.
     `device`: cpu or cuda. `threads`: torch's, in this process. `poison`, `cluster`, `part`: an
-    experiment's, see `deal`. `budget`: the spent privacy budget, none spent by default. Raises
+    experiment's, see `deal`. `budget`: the spent privacy budget, none spent by default. `task`:
+    what --task says. `dataset`: what `data` names, if it is loaded already. Raises
     UserError when something is missing or does not fit, or a trial step fails.
 
     [choice] One thread by default: small models gain little from a second, lose tenfold when peers
     share the cores, and one thread repeats bit by bit.
     """
     check_model(plan, model)
-    if data is None and plan.data == "own":
+    task_for(plan, task)
+    if data is None and dataset is None and plan.data == "own":
         raise UserError("the plan wants each peer's own data", "name them: --data SPEC")
-    own = data is not None and not dealt
-    dataset = load_data(plan, data, shared=not own)
+    own = (data is not None or plan.data == "own") and not dealt
+    if dataset is None:
+        dataset = load_data(plan, data, shared=not own)
     check_inputs(plan.model, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
     card = ModelCard(
@@ -82,6 +93,10 @@ def prepare(
         schema=dataset.schema,
         left_out=dataset.left_out,
         statistics=dataset.statistics,
+        encoding=dataset.encoding,
+        dialect=getattr(dataset, "dialect", None),
+        labels=getattr(dataset, "labels", ()),
+        task=task or plan.task.kind,
     )
     learner = _learner(card, share, plan, index, device=device, threads=threads, budget=budget)
     _check_factory(card, learner)
@@ -102,13 +117,10 @@ def _check_factory(card: ModelCard, learner: Learner) -> None:
     seen = (card.factory, schema.shape, schema.classes, card.seed)
     if card.factory is None or seen in _FACTORIES_SEEN or learner.manifest.size > _LARGE:
         return
-    from peer.learning.training.models import build_model
     from peer.learning.training.torch_learner import TorchLearner
 
     if isinstance(learner, TorchLearner):
-        learner.check_same(
-            build_model(card.model, schema.shape, schema.classes, card.seed, factory=card.factory)
-        )
+        learner.check_same(_module(card))
     _FACTORIES_SEEN.add(seen)
 
 
@@ -173,8 +185,9 @@ def rebuild(card: ModelCard) -> Learner:
     Raises UserError when it cannot be built."""
     schema = card.schema
     blank = blank_inputs(2, schema.shape, text=schema.text)
-    labels = np.arange(2, dtype=np.int64)
-    data = PeerData(blank, labels, blank, labels, schema.classes, schema.shape)
+    labels = np.zeros(2, dtype=np.int64)  # nothing is trained or evaluated on them
+    target = None if card.encoding is None else card.encoding.target
+    data = PeerData(blank, labels, blank, labels, schema.classes, schema.shape, target=target)
     return _learner(card, data, Plan(n=2, seed=card.seed), 0)
 
 
@@ -188,17 +201,22 @@ def _learner(
     threads: int = 1,
     budget: Budget | None = None,
 ) -> Learner:
+    task = task_of(card.task)
     if model_of(card.model).library == "sklearn":
         if device != "cpu":
             raise UserError(f"the model {card.model} runs on the cpu only, not on {device}")
-        return sklearn_learner.EstimatorLearner(card.model, data, plan, index)
+        return sklearn_learner.EstimatorLearner(card.model, data, plan, index, task=task)
 
     import torch
 
-    from peer.learning.training.models import build_model
     from peer.learning.training.torch_learner import TorchLearner
 
     torch.set_num_threads(threads)
-    shape, classes = card.schema.shape, card.schema.classes
-    module = build_model(card.model, shape, classes, card.seed, factory=card.factory)
-    return TorchLearner(module, data, plan, index, device=device, budget=budget)
+    return TorchLearner(_module(card), data, plan, index, device=device, budget=budget, task=task)
+
+
+def _module(card: ModelCard) -> nn.Module:
+    from peer.learning.training.models import build_model
+
+    outputs = output_count(task_of(card.task), card.schema.classes)
+    return build_model(card.model, card.schema.shape, outputs, card.seed, factory=card.factory)

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from types import MappingProxyType
+from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 import numpy as np
 import numpy.typing as npt
@@ -137,17 +139,47 @@ class ModelCard:
     task: str = "classification"
 
 
-class Scores(NamedTuple):
-    """Result of an evaluation: accuracy in [0, 1], mean loss (cross-entropy, nats), and custom
-    metrics in the order of `METRICS`."""
-
-    accuracy: float
+class _ScoreFields(NamedTuple):
+    accuracy: float | None
     loss: float
     own: tuple[float, ...] = ()
 
 
+class Scores(_ScoreFields):
+    """Result of an evaluation, a tuple of three: `accuracy` in [0, 1] (None if the task has none),
+    the task's mean `loss` (nats in classification), and `own` metrics in the order of `METRICS`.
+
+    `named` are the task's other metrics. Without test samples, accuracy is None and loss is NaN.
+    """
+
+    named: Mapping[str, float | None] = MappingProxyType({})
+
+    def __new__(
+        cls,
+        accuracy: float | None,
+        loss: float,
+        own: tuple[float, ...] = (),
+        named: Mapping[str, float | None] | None = None,
+    ) -> Self:
+        """Keep `named` beside the tuple: programs unpack three fields."""
+        scores = super().__new__(cls, accuracy, loss, own)
+        if named:
+            scores.named = dict(named)
+        return scores
+
+    @property
+    def metrics(self) -> dict[str, float | None]:
+        """All metrics by name, None where undefined. An `own` one replaces the task's."""
+        accuracy = {} if self.accuracy is None else {"accuracy": self.accuracy}
+        return {**accuracy, **self.named, **dict(zip(METRICS, self.own, strict=False))}
+
+
+UNTESTED = Scores(None, math.nan)
+"""The scores of a peer without test samples."""
+
+
 def own_figures(labels: npt.NDArray[Any], predicted: npt.NDArray[Any]) -> tuple[float, ...]:
-    """Return what the metrics of one's own make of predicted classes [m] beside the labels [m].
+    """Return what the metrics of one's own make of predictions [m] beside the labels [m].
 
     Raises UserError when one of them fails.
     """
@@ -162,8 +194,10 @@ def columns_of(scores: Scores | None) -> dict[str, Any]:
     """Return the columns of a row that scores fill; None in a round that was not evaluated."""
     if scores is None:
         return {"accuracy": None, "loss": None}
-    own = dict(zip(METRICS, scores.own, strict=True))
-    return {"accuracy": scores.accuracy, "loss": scores.loss, "metrics": own}
+    metrics = scores.metrics
+    accuracy = metrics.pop("accuracy", None)
+    untested = accuracy is None and math.isnan(scores.loss)
+    return {"accuracy": accuracy, "loss": None if untested else scores.loss, "metrics": metrics}
 
 
 class Learner(Protocol):
@@ -207,8 +241,8 @@ class Learner(Protocol):
         """Return the scores of `model` on the peer's own test set."""
         ...
 
-    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Return the class [m] of each input [m, ...] shaped like the training inputs."""
+    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the prediction [m] of each input [m, ...] shaped like the training inputs."""
         ...
 
 
@@ -226,6 +260,15 @@ class Stateful(Protocol):
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
+        ...
+
+
+@runtime_checkable
+class WithOutputs(Protocol):
+    """A learner that gives what `Task.scores` takes. Both built-in learners do."""
+
+    def outputs(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the raw outputs [m, k] of inputs [m, ...] shaped like the training inputs."""
         ...
 
 

@@ -24,6 +24,7 @@ from torch import nn
 
 from peer.errors import UserError
 from peer.learning.budget import Budget
+from peer.learning.training.optimisation import Loss
 from peer.learning.trial import not_finite
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
@@ -49,9 +50,11 @@ class Sampling(NamedTuple):
 
     @classmethod
     def of(cls, plan: Plan, samples: int) -> Sampling:
-        """Return what draws `training.batch` of `samples` at a mean, and E times all of them."""
+        """Return what draws `training.batch` of `samples` at a mean, for the plan's steps or
+        until it has drawn E times all of them."""
         batch = min(plan.training.batch, samples)
-        return cls(batch / samples, plan.training.epochs * math.ceil(samples / batch))
+        steps = plan.training.steps or plan.training.epochs * math.ceil(samples / batch)
+        return cls(batch / samples, steps)
 
 
 class PrivateSgd:
@@ -60,7 +63,9 @@ class PrivateSgd:
     Raises UserError when a module's samples cannot be told apart (BatchNorm mixes them).
     """
 
-    def __init__(self, module: nn.Module, plan: Plan, index: int, samples: int) -> None:
+    def __init__(
+        self, module: nn.Module, plan: Plan, index: int, samples: int, loss: Loss | None = None
+    ) -> None:
         from opacus import GradSampleModule
         from opacus.validators import ModuleValidator
 
@@ -76,6 +81,7 @@ class PrivateSgd:
             self._module = GradSampleModule(module, loss_reduction="sum")
         self._trained = [p for p in module.parameters() if p.requires_grad]
         self._plan, self._index, self._samples = plan, index, samples
+        self._loss = loss or Loss()
         self._sampling = Sampling.of(plan, samples)
         self._uniform: Uniform = system_uniform
 
@@ -130,7 +136,7 @@ class PrivateSgd:
             first.append(parts[0].clone())
         self.clear()
         before = _generator_state(x.device)
-        loss = nn.functional.cross_entropy(self._module(x[:1]), y[:1], reduction="sum")
+        loss = self._loss(self._module(x[:1]), y[:1], reduction="sum")
         drawn = not torch.equal(before, _generator_state(x.device))
         loss.backward()  # type: ignore[no-untyped-call]
         alone = torch.cat([_by_sample(p, 1)[0] for p in self._trained])
@@ -146,7 +152,7 @@ class PrivateSgd:
             size = sum(p.numel() for p in self._trained)
             return torch.zeros(size, device=x.device)
         self.clear()
-        nn.functional.cross_entropy(self._module(x), y, reduction="sum").backward()  # type: ignore[no-untyped-call]
+        self._loss(self._module(x), y, reduction="sum").backward()  # type: ignore[no-untyped-call]
         parts = [_by_sample(p, len(y)) for p in self._trained]
         self.clear()
         norms = torch.linalg.vector_norm(

@@ -92,6 +92,9 @@ class PeerSettings(BaseSettings):
         default=None,
         description="module:function that makes the model, for plans with model = custom",
     )
+    task: str | None = Field(
+        default=None, description="module:name of the task, for plans with task.kind = custom"
+    )
     imports: Annotated[list[str], NoDecode] = Field(
         default=[], description="modules with methods or metrics of your own; separated by commas"
     )

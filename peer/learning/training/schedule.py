@@ -16,6 +16,11 @@ from peer.rng import Purpose, generator
 
 Indices = npt.NDArray[np.int64]
 
+ADAM_BETA2 = 0.999
+ADAM_EPS = 1e-3
+"""[choice] Far above torch's 1e-8. An optimiser that is fresh every round would otherwise move
+every weight by the whole learning rate in its first step, however small the gradient."""
+
 
 def learning_rate(plan: Plan, t: int) -> float:
     """Return the learning rate of round t (1-based): lr * lr_decay^(t-1)."""
@@ -25,14 +30,28 @@ def learning_rate(plan: Plan, t: int) -> float:
 def epoch_orders(plan: Plan, index: int, t: int, samples: int) -> Iterator[Indices]:
     """Yield the order of each of the E local epochs of peer `index` in round t.
 
-    All of its training samples [samples], without those that it holds out.
+    All of its training samples [samples], without those that it holds out. With training.steps,
+    as many epochs as give that many batches. [choice] These are all full: an epoch's remainder is
+    left out, since one of a few steps should not rest on a single sample.
     """
     rng = generator(plan.seed, Purpose.BATCHES, index=index, t=t)
     trained = np.ones(samples, dtype=np.bool_)
     trained[held_out(plan, index, samples)] = False
-    for _ in range(plan.training.epochs):
+    each = int(trained.sum())
+    total = samples_per_round(plan, each)
+    if plan.training.steps is not None:
+        each -= each % min(plan.training.batch, each)
+    for done in range(0, total, each):
         order = rng.permutation(samples)
-        yield order[trained[order]]
+        yield order[trained[order]][: min(each, total - done)]
+
+
+def samples_per_round(plan: Plan, samples: int) -> int:
+    """Return how many samples a peer that trains on `samples` of them processes in a round."""
+    training = plan.training
+    if training.steps is None:
+        return training.epochs * samples
+    return training.steps * min(training.batch, samples)
 
 
 def held_out(plan: Plan, index: int, samples: int) -> Indices:

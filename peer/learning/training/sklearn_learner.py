@@ -1,4 +1,4 @@
-"""Local training of a scikit-learn classifier, which shows that a learner need not be torch's."""
+"""Local training of a scikit-learn estimator, which shows that a learner need not be torch's."""
 
 from __future__ import annotations
 
@@ -11,9 +11,19 @@ import numpy.typing as npt
 
 from peer.catalog import ESTIMATORS
 from peer.errors import UserError
-from peer.learning.learner import Entry, Manifest, Scores, Vector, own_figures
+from peer.learning.learner import UNTESTED, Entry, Manifest, Scores, Vector
 from peer.learning.partition import PeerData
-from peer.learning.training.schedule import epoch_orders, held_out, learning_rate, loss_sample
+from peer.learning.training.schedule import (
+    ADAM_BETA2,
+    ADAM_EPS,
+    batches,
+    epoch_orders,
+    held_out,
+    learning_rate,
+    loss_sample,
+)
+from peer.learning.training.scoring import Scorer, class_weights
+from peer.learning.training.tasks import HUBER, REGRESSION, Task, task_for
 from peer.learning.trial import SCALE_HINT
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
@@ -23,13 +33,15 @@ HIDDEN = 200
 
 
 class EstimatorLearner:
-    """A `peer.learning.learner.Learner` of a scikit-learn classifier with `partial_fit`.
+    """A `peer.learning.learner.Learner` of a scikit-learn estimator with `partial_fit`.
 
     The vector holds the fitted arrays: `coef_` and `intercept_`, or those of every layer. Inputs
     are flattened. The plan's batch order is used; scikit-learn's own shuffling is off.
     """
 
-    def __init__(self, kind: str, data: PeerData, plan: Plan, index: int) -> None:
+    def __init__(
+        self, kind: str, data: PeerData, plan: Plan, index: int, *, task: Task | None = None
+    ) -> None:
         """Raises UserError when `kind` is no model of scikit-learn in the catalogue."""
         if kind not in ESTIMATORS:
             raise UserError(f"there is no estimator {kind!r}", f"there are {', '.join(ESTIMATORS)}")
@@ -38,7 +50,10 @@ class EstimatorLearner:
         self._plan = plan
         self._index = index
         self._train_x = data.train_x.reshape(len(data.train_y), -1)
-        self._test_x = data.test_x.reshape(len(data.test_y), -1)
+        self._scorer = Scorer(plan, task or task_for(plan), data.classes, data.target)
+        self._regression = self._scorer.task is REGRESSION
+        self._adamw = plan.training.optimiser == "adamw"
+        self._weights = class_weights(plan, data)
         self._batch = min(plan.training.batch, self.samples - plan.held_out(self.samples))
         self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
 
@@ -64,7 +79,7 @@ class EstimatorLearner:
         return vector
 
     def fit(self, model: Vector, t: int) -> Vector:
-        """Return `model` [e] after E local epochs of round t, with a fresh optimiser.
+        """Return `model` [e] after the training of round t, with a fresh optimiser.
 
         NaN where training diverges, which scikit-learn takes for a mistake: it raises ValueError.
         """
@@ -72,10 +87,33 @@ class EstimatorLearner:
         try:
             with np.errstate(all="ignore"):
                 for order in epoch_orders(self._plan, self._index, t, self.samples):
-                    estimator.partial_fit(self._train_x[order], self._data.train_y[order])
+                    self._train(estimator, order)
                 return self._manifest.flatten(self._arrays(estimator))
         except ValueError:
             return np.full(self._manifest.size, np.nan, dtype=np.float32)
+
+    def _train(self, estimator: Any, order: npt.NDArray[np.int64]) -> None:
+        """Train on the samples `order`. scikit-learn's network has neither Huber's loss nor
+        decoupled weight decay: these are added batch by batch."""
+        if self._kind == "sklearn-sgd" or not (self._regression or self._adamw):
+            self._partial_fit(estimator, self._train_x[order], self._data.train_y[order])
+            return
+        decay = estimator.learning_rate_init * self._plan.training.weight_decay
+        decayed = self._arrays(estimator).values() if self._adamw and decay else ()
+        for batch in batches(order, self._batch):
+            x, y = self._train_x[batch], self._data.train_y[batch]
+            if self._regression:  # the squared error of these labels has Huber's gradient
+                predicted = estimator.predict(x)
+                y = np.clip(y, predicted - HUBER, predicted + HUBER)
+            shrinkage = [decay * array for array in decayed]
+            estimator.batch_size = len(batch)
+            self._partial_fit(estimator, x, y)
+            for array, amount in zip(decayed, shrinkage, strict=True):
+                array -= amount  # noqa: PLW2901
+
+    def _partial_fit(self, estimator: Any, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> None:
+        weighted = {} if self._weights is None else {"sample_weight": self._weights[y]}
+        estimator.partial_fit(x, y, **weighted)
 
     def try_step(self, others: Iterable[int] = ()) -> None:  # noqa: ARG002
         """Train on one batch for nothing. Raises UserError when that cannot be."""
@@ -83,49 +121,65 @@ class EstimatorLearner:
         what = f"the model {self._kind} cannot be trained"
         with user_code_errors(what, SCALE_HINT), np.errstate(all="ignore"):
             estimator = self._estimator(self.initial(), 1)
-            estimator.partial_fit(self._train_x[order], self._data.train_y[order])
+            self._train(estimator, order)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
-        """Return each model's mean log loss on round t's draw of training samples."""
+        """Return each model's mean loss on round t's draw of training samples."""
         chosen = loss_sample(self._plan, self._index, t, self.samples)
         return self._losses(models, chosen)
 
     def held_losses(self, models: list[Vector]) -> list[float]:
-        """Return each model's mean log loss on the samples held out."""
+        """Return each model's mean loss on the samples held out."""
         held = held_out(self._plan, self._index, self.samples)
         if not len(held):
             raise ValueError("no samples are held out")
         return self._losses(models, held)
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
-        x, y = self._train_x[samples], self._data.train_y[samples]
-        losses = [self._scores(model, x, y).loss for model in models]
+        x, y = self._data.train_x[samples], self._data.train_y[samples]
+        weights = None if self._weights is None else self._weights[y]
+        each = (self._sample_losses(self.outputs(model, x), y) for model in models)
+        losses = [float(np.average(values, weights=weights)) for values in each]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
-        return self._scores(model, self._test_x, self._data.test_y)
+        y = self._data.test_y
+        if not len(y):
+            return UNTESTED
+        outputs = self.outputs(model, self._data.test_x)
+        loss = float(self._sample_losses(outputs, y).mean())
+        return self._scorer.scores(y, self._scorer.reduce(outputs), loss)
 
-    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Return the class [m] of each input [m, *shape]. Raises ValueError on another shape."""
+    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the class, or the number in the label's unit, [m] of each input [m, *shape].
+
+        Raises ValueError on another shape.
+        """
+        return self._scorer.predict(self.outputs(model, inputs))
+
+    def outputs(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[np.float64]:
+        """Return log-probabilities [m, classes], or standardised numbers [m, 1], of inputs
+        [m, *shape]. Raises ValueError on another shape."""
         if inputs.shape[1:] != self._data.shape:
             raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {self._data.shape}")
+        if not len(inputs):
+            return np.empty((0, self._scorer.task.outputs(self._data.classes)))
         x = np.asarray(inputs, dtype=np.float32).reshape(len(inputs), -1)
-        classes: npt.NDArray[np.int64] = self._probabilities(model, x).argmax(axis=1)
-        return classes
-
-    def _scores(
-        self, model: Vector, x: npt.NDArray[np.float32], y: npt.NDArray[np.int64]
-    ) -> Scores:
-        probabilities = self._probabilities(model, x)
-        predicted = probabilities.argmax(axis=1)
-        right = float((predicted == y).mean())
-        likelihoods = np.maximum(probabilities[np.arange(len(y)), y], np.finfo(np.float32).tiny)
-        return Scores(right, float(-np.log(likelihoods).mean()), own_figures(y, predicted))
-
-    def _probabilities(self, model: Vector, x: npt.NDArray[np.float32]) -> npt.NDArray[np.float64]:
         with np.errstate(all="ignore"):
-            return np.asarray(self._estimator(model, 1).predict_proba(x), dtype=np.float64)
+            estimator = self._estimator(model, 1)
+            if self._regression:
+                return np.asarray(estimator.predict(x), dtype=np.float64)[:, None]
+            probabilities = np.asarray(estimator.predict_proba(x), dtype=np.float64)
+            return np.log(np.maximum(probabilities, np.finfo(np.float32).tiny))
+
+    def _sample_losses(self, outputs: npt.NDArray[Any], y: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the built-in task's loss [m], without torch."""
+        from scipy.special import huber
+
+        if self._regression:
+            return np.asarray(huber(HUBER, outputs[:, 0] - y))
+        return -outputs[np.arange(len(y)), y]
 
     def _shapes(self) -> dict[str, tuple[int, ...]]:
         """Return the fitted arrays' shapes; two classes need one output."""
@@ -141,13 +195,13 @@ class EstimatorLearner:
         }
 
     def _estimator(self, model: Vector, t: int) -> Any:
-        """Return a classifier that has the weights of `model` [e], ready for round t."""
+        """Return an estimator that has the weights of `model` [e], ready for round t."""
         arrays = self._manifest.unflatten(model)
         estimator = self._sgd(t) if self._kind == "sklearn-sgd" else self._mlp(t)
         # One step on a blank batch makes scikit-learn create its arrays; then ours replace them.
         blank = np.zeros((self._batch, self._train_x.shape[1]), dtype=np.float32)
-        classes = np.arange(self._data.classes)
-        estimator.partial_fit(blank, classes[[0] * self._batch], classes=classes)
+        classes = {} if self._regression else {"classes": np.arange(self._data.classes)}
+        estimator.partial_fit(blank, np.zeros(self._batch, self._data.train_y.dtype), **classes)
         for name, array in self._arrays(estimator).items():
             array[...] = arrays[name]
         # The blank step's momentum goes with the optimiser; partial_fit makes a new one.
@@ -156,7 +210,7 @@ class EstimatorLearner:
 
     def _arrays(self, estimator: Any) -> dict[str, npt.NDArray[Any]]:
         if self._kind == "sklearn-sgd":
-            return {"coef": estimator.coef_, "intercept": estimator.intercept_}
+            return {"coef": np.atleast_2d(estimator.coef_), "intercept": estimator.intercept_}
         layers = enumerate(zip(estimator.coefs_, estimator.intercepts_, strict=True))
         return {
             name: array
@@ -165,8 +219,19 @@ class EstimatorLearner:
         }
 
     def _sgd(self, t: int) -> Any:
-        from sklearn.linear_model import SGDClassifier
+        from sklearn.linear_model import SGDClassifier, SGDRegressor
 
+        if self._regression:
+            # A step of one sample overshoots from lr ||x||^2 = 2 on, so it is normalised.
+            square = 1 + float(np.vdot(self._train_x, self._train_x)) / self.samples
+            return SGDRegressor(
+                loss="huber",
+                epsilon=HUBER,
+                alpha=self._plan.training.weight_decay,
+                learning_rate="constant",
+                eta0=learning_rate(self._plan, t) / square,
+                shuffle=False,
+            )
         return SGDClassifier(
             loss="log_loss",
             alpha=self._plan.training.weight_decay,
@@ -176,13 +241,18 @@ class EstimatorLearner:
         )
 
     def _mlp(self, t: int) -> Any:
-        from sklearn.neural_network import MLPClassifier
+        from sklearn.neural_network import MLPClassifier, MLPRegressor
 
         training = self._plan.training
-        return MLPClassifier(
+        penalty = 0.0 if self._adamw else training.weight_decay
+        return (MLPRegressor if self._regression else MLPClassifier)(
             hidden_layer_sizes=(HIDDEN,),
-            solver="sgd",
-            alpha=training.weight_decay * self._batch,  # scikit-learn divides it by the batch
+            solver="adam" if self._adamw else "sgd",
+            beta_1=training.momentum,
+            beta_2=ADAM_BETA2,
+            # scikit-learn adds it before the bias correction: this equals torch's first step.
+            epsilon=ADAM_EPS * math.sqrt(1 - ADAM_BETA2),
+            alpha=penalty * self._batch,  # scikit-learn divides it by the batch
             batch_size=self._batch,
             learning_rate_init=learning_rate(self._plan, t),
             momentum=training.momentum,

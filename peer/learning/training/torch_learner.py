@@ -1,7 +1,7 @@
-"""Local training of one torch module by momentum SGD.
+"""Local training of one torch module by momentum SGD or AdamW.
 
 The module's parameters are views of one flat tensor, so a model enters and leaves in one copy and
-an optimiser step is two or three operations, however many layers there are.
+an optimiser step is a few operations, however many layers there are.
 """
 
 from __future__ import annotations
@@ -18,11 +18,19 @@ from torch import nn
 
 from peer.errors import UserError
 from peer.learning.budget import Budget
-from peer.learning.learner import LocalState, Manifest, Scores, Vector, own_figures
+from peer.learning.datasets.dataset import is_text
+from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.partition import PeerData
-from peer.learning.privacy import UNTRAINABLE, PrivateSgd, Sampling
-from peer.learning.training.flat import IN_PLACE, FlatModule, Layout, kept_buffers, to_device
+from peer.learning.privacy import PrivateSgd, Sampling
+from peer.learning.training.flat import FlatModule, to_device
+from peer.learning.training.model_checks import (
+    ModelTrial,
+    check_batch,
+    check_output,
+    fewest_in_batch,
+)
 from peer.learning.training.models import GLOBAL_RNG
+from peer.learning.training.optimisation import OPTIMISERS, Loss
 from peer.learning.training.schedule import (
     batches,
     epoch_orders,
@@ -30,18 +38,20 @@ from peer.learning.training.schedule import (
     learning_rate,
     loss_sample,
 )
+from peer.learning.training.scoring import Scorer, class_weights
+from peer.learning.training.tasks import Task, output_count, task_for
 from peer.learning.training.untouched import untouched
-from peer.learning.trial import MADE_ANEW, not_finite
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
 from peer.rng import Purpose, integer_seed
+from peer.task_check import check_metric
 
 _CHUNK = 200
 """Samples a forward pass when nothing is trained: bounds the memory of activations."""
 
 
 class TorchLearner:
-    """A `peer.learning.learner.Learner` of any `nn.Module` that maps [m, *shape] to logits.
+    """A `peer.learning.learner.Learner` of any `nn.Module` that maps [m, *shape] to [m, k].
 
     Which of the module's tensors are in the vector and which are its local state, `FlatModule`
     says. Takes the module over: it is moved to `device`, and its weights are those of whatever
@@ -57,8 +67,10 @@ class TorchLearner:
         *,
         device: str = "cpu",
         budget: Budget | None = None,
+        task: Task | None = None,
     ) -> None:
         """Where the plan asks for privacy, `budget` is what may still be spent: all if not given.
+        `task` is the plan's built-in one if not given.
 
         Raises UserError when `device` is not there or the module does not fit the data or the
         plan's privacy.
@@ -67,13 +79,20 @@ class TorchLearner:
         self._module = to_device(module, self._device)
         self._plan = plan
         self._index = index
-        self._classes = data.classes
+        task = task or task_for(plan)
+        self._width = output_count(task, data.classes)
+        self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
+        weights = class_weights(plan, data)
+        self._loss = Loss(
+            task, None if weights is None else torch.tensor(weights, device=self._device)
+        )
         self._train = self._tensors(data.train_x, data.train_y)
-        self._alters_inputs = self._alters_state = False
-        self._check_output(data.shape)
+        self._alters_inputs, self._alters_state = check_output(
+            self._module, self._train[0].new_zeros(2, *data.shape), self._width, plan.seed
+        )
         self._test = self._tensors(data.test_x, data.test_y)
-        self._fewest = self._fewest_in_batch()
-        self._check_batch(self.samples)
+        self._fewest = fewest_in_batch(self._module)
+        check_batch(plan, self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._flat = FlatModule(self._module, self._device)
         self._initial = self._flat.vector()
@@ -84,7 +103,7 @@ class TorchLearner:
         if plan.privacy.enabled:
             self._budget = budget or Budget(plan.privacy)
             self._budget.check(*Sampling.of(plan, self.samples))
-            self._private = PrivateSgd(self._module, plan, index, self.samples)
+            self._private = PrivateSgd(self._module, plan, index, self.samples, self._loss)
 
     @property
     def manifest(self) -> Manifest:
@@ -106,7 +125,7 @@ class TorchLearner:
         return self._initial
 
     def fit(self, model: Vector, t: int) -> Vector:
-        """Return `model` [e] after E local epochs of round t; as it is when that would cost more
+        """Return `model` [e] after the training of round t; as it is when that would cost more
         epsilon than is left.
 
         [choice] Momentum starts at zero every round: what was averaged in has no velocity.
@@ -125,9 +144,12 @@ class TorchLearner:
         self._flat.load(model)
         self._module.train()
         lr = learning_rate(self._plan, t)
+        optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         with self._seeded(t), self._flat.momentum():
             for batch in self._batches(t):
-                self._step(torch.from_numpy(batch).to(self._device), lr, anchor)
+                optimiser.prepare()
+                self._add_gradient(torch.from_numpy(batch).to(self._device))
+                optimiser.step(anchor)
         return self._flat.vector()
 
     def local_state(self) -> LocalState:
@@ -153,14 +175,14 @@ class TorchLearner:
             yield from batches(order, self._plan.training.batch, fewest=self._fewest)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
-        """Return each model's mean cross-entropy on round t's draw of training samples.
+        """Return each model's mean loss on round t's draw of training samples.
 
         A loss that is not finite comes as infinity: such a model resembles nobody's.
         """
         return self._losses(models, loss_sample(self._plan, self._index, t, self.samples))
 
     def held_losses(self, models: list[Vector]) -> list[float]:
-        """Return each model's mean cross-entropy on the samples held out; infinity as above."""
+        """Return each model's mean loss on the samples held out; infinity as above."""
         held = held_out(self._plan, self._index, self.samples)
         if not len(held):
             raise ValueError("no samples are held out")
@@ -169,25 +191,40 @@ class TorchLearner:
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         chosen = torch.from_numpy(samples).to(self._device)
         x, y = self._train[0][chosen], self._train[1][chosen]
-        losses = [self._scores(model, x, y).loss for model in models]
+        losses = [self._mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""
-        return self._scores(model, *self._test)
+        x, y = self._test
+        if not len(y):
+            return UNTESTED
+        self._flat.load(model)
+        unweighted, total, parts = Loss(self._loss.task), 0.0, []
+        for outputs, labels in zip(self._outputs(x), torch.split(y, _CHUNK), strict=True):
+            total += _summed(unweighted, outputs, labels)
+            parts.append(self._scorer.reduce(_array(outputs)))
+        return self._scorer.scores(y.cpu().numpy(), np.concatenate(parts), total / len(y))
 
-    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Return the class [m] of each input [m, *shape], scaled as the training inputs are.
+    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the task's prediction of each input: classes [m], or numbers [m] in the label's
+        unit. Inputs and errors are those of `outputs`."""
+        return np.concatenate([self._scorer.predict(part) for part in self._apply(model, inputs)])
+
+    def outputs(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the raw outputs [m, k] of inputs [m, *shape], scaled as the training inputs are.
 
         Raises ValueError when the inputs have another shape.
         """
+        return np.concatenate([*self._apply(model, inputs)])
+
+    def _apply(self, model: Vector, inputs: npt.NDArray[Any]) -> Iterable[npt.NDArray[Any]]:
         shape = tuple(self._train[0].shape[1:])
         if inputs.shape[1:] != shape:
             raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {shape}")
         x = torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
         self._flat.load(model)
-        classes = [logits.argmax(dim=1) for logits in self._logits(x)]
-        return torch.cat(classes).cpu().numpy() if classes else np.empty(0, dtype=np.int64)
+        return map(_array, self._outputs(x)) if len(x) else [np.empty((0, self._width), np.float32)]
 
     def module(self, model: Vector) -> nn.Module:
         """Return the learner's own module, in evaluation mode, with the weights of `model` [e].
@@ -197,27 +234,15 @@ class TorchLearner:
         self._flat.load(model)
         return self._module.eval()
 
-    def _step(self, batch: torch.Tensor, lr: float, anchor: torch.Tensor | None) -> None:
-        """One step of torch.optim.SGD: v <- mu v + (g + lambda w); w <- w - lr v.
-
-        The parameters' gradients *are* views of v: the backward pass adds g to mu v by itself.
-        """
-        training, flat = self._plan.training, self._flat
+    def _add_gradient(self, batch: torch.Tensor) -> None:
+        """Add the gradient of a batch to the velocity."""
         x, y = self._train[0][batch], self._train[1][batch]
-        flat.velocity.mul_(training.momentum)
-        if self._private is not None:
-            with user_code_errors("the model failed in training"):
-                flat.velocity.add_(self._private.gradient(x, y))
-        else:
-            with user_code_errors("the model failed in training"):
-                nn.functional.cross_entropy(self._module(x), y).backward()  # type: ignore[no-untyped-call]
-        flat.gather()
-        with torch.no_grad():
-            if training.weight_decay:
-                flat.velocity.add_(flat.trained, alpha=training.weight_decay)
-            if anchor is not None:
-                flat.velocity.add_(flat.trained - anchor, alpha=self._plan.proximal)
-            flat.trained.add_(flat.velocity, alpha=-lr)
+        with user_code_errors("the model failed in training"):
+            if self._private is not None:
+                self._flat.velocity.add_(self._private.gradient(x, y))
+            else:
+                self._loss(self._module(x), y).backward()  # type: ignore[no-untyped-call]
+        self._flat.gather()
 
     @contextmanager
     def _seeded(self, t: int) -> Iterator[None]:
@@ -237,8 +262,8 @@ class TorchLearner:
             yield
             self._draws = cuda or not torch.equal(before, torch.get_rng_state())
 
-    def _logits(self, x: torch.Tensor) -> Iterator[torch.Tensor]:
-        """Yield the logits of parts of inputs, which are left as they are; so is local state."""
+    def _outputs(self, x: torch.Tensor) -> Iterator[torch.Tensor]:
+        """Yield the outputs of parts of inputs, which are left as they are; so is local state."""
         self._module.eval()
         before = self._flat.local_state() if self._alters_state else None
         for part in torch.split(x, _CHUNK):
@@ -248,18 +273,15 @@ class TorchLearner:
         if before is not None:
             self._flat.restore(before)
 
-    def _scores(self, model: Vector, x: torch.Tensor, y: torch.Tensor) -> Scores:
+    def _mean_loss(self, model: Vector, x: torch.Tensor, y: torch.Tensor) -> float:
         self._flat.load(model)
-        right, loss, predicted = 0.0, 0.0, []
-        for logits, labels in zip(self._logits(x), torch.split(y, _CHUNK), strict=True):
-            predicted.append(logits.argmax(dim=1))
-            right += float((predicted[-1] == labels).sum())
-            loss += float(nn.functional.cross_entropy(logits, labels, reduction="sum"))
-        classes = torch.cat(predicted).cpu().numpy()
-        return Scores(right / len(y), loss / len(y), own_figures(y.cpu().numpy(), classes))
+        total, weights = 0.0, self._loss.weights
+        for outputs, labels in zip(self._outputs(x), torch.split(y, _CHUNK), strict=True):
+            total += _summed(self._loss, outputs, labels)
+        return total / (len(y) if weights is None else float(weights[y].sum()))
 
     def _tensors(
-        self, x: npt.NDArray[Any], y: npt.NDArray[np.int64]
+        self, x: npt.NDArray[Any], y: npt.NDArray[Any]
     ) -> tuple[torch.Tensor, torch.Tensor]:
         return torch.from_numpy(x).to(self._device), torch.from_numpy(y).to(self._device)
 
@@ -271,221 +293,39 @@ class TorchLearner:
         Also tries the smallest batch of a round, and one input in evaluation. `others`: numbers of
         training samples of the peers that this learner stands for. Raises UserError.
         """
-        self._check_start()
-        state, draws, sizes = self._flat.local_state(), self._draws, self._batch_sizes(others)
+        state, draws = self._flat.local_state(), self._draws
         order = next(epoch_orders(self._plan, self._index, 1, self.samples))
         with self._seeded(0):
-            with untouched(self._module):
-                for size in sizes:
-                    with self._flat.momentum():
-                        self._try_batch(torch.from_numpy(np.resize(order, size)).to(self._device))
-                outputs = [self._output_of_one(), self._output_of_one()]
-                trained = self._flat.local_state()
-            self._flat.restore(trained)
-            self._check_kept(*outputs)
+            self._trial().run(order, others)
+            if self._plan.task.kind == "custom":
+                x, y = self._test if len(self._test[1]) else self._train
+                with untouched(self._module):
+                    outputs = _array(torch.cat([*self._outputs(x)]))
+                check_metric(self._plan, self._scorer.metrics(y.cpu().numpy(), outputs))
         self._draws = draws
         self._flat.load(self._initial)
         self._flat.restore(state)
 
-    def _output_of_one(self) -> torch.Tensor:
-        """Return the logits of one input in evaluation. Raises UserError."""
-        self._module.eval()
-        torch.manual_seed(0)
-        with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
-            output = self._module(self._train[0][:1].clone())
-        self._check_logits(output, 1)
-        return output.clone()  # type: ignore[no-any-return]
-
-    def _check_kept(self, output: torch.Tensor, again: torch.Tensor) -> None:
-        """Raise UserError when training changed state beyond parameters and buffers that the logits
-        depend on: it would be lost with the process.
-
-        `output`, `again`: logits before that state was restored; if they differ, nothing is known.
-        """
-        with untouched(self._module):
-            bare = self._output_of_one()
-        if _close(output, again) and not _close(output, bare):
-            raise UserError(
-                "training changes attributes of the model that its outputs depend on, and they are "
-                "no part of it when it is kept",
-                "make them buffers: self.register_buffer(name, tensor)",
-            )
-
     def check_same(self, module: nn.Module) -> None:
         """Raise UserError when `module`, from the same factory, computes something else: the kept
         model could not be built again. Call before the learner is used."""
-        module = to_device(module, self._device)
-        with GLOBAL_RNG, torch.random.fork_rng(devices=[]), untouched(self._module):
-            torch.manual_seed(integer_seed(self._plan.seed, Purpose.INITIAL_WEIGHTS))
-            with torch.no_grad(), user_code_errors("the model failed in evaluation"):
-                module.eval()(self._train[0].new_zeros(2, *self._train[0].shape[1:]))
-            outputs = []
-            for each in (self._module, self._module, module):
-                torch.manual_seed(0)
-                with torch.no_grad(), user_code_errors("the model failed in evaluation"):
-                    outputs.append(each.eval()(self._train[0][:2].clone()))
-        if _close(outputs[0], outputs[1]) and not _close(outputs[0], outputs[2]):
-            raise UserError(
-                "the model factory makes another model every time: it computes other outputs",
-                MADE_ANEW,
-            )
+        self._trial().check_same(to_device(module, self._device))
 
-    def _batch_sizes(self, others: Iterable[int]) -> list[int]:
-        """Return the first and the smallest number of samples of the batches of a round."""
-        size = self._plan.training.batch
-        if self._private is not None:
-            return [min(size, self.samples), 1]
-        first, smallest = 0, size
-        for samples in (self.samples, *others):
-            self._check_batch(samples)
-            trained = np.arange(samples - self._plan.held_out(samples))
-            *_, last = parts = batches(trained, size, fewest=self._fewest)
-            first, smallest = first or len(parts[0]), min(smallest, len(last))
-        return [first] if smallest == first else [first, smallest]
-
-    def _try_batch(self, batch: torch.Tensor) -> None:
-        """Train on one batch, without a change of the weights."""
-        x, y = self._train[0][batch], self._train[1][batch]
-        private, before = self._private, self._flat.layout()
-        what, hint = "the model cannot be trained", ""
-        if private is not None:
-            what, hint = UNTRAINABLE
-        elif len(y) < min(self._plan.training.batch, self.samples):
-            hint = f"the smallest batch of a round is of {len(y)}: change training.batch"
-        if private is not None:
-            private.clear()
-        self._module.train()
-        with user_code_errors(what, hint):
-            logits = self._module(x.clone())
-        self._check_logits(logits, len(y), " in training")
-        if not logits.requires_grad:
-            raise UserError(
-                "the output of the model has no gradient: it would learn nothing",
-                "forward must neither run under torch.no_grad() nor detach what it computes",
-            )
-        reduction = "mean" if private is None else "sum"
-        with user_code_errors(what, hint):
-            loss = nn.functional.cross_entropy(logits, y, reduction=reduction)
-            if not math.isfinite(float(loss.detach())):
-                raise not_finite("the loss of the first batch", x)
-            loss.backward()  # type: ignore[no-untyped-call]
-        self._flat.gather()
-        self._check_layout(before)
-        if private is not None:
-            self._check_statistics()
-            with user_code_errors(what, hint):
-                private.check_gradients(x, y)
-        else:
-            self._check_gradients(x)
-
-    def _check_start(self) -> None:
-        """Raise UserError when the module starts with values that are not finite."""
-        arrays = self.manifest.unflatten(self._initial)
-        for entry in self.manifest.entries:
-            if np.isfinite(arrays[entry.name]).all():
-                continue
-            raise UserError(
-                f"the model starts with values in {entry.name} that are not finite",
-                "its factory must give every parameter a value"
-                if entry.trainable
-                else "what is no number to exchange, such as a mask, is a buffer of bool, or one "
-                "with persistent=False",
-            )
-
-    def _check_layout(self, before: Layout) -> None:
-        """Raise UserError when training has changed which tensors there are, or their shapes."""
-        after = self._flat.layout()
-        for name in before.keys() | after.keys():
-            if before.get(name) != after.get(name):
-                raise UserError(
-                    f"the model makes or changes its tensor {name} in training", IN_PLACE
-                )
-
-    def _check_gradients(self, x: torch.Tensor) -> None:
-        """Raise UserError when a gradient is not finite, or is not where it is looked for."""
-        start = 0
-        parameters = dict(self._module.named_parameters())
-        for entry in self.manifest.entries[: len(parameters)]:
-            if not entry.trainable:
-                break
-            gradient = parameters[entry.name].grad
-            own = self._flat.velocity[start : start + entry.size]
-            if gradient is None or gradient.data_ptr() != own.data_ptr():
-                raise UserError(
-                    f"the model replaces the gradient of its parameter {entry.name}",
-                    "leave zero_grad() and .grad to the training",
-                )
-            if not bool(torch.isfinite(own).all()):
-                raise not_finite(f"the gradient of {entry.name} in the first batch", x)
-            start += entry.size
-
-    def _check_statistics(self) -> None:
-        """Raise UserError when training changes buffers that would be sent without noise."""
-        start = self.manifest.trainable
-        for entry in self.manifest.entries:
-            if entry.trainable:
-                continue
-            own = self._flat.flat[start : start + entry.size].cpu().numpy()
-            if not np.array_equal(own, self._initial[start : start + entry.size]):
-                raise UserError(
-                    f"privacy: the model changes its buffer {entry.name} in training, and DP-SGD "
-                    "adds no noise to it",
-                    "leave statistics of the inputs out of the model",
-                )
-            start += entry.size
-
-    def _check_output(self, shape: tuple[int, ...]) -> None:
-        """Run two inputs through; this also creates the parameters of torch's lazy layers.
-
-        The buffers that there are stay as they were.
-        """
-        self._module.eval()
-        put_back = kept_buffers(self._module)
-        x = self._train[0].new_zeros(2, *shape)
-        version = x._version
-        with GLOBAL_RNG, torch.random.fork_rng(devices=[]), torch.no_grad():
-            torch.manual_seed(integer_seed(self._plan.seed, Purpose.INITIAL_WEIGHTS))
-            with user_code_errors(f"the model cannot take inputs of shape {shape}"):
-                output = self._module(x)
-        self._check_logits(output, 2)
-        self._alters_inputs = x._version != version
-        self._alters_state = put_back()
-
-    def _check_logits(self, output: Any, inputs: int, when: str = "") -> None:
-        """Raise UserError unless `output` are the logits of so many inputs."""
-        is_tensor = isinstance(output, torch.Tensor)
-        given = (is_tensor and tuple(output.shape)) or type(output).__name__
-        wanted = (inputs, self._classes)
-        if given != wanted:
-            few = {1: "one input", 2: "two inputs"}
-            raise UserError(
-                f"the model gives {given} for {few.get(inputs, f'{inputs} inputs')}{when}, not "
-                f"logits of shape {wanted}",
-                "squeeze() and the like must keep the axis of the samples"
-                if inputs == 1
-                else f"its last layer must have {self._classes} outputs, one a class",
-            )
-        if not output.is_floating_point():
-            raise UserError(f"the model gives {output.dtype}{when}, not logits of float32")
-
-    def _check_batch(self, samples: int) -> None:
-        """Raise UserError when so many training samples make no batch for the module."""
-        if min(samples, self._plan.training.batch) < self._fewest:
-            raise UserError("a model with BatchNorm needs 2 training samples and a batch of 2")
-
-    def _fewest_in_batch(self) -> int:
-        """Return 2 for a module with BatchNorm, which cannot be trained on one sample, else 1."""
-        norm = nn.modules.batchnorm._BatchNorm
-        normalises = any(
-            isinstance(part, norm) or getattr(part, "original_name", "").startswith("BatchNorm")
-            for part in self._module.modules()  # a scripted module has its kind by name alone
-        )
-        return 2 if normalises else 1
+    def _trial(self) -> ModelTrial:
+        return ModelTrial(
+            self._module, self._flat, self._initial, self._train, self._plan, self._loss,
+            self._width, self._private,
+        )  # fmt: skip
 
 
-def _close(output: torch.Tensor, other: torch.Tensor) -> bool:
-    """Tell whether logits are the same but for rounding."""
-    return torch.allclose(output, other, rtol=1e-4, atol=1e-6, equal_nan=True)
+def _summed(loss: Loss, outputs: torch.Tensor, labels: torch.Tensor) -> float:
+    with torch.inference_mode(), user_code_errors("the task's loss failed"):
+        return float(loss(outputs, labels, "sum"))
+
+
+def _array(outputs: torch.Tensor) -> npt.NDArray[Any]:
+    """Return outputs for numpy, which has no bfloat16."""
+    return (outputs.float() if outputs.itemsize < 4 else outputs).numpy(force=True)
 
 
 def find_device(name: str) -> torch.device:

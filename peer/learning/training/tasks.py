@@ -1,0 +1,220 @@
+"""Tasks: what a model's outputs mean, their loss and their metrics.
+
+torch and scikit-learn are imported when a loss or a metric is first computed.
+"""
+
+from __future__ import annotations
+
+import operator
+from abc import ABC, abstractmethod
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any, get_args
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.data_plan import Scale, Targets
+from peer.errors import UserError
+from peer.learning.local_import import import_module
+from peer.learning.user_code import user_code_errors
+from peer.plan import Plan
+from peer.task_check import TASK_METRICS, check_task, check_without_classes, task_kind
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+Array = npt.NDArray[Any]
+Metrics = dict[str, float | None]
+
+HUBER = 2.0
+"""Error, in units of the label's scale, beyond which regression's loss grows linearly."""
+
+
+class Task(ABC):
+    """What is learned. A task of one's own defines `loss`, and whatever else differs.
+
+    `targets` says how labels arrive. "numbers": the label columns as they are, float32 [m, labels].
+    "classes": class numbers, int64 [m]. "number": one standardised number, float32 [m].
+    Peers may share an instance, so it must keep no state.
+    """
+
+    targets: Targets = "numbers"
+
+    def outputs(self, classes: int) -> int:
+        """Return k, the number of a model's outputs, for so many classes or label columns."""
+        return classes
+
+    @abstractmethod
+    def loss(self, outputs: Tensor, labels: Tensor) -> Tensor:
+        """Return the loss of each sample [m], of outputs [m, k].
+
+        It must not be negative, and should be near 1 at the start: peers compare ratios of losses.
+        """
+
+    def scores(self, outputs: Array, target: Scale | None = None) -> Array:
+        """Return what `predict` and `metrics` see of outputs [m, k].
+
+        `target` is the scale by which the labels were standardised, if they were.
+        """
+        return unscaled(outputs, target)
+
+    def predict(self, scores: Array) -> Array:
+        """Return the prediction of each sample, [m] or [m, labels]."""
+        return scores
+
+    def metrics(self, labels: Array, scores: Array) -> Metrics:  # noqa: ARG002
+        """Return metrics by name, None where undefined. Labels are in their own unit."""
+        return {}
+
+
+class Classification(Task):
+    """One class per sample, by cross-entropy. Of two classes, class 1 is the positive one."""
+
+    targets: Targets = "classes"
+
+    def loss(self, outputs: Tensor, labels: Tensor) -> Tensor:
+        """Return the cross-entropy [m] of logits [m, classes], in nats."""
+        from torch.nn.functional import cross_entropy
+
+        return cross_entropy(outputs, labels, reduction="none")
+
+    def scores(self, outputs: Array, target: Scale | None = None) -> Array:  # noqa: ARG002
+        """Return probabilities [m, classes]."""
+        with np.errstate(all="ignore"):  # a model that diverged has no finite logits
+            odds: Array = np.exp(outputs.astype(np.float64) - outputs.max(axis=1, keepdims=True))
+            odds /= odds.sum(axis=1, keepdims=True)
+        return odds
+
+    def predict(self, scores: Array) -> Array:
+        """Return the most probable class, int64 [m]."""
+        classes: Array = scores.argmax(axis=1)
+        return classes
+
+    def metrics(self, labels: Array, scores: Array) -> Metrics:
+        """Return accuracy, balanced_accuracy, auc and f1.
+
+        With more than two classes, auc is the mean of one against the rest over the classes among
+        the labels, and f1 the mean over those among labels or predictions.
+        """
+        from sklearn.metrics import roc_auc_score
+
+        found: Metrics = dict.fromkeys(TASK_METRICS["classification"])
+        if not len(labels):
+            return found
+        found |= class_metrics(labels, self.predict(scores), scores.shape[1])
+        present = np.unique(labels)
+        if len(present) > 1 and np.isfinite(scores).all():
+            positives = present[1:] if scores.shape[1] == 2 else present
+            with _unchecked():
+                areas = [roc_auc_score(labels == c, scores[:, c]) for c in positives]
+            found["auc"] = float(np.mean(areas))
+        return found
+
+
+def class_metrics(labels: Array, predicted: Array, classes: int) -> Metrics:
+    """Return the metrics that need only labels [m] and predicted classes [m], for m >= 1."""
+    from sklearn.metrics import precision_recall_fscore_support
+
+    # One call gives both; balanced_accuracy_score would warn of classes that a site lacks.
+    seen = np.union1d(labels, predicted)
+    with _unchecked():
+        _, recall, f1, support = precision_recall_fscore_support(
+            labels, predicted, labels=seen, zero_division=0
+        )
+    if classes == 2:
+        f1 = f1[seen == 1]
+    return {
+        "accuracy": float((labels == predicted).mean()),
+        "balanced_accuracy": float(recall[support > 0].mean()),
+        "f1": float(f1.mean()) if len(f1) else None,
+    }
+
+
+class Regression(Task):
+    """One number per sample. Huber's loss bounds what a wild label can do to a step."""
+
+    targets: Targets = "number"
+
+    def outputs(self, classes: int) -> int:  # noqa: ARG002
+        """Return 1."""
+        return 1
+
+    def loss(self, outputs: Tensor, labels: Tensor) -> Tensor:
+        """Return half the squared error [m] of standardised labels, linear beyond `HUBER`."""
+        from torch.nn.functional import huber_loss
+
+        return huber_loss(outputs.squeeze(1), labels, reduction="none", delta=HUBER)
+
+    def scores(self, outputs: Array, target: Scale | None = None) -> Array:
+        """Return the predictions [m] in the label's unit."""
+        return unscaled(outputs[:, 0], target)
+
+    def metrics(self, labels: Array, scores: Array) -> Metrics:
+        """Return rmse and mae in the label's unit, and r2, which needs labels that differ."""
+        from sklearn.metrics import mean_absolute_error, mean_squared_error, r2_score
+
+        if not len(labels) or not np.isfinite(scores).all():
+            return dict.fromkeys(TASK_METRICS["regression"])
+        with _unchecked():
+            return {
+                "rmse": float(np.sqrt(mean_squared_error(labels, scores))),
+                "mae": float(mean_absolute_error(labels, scores)),
+                "r2": float(r2_score(labels, scores)) if np.ptp(labels) else None,
+            }
+
+
+def output_count(task: Task, classes: int) -> int:
+    """Return `task.outputs(classes)`. Raises UserError unless that is a positive whole number."""
+    with user_code_errors("the task's outputs(classes) failed"):
+        count = operator.index(task.outputs(classes))
+    if count < 1:
+        raise UserError(f"the task asks for {count} outputs", "a model needs at least 1")
+    return count
+
+
+def unscaled(values: Array, target: Scale | None) -> Array:
+    """Return standardised values in the label's unit; without a `target`, as they are."""
+    return values if target is None else values.astype(np.float64) * target.scale + target.centre
+
+
+def _unchecked() -> AbstractContextManager[None]:
+    """Skip scikit-learn's checks of arguments: on a small site they outweigh the metric."""
+    from sklearn import config_context
+
+    context: AbstractContextManager[None] = config_context(
+        assume_finite=True, skip_parameter_validation=True
+    )
+    return context
+
+
+CLASSIFICATION, REGRESSION = Classification(), Regression()
+_BUILT_IN = {"classification": CLASSIFICATION, "regression": REGRESSION}
+
+
+def task_of(name: str) -> Task:
+    """Return the task classification, regression, or `module:name`: a `Task`, or a class or
+    function that makes one. Raises UserError."""
+    if task_kind(name) in _BUILT_IN:
+        return _BUILT_IN[name]
+    module, _, attribute = name.partition(":")
+    found = getattr(import_module(module, "task"), attribute, None)
+    if found is None:
+        raise UserError(f"task: module {module!r} has no {attribute!r}")
+    with user_code_errors(f"task: {name} cannot be made"):
+        task = found() if callable(found) and not isinstance(found, Task) else found
+    if not isinstance(task, Task):
+        raise UserError(f"task: {name} is not a task", "derive it from panmesh.Task")
+    if task.targets not in get_args(Targets):
+        raise UserError(
+            f"task: {name} has targets = {task.targets!r}", f"use {', '.join(get_args(Targets))}"
+        )
+    return task
+
+
+def task_for(plan: Plan, task: str | None = None) -> Task:
+    """Return the plan's task; `task` is what --task says. Raises UserError unless they fit."""
+    check_task(plan, task)
+    found = task_of(task or plan.task.kind)
+    if found.targets != "classes":
+        check_without_classes(plan)
+    return found
