@@ -80,6 +80,7 @@ def test_any_bytes_are_a_signed_message_or_an_error(packed: bytes) -> None:
         KEY.sign(SignedPurpose.PLAN, b"")._replace(public_key=b"short").pack(),
         b"\x91" * 1000,
     ],
+    ids=["too long", "a byte more", "a byte less", "short key", "nested"],
 )
 def test_odd_bytes_are_no_signed_message(packed: bytes) -> None:
     with pytest.raises(ProtocolError):

@@ -1,0 +1,1 @@
+"""What earlier releases stored still opens: an archive per release, written by `write.py`."""
