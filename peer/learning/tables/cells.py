@@ -1,0 +1,89 @@
+"""What one cell says: a name, a number or nothing. One rule for all formats."""
+
+from __future__ import annotations
+
+import datetime
+import math
+import re
+import unicodedata
+from decimal import Decimal
+
+import numpy as np
+
+MISSING = frozenset(
+    (
+        "", "?", "-", "--", "\u2013", "\u2014", ".", "na", "n/a", "n.a.", "#na", "#n/a", "#n/a n/a",
+        "<na>", "nan", "-nan", "+nan", "null", "<null>", "(null)", "\\n", "none", "(none)", "nil",
+        "nat", "n.a", "na.", "n/d", "k.a.", "...", "\u2026", "<none>",
+        "missing", "(blank)", "not available", "undefined", "#div/0!", "#value!", "#ref!",
+        "#name?", "#num!", "#null!", "1.#ind", "-1.#ind", "1.#qnan", "-1.#qnan",
+    )
+)  # fmt: skip
+"""How tables spell that a value is missing, in lower case."""
+
+_NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
+_BLANKS = re.compile(r"[^\S\r\n]+")
+
+_SHEET_ERROR = re.compile(r"#[\w/¡¿]+[!?]|#nv|#n/d")
+"""What spreadsheets write, in any language, where a formula has no value."""
+
+_INVISIBLE = "\ufeff\u200b\u2060"
+"""A byte-order mark, as files that were joined have it inside, and blanks of no width."""
+
+
+class Exact(str):
+    """A number that a typed format stored: its point is never a separator of thousands."""
+
+    __slots__ = ()
+
+
+def clean(text: str) -> str:
+    """Return a name for comparisons: no outer blanks, single spaces, accents composed."""
+    text = text.strip().strip(_INVISIBLE).strip()
+    if "  " in text or not text.isprintable():
+        text = _BLANKS.sub(" ", text)
+    # The same letter is one or two characters, as the program that wrote it pleased.
+    return text if text.isascii() else unicodedata.normalize("NFC", text)
+
+
+def is_missing(text: str) -> bool:
+    """Tell whether a cell says that there is no value."""
+    bare = clean(text).lower()
+    return bare in MISSING or bool(_SHEET_ERROR.fullmatch(bare))
+
+
+def is_numeric(text: str) -> bool:
+    """Tell whether a name says a number of any size, infinity too."""
+    return bool(_NUMBER.fullmatch(text)) or text.lower().lstrip("+-") in ("inf", "infinity")
+
+
+def whole(text: str) -> int | None:
+    """Return the whole number that a name says (7, 07, 7.0), None where it says none."""
+    # Longer ones lose digits in a float, and are names of something.
+    if len(text) >= 16 or not _NUMBER.fullmatch(text):
+        return None
+    value = float(text)
+    return int(value) if value.is_integer() and abs(value) < 1e15 else None
+
+
+def canonical(text: str) -> str:
+    """Return the one spelling of a name: 7.0 is 7."""
+    name = clean(text)
+    value = whole(name)
+    return name if value is None else str(value)
+
+
+def written(value: object) -> str:
+    """Return a value of a workbook or a data frame as a cell: 3.0 is "3", None and NaN are ""."""
+    if isinstance(value, str):
+        return str(value)
+    if isinstance(value, datetime.timedelta):
+        value = value.total_seconds() / 3600
+    if isinstance(value, float | np.floating | Decimal):
+        number = float(value)
+        if number.is_integer() and abs(number) < 1e16:
+            return str(int(value))
+        return "" if math.isnan(number) else Exact(value)
+    if isinstance(value, datetime.datetime):
+        return str(value).removesuffix(" 00:00:00")
+    return "" if value is None else str(value)

@@ -1,0 +1,339 @@
+"""Delimited text: its encoding, its separator and its records.
+
+pyarrow parses the regular blocks of a long file. The csv module parses the rest: it knows line
+numbers, and it has no cost per column, where pyarrow takes 9 kB and 50 µs.
+"""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from peer.errors import UserError
+from peer.learning.schema import printable
+from peer.learning.tables.cells import MISSING, clean, is_numeric
+from peer.learning.tables.frames import as_numpy
+from peer.learning.tables.layout import Record, find_layout, head_of, is_comment, usual_width
+from peer.learning.tables.options import MAX_LINE, SEPARATORS, Options
+from peer.learning.tables.rows import Rows, read_rows
+from peer.learning.tables.spellings import is_value
+from peer.learning.tables.table import Table, name_key
+
+BLOCK = 1 << 22
+"""Bytes that pyarrow parses at once."""
+TAIL = 1 << 16
+"""The last bytes, which may hold a footer, are never given to pyarrow."""
+WIDE = 3000
+"""Columns from which the csv module is faster."""
+
+_MARKS = {
+    codecs.BOM_UTF32_LE: "utf-32",
+    codecs.BOM_UTF32_BE: "utf-32",
+    codecs.BOM_UTF16_LE: "utf-16",
+    codecs.BOM_UTF16_BE: "utf-16",
+}
+_WINDOWS = {0xDC00 + b: bytes([b]).decode("cp1252", "ignore") or chr(b) for b in range(128, 256)}
+_SEP_LINE = re.compile(rb'"?sep=([,;|\t ])"?[,;\t ]*\n', re.I)
+_NULLS = sorted({"NaN", *MISSING, *map(str.upper, MISSING), *map(str.title, MISSING)})
+
+
+def decoded(data: bytes, options: Options) -> tuple[bytes, str | None]:
+    """Return text as UTF-8 with line feeds, and its encoding unless it is ASCII.
+
+    Raises UserError for what is no text.
+    """
+    encoding = options.dialect.encoding or _wide_encoding(data)
+    if encoding:
+        try:
+            data = data.decode(encoding).encode()
+        except UnicodeError as error:
+            line = data.count(b"\n", 0, getattr(error, "start", 0)) + 1
+            raise UserError(
+                f"{options.source}, line {line}: not {printable(encoding)} text",
+                "name its encoding: #encoding=NAME",
+            ) from None
+    elif not data.isascii():
+        data, encoding = _narrow(data, options)
+    while data.startswith(codecs.BOM_UTF8):
+        data = data[3:]
+    if b"\r" in data:
+        data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    if (at := data.find(b"\0")) >= 0:
+        line = data.count(b"\n", 0, at) + 1
+        raise UserError(
+            f"{options.source}, line {line}: a NUL character is no text",
+            "save the file as UTF-8 text",
+        )
+    return data.removesuffix(b"\x1a"), encoding
+
+
+def _wide_encoding(data: bytes) -> str | None:
+    for mark, encoding in _MARKS.items():
+        if data.startswith(mark):
+            return encoding
+    start = data[:4096]
+    even, odd = start[::2].count(0), start[1::2].count(0)
+    if abs(even - odd) > max(1, len(start) // 4):
+        return "utf-16-be" if even > odd else "utf-16-le"
+    return None
+
+
+def _narrow(data: bytes, options: Options) -> tuple[bytes, str]:
+    with suppress(UnicodeError):
+        blocks = (data[at : at + BLOCK] for at in range(0, len(data), BLOCK))
+        for _ in codecs.iterdecode(blocks, "utf-8"):
+            pass
+        return data, "utf-8"
+    known = options.fallback.encoding
+    if known and not codecs.lookup(known).name.startswith(("utf", "cp1252")):
+        with suppress(UnicodeError):
+            return data.decode(known).encode(), known
+    # Files that were joined may have both encodings.
+    text = data.decode(errors="surrogateescape")
+    return re.sub("[\udc80-\udcff]", lambda byte: _WINDOWS[ord(byte[0])], text).encode(), "cp1252"
+
+
+def count_lines(data: bytes | memoryview) -> int:
+    """Return the number of line feeds, several times faster than bytes.count."""
+    view, step = np.frombuffer(data, np.uint8), 1 << 18
+    return sum(int(np.count_nonzero(view[i : i + step] == 10)) for i in range(0, len(view), step))
+
+
+def read_delimited(data: bytes, options: Options) -> Table:
+    """Return the table of `decoded` text. Raises UserError."""
+    word = options.dialect.separator
+    if declared := _SEP_LINE.match(data):
+        word = word or next(w for w, c in SEPARATORS.items() if c.encode() == declared[1])
+        data = data[declared.end() - 1 :]
+    word = word or _find_separator(data, options)
+    options = options.found(separator=word)
+    separator = SEPARATORS[word] if word else "\x1f"
+    head = head_of(_Cursor(data, separator, options.source).records(), options)
+    layout = find_layout(head, options, "line")
+    capacity = min(count_lines(data), len(data) // max(1, sum(map(bool, layout.names)))) + 1
+
+    def feed(rows: Rows) -> None:
+        _Cursor(data, separator, options.source).feed(rows)
+
+    return read_rows(feed, layout, options, capacity=capacity, sample=head)
+
+
+class _Fit(NamedTuple):
+    """How well a separator fits: an expected name appears, the share of rows of the usual width,
+    and the share of their cells that are values."""
+
+    expected: bool
+    regular: float
+    values: float
+
+
+def _find_separator(data: bytes, options: Options) -> str | None:
+    """Return the separator's name, None for a single column."""
+    start = data[: 1 << 20]
+    present = [word for word, character in SEPARATORS.items() if character.encode() in start]
+    fits = {word: fit for word in present if (fit := _fit(data, SEPARATORS[word], options))}
+    space = fits.pop("space", None)
+    best = max(fits, key=fits.__getitem__, default=None)
+    if best is None or space is None:
+        return "space" if space else best
+    # Titles, names and dates have spaces, so they must fit clearly better.
+    other = fits[best]
+    if space.expected >= other.expected and (
+        (space.values > other.values + 0.4 and space.regular >= other.regular - 0.1)
+        or (space.values > other.values and space.regular > other.regular + 0.3)
+        or (space.values > other.values and space.expected > other.expected)
+    ):
+        return "space"
+    return best
+
+
+def _fit(data: bytes, separator: str, options: Options) -> _Fit | None:
+    def records() -> Iterator[Record]:
+        with suppress(UserError):  # it is raised again if this separator is chosen
+            yield from _Cursor(data, separator, options.source).records(MAX_LINE, strict=False)
+
+    every = [row for _, row in head_of(records(), options)]
+    rows = [row for row in every if not is_comment(row)] or every
+    width = usual_width(rows)
+    if width < 2:
+        return None
+    regular = [row for row in rows if len(row) == width]
+    cells = [cell for row in regular[-10:] for cell in row[:30]]
+    values = sum(map(is_value, cells)) / len(cells)
+    wanted = {key for key in options.expect if not is_numeric(key)}
+    expected = bool(wanted) and any(
+        len(row) > 1
+        and 2 * len(row) > width
+        and not wanted.isdisjoint(map(name_key, row[:50] + row[-50:]))
+        for row in every[:50]
+    )
+    if not expected:
+        alone = name_key(separator.join(rows[0])) in wanted
+        numbers = len(rows[0]) == 1 and all(is_value(separator.join(row)) for row in rows[1:])
+        ragged = separator == " " and (
+            2 * len(regular) <= len(rows) or (len(rows[0]) == 1 and not values)
+        )
+        if alone or numbers or ragged:
+            return None
+    return _Fit(expected, len(regular) / len(rows), values)
+
+
+class _Cursor:
+    """A position in a text, and the number of lines before it."""
+
+    def __init__(self, data: bytes, separator: str, source: str) -> None:
+        self.data, self.separator, self.source = data, separator, source
+        self.file = io.BytesIO(data)
+        self.line = 0
+
+    def feed(self, rows: Rows) -> None:
+        """Add all records to `rows`."""
+        data, file = self.data, self.file
+        if self.separator != " " and len(rows.names) < WIDE:
+            while self.line < rows.layout.start and file.tell() < len(data):
+                rows.add(self.records(file.tell() + 1))
+            last = max(0, len(data) - TAIL)
+            while end := data.rfind(b"\n", file.tell(), min(file.tell() + BLOCK, last)) + 1:
+                self._feed_to(end, rows)
+        rows.add(self.records())
+
+    def _feed_to(self, end: int, rows: Rows, *, split: bool = True) -> None:
+        start = self.file.tell()
+        if start >= end or (not rows.held and self._add_block(start, end, rows)):
+            return
+        if not split:
+            rows.add(self.records(end))
+            return
+        # One odd line slows down only a part of its block.
+        for part in range(1, 9):
+            stop = self.data.index(b"\n", start + (end - start - 1) * part // 8) + 1
+            self._feed_to(stop, rows, split=False)
+
+    def records(self, end: int | None = None, *, strict: bool = True) -> Iterator[Record]:
+        """Yield the records that begin before byte `end`. Raises UserError."""
+        reader = self._reader(strict=strict)
+        while end is None or self.file.tell() < end:
+            line, start = self.line + 1, self.file.tell()
+            try:
+                row = next(reader, None)
+            except csv.Error as error:
+                row = self._padded(start, line, printable(str(error), 200))
+            if row is None:
+                return
+            yield line, row
+
+    def _reader(self, *, strict: bool) -> Iterator[list[str]]:
+        return csv.reader(
+            self._lines(), delimiter=self.separator, skipinitialspace=True, strict=strict
+        )
+
+    def _padded(self, start: int, line: int, why: str) -> list[str]:
+        """Return a record whose only fault is blanks behind closing quotes. Raises UserError."""
+        if "expected after" in why:
+            self.file.seek(start)
+            self.line = line - 1
+            with suppress(csv.Error):
+                row = next(self._reader(strict=False))
+                text, sep = self.data[start : self.file.tell()].decode(), re.escape(self.separator)
+                cell = rf' *+(?:"(?:[^"]|"")*+" *+|(?!")[^{sep}\n]*+)'
+                if re.fullmatch(rf"{cell}(?:{sep}{cell})*+\n?", text):
+                    return row
+            why = "a closing quote is followed by more than a separator"
+        elif "end of data" in why or self.line > line:
+            why = "a quote that begins here is not closed"
+        raise UserError(
+            f"{self.source}, line {line}: {why}",
+            "quotes are closed before a separator, and doubled within a cell",
+        ) from None
+
+    def _lines(self) -> Iterator[str]:
+        while line := self.file.readline(MAX_LINE + 1):
+            self.line += 1
+            if len(line) > MAX_LINE:
+                raise UserError(
+                    f"{self.source}, line {self.line}: more than {MAX_LINE} bytes are no line of "
+                    "a table"
+                )
+            if self.separator == " ":
+                line = line.replace(b"\t", b" ").strip() + b"\n"
+            yield line.decode().removeprefix("\ufeff")
+
+    def _add_block(self, start: int, end: int, rows: Rows) -> bool:
+        """Add whole lines by pyarrow if each is a data row, and tell whether they were."""
+        block = memoryview(self.data)[start:end]
+        if self.data.find(b'"', start, end) >= 0 and not _well_quoted(block, self.separator):
+            return False
+        table = _parsed(block, self.separator, rows)
+        if table is None or table.num_rows != count_lines(block):
+            return False
+        span = slice(rows.count, rows.count + table.num_rows)
+        odd = np.ones(table.num_rows, bool)  # rows that may be empty, or the header again
+        for j, values in zip(rows.plain, rows.numbers[:, span], strict=True):
+            np.concatenate([as_numpy(part) for part in table[str(j)].chunks], out=values)
+            if odd.any() and j not in rows.spoiled:
+                name = rows.names[j]
+                odd &= np.isnan(values) | (values == (float(name) if is_numeric(name) else np.nan))
+        texts = {}
+        for j in [*rows.levels, *range(len(rows.names), rows.layout.widest)]:
+            column = table[str(j)].unify_dictionaries()
+            levels = column.chunk(0).dictionary.to_pylist()
+            codes = np.concatenate([as_numpy(part.indices, np.int32) for part in column.chunks])
+            if j not in rows.levels:
+                if any(levels):
+                    return False
+                continue
+            texts[j] = levels, codes
+            if j == 0 and 0 in rows.layout.valued and any(c.startswith("# ") for c in levels):
+                return False
+            if odd.any():
+                odd &= np.array([clean(level) in ("", rows.names[j]) for level in levels])[codes]
+        if odd.any():
+            return False
+        rows.reserve(np.arange(table.num_rows) + self.line + 1)
+        for j, (levels, codes) in texts.items():
+            rows.codes[j][span] = rows.encode(j, [level.lstrip(" ") for level in levels])[codes]
+        self.line += table.num_rows
+        self.file.seek(end)
+        return True
+
+
+def _well_quoted(block: memoryview, separator: str) -> bool:
+    """Tell whether quotes enclose whole cells: pyarrow forgives those that do not."""
+    view = np.frombuffer(block, np.uint8)
+    quotes = np.flatnonzero(view == ord('"'))
+    beside = np.concatenate([view[quotes[::2] - 1], view[quotes[1::2] + 1]])
+    return len(quotes) % 2 == 0 and not beside.tobytes().translate(None, f'"\n{separator}'.encode())
+
+
+def _parsed(block: memoryview, separator: str, rows: Rows) -> Any:
+    """Return pyarrow's table of a block with columns "0", "1", ...; None if it refuses."""
+    import pyarrow as pa
+    from pyarrow import csv as arrow
+
+    width = rows.layout.widest
+    text = pa.dictionary(pa.int32(), pa.string())
+    types = {str(j): pa.float64() for j in rows.plain}
+    types |= {str(j): text for j in [*rows.levels, *range(len(rows.names), width)]}
+    try:
+        return arrow.read_csv(
+            pa.BufferReader(pa.py_buffer(block)),
+            arrow.ReadOptions(
+                column_names=list(map(str, range(width))), block_size=max(1 << 19, width << 13)
+            ),
+            arrow.ParseOptions(delimiter=separator),
+            arrow.ConvertOptions(
+                column_types=types,
+                include_columns=list(types),
+                null_values=_NULLS,
+                decimal_point=rows.mark,
+            ),
+        )
+    except pa.ArrowInvalid:
+        return None

@@ -1,0 +1,164 @@
+"""Reads a file or a data frame into a `Table`. A file's content tells its format."""
+
+from __future__ import annotations
+
+import glob
+import gzip
+import io
+import re
+import zlib
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from pathlib import Path
+
+from peer.errors import UserError
+from peer.learning.tables.arff import is_arff, read_arff
+from peer.learning.tables.delimited import decoded, read_delimited
+from peer.learning.tables.frames import is_frame, read_frame, read_parquet
+from peer.learning.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
+from peer.learning.tables.table import Dialect, Table
+from peer.learning.tables.workbooks import read_workbook
+
+__all__ = ["from_frame", "is_frame", "is_table", "named_files", "read_table"]
+
+SUFFIXES = frozenset(
+    (".csv", ".tsv", ".tab", ".psv", ".txt", ".dat", ".data", ".arff", ".parquet", ".pq", ".xlsx",
+     ".xlsm", ".xls", ".ods")
+)  # fmt: skip
+
+_UNKNOWN = Dialect()
+_OTHER_KINDS = {
+    rb"BZh\d": ("compressed by bzip2", "unpack it, or use gzip"),
+    rb"\xfd7zX": ("compressed by xz", "unpack it, or use gzip"),
+    rb"\x28\xb5\x2f\xfd": ("compressed by zstd", "unpack it, or use gzip"),
+    rb"\x89PNG|\xff\xd8\xff|GIF8[79]a|II\*\0|MM\0\*|RIFF....WEBP": ("an image", "give a table"),
+    rb"%PDF-": ("a PDF document", "save the table as CSV"),
+    rb"(?i)\s*<(!doctype|html|\?xml|table)\b": ("HTML or XML", "save the table as CSV"),
+    rb'\s*(\[\s*)?\{\s*"[^"]*"\s*:': ("JSON", "save the table as CSV"),
+}
+"""How files begin that are no table, what they are, and what to do."""
+
+
+def read_table(
+    path: Path,
+    dialect: Dialect = _UNKNOWN,
+    *,
+    text: Collection[str] = (),
+    skip: Collection[str] = (),
+    expect: Collection[str] = (),
+    fallback: Dialect = _UNKNOWN,
+) -> Table:
+    """Read delimited text, ARFF, a workbook or Parquet, gzipped or not.
+
+    What `dialect` leaves open is found out; `fallback` settles what the file does not prove.
+    The columns `text` stay text, with numbers spelled as Python reads them. The columns `skip` are
+    only in the header. The names `expect` help to find the header and the sheet. Names match by
+    `name_key`, and absent ones are ignored.
+
+    Raises UserError for a file that is damaged, ambiguous or past a limit of `options`.
+    """
+    options = Options(
+        str(path), validated(dialect), validated(fallback), keys(text), keys(skip), keys(expect)
+    )
+    try:
+        return _read(path, options)
+    except MemoryError:
+        raise UserError(f"{path} does not fit into memory", "give a part of it") from None
+
+
+def from_frame(
+    frame: object,
+    source: str,
+    dialect: Dialect = _UNKNOWN,
+    *,
+    text: Collection[str] = (),
+    skip: Collection[str] = (),
+    fallback: Dialect = _UNKNOWN,
+) -> Table:
+    """Read what `is_frame` accepts, as `read_table` does; messages call it `source`.
+
+    Every row is kept, and the index of pandas is ignored. Raises UserError.
+    """
+    options = Options(source, validated(dialect), validated(fallback), keys(text), keys(skip))
+    return read_frame(frame, options)
+
+
+def is_table(path: Path) -> bool:
+    """Tell whether a file's suffix, before any .gz, is that of a table."""
+    return Path(path.name.lower().removesuffix(".gz")).suffix in SUFFIXES
+
+
+def named_files(parts: Iterable[str]) -> list[Path]:
+    """Return the files that paths and patterns name, each once, those of a pattern sorted.
+
+    [choice] A path that is there is no pattern. Raises UserError for a pattern without files.
+    """
+    paths: dict[Path, Path] = {}
+    for part in parts:
+        if not part:
+            raise UserError("a table needs a file", "write csv:FILE#label=COLUMN")
+        path = Path(part)
+        found = [path]
+        if glob.has_magic(part) and not path.exists():
+            matches = glob.glob(part, recursive=True)  # noqa: PTH207 Path.glob takes no absolute one
+            found = sorted(Path(match) for match in matches if Path(match).is_file())
+            if not found:
+                raise UserError(f"no file matches {part!r}")
+        for each in found:
+            paths.setdefault(each.resolve(), each)
+    return list(paths.values())
+
+
+def _read(path: Path, options: Options) -> Table:
+    data = _content(path)
+    # PAR1 may also be the name of a first column.
+    if path.suffix.lower() == ".parquet" or re.match(rb"PAR1[\0\x15]", data):
+        return read_parquet(data, options)
+    if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+        return read_workbook(data, options)
+    for start, (kind, hint) in _OTHER_KINDS.items():
+        if re.match(start, data[:1000]):
+            raise UserError(f"cannot read {str(path)!r} as a table: it is {kind}", hint)
+    data, encoding = decoded(data, options)
+    read = read_arff if is_arff(data) else read_delimited
+    table = read(data, options.found(encoding=encoding))
+    if encoding == "cp1252" and not options.dialect.encoding:
+        note = f"{path}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
+        return replace(table, notes=(note, *table.notes))
+    return table
+
+
+def _content(path: Path) -> bytes:
+    source = str(path)
+    if path.is_dir():
+        raise UserError(
+            f"cannot read {source!r} as a table: Is a directory",
+            f"{path}/*.csv names the files in it",
+        )
+    try:
+        check_bytes(source, path.stat().st_size)
+        if path.is_file():
+            data = path.read_bytes()
+        else:
+            with path.open("rb") as pipe:
+                data = b"".join(_blocks(pipe, source))
+        if data.startswith(b"\x1f\x8b"):
+            with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+                # Measured first, so that a bomb takes no memory.
+                size = sum(map(len, _blocks(file, source)))
+                file.seek(0)
+                return file.read(size)
+    except (OSError, EOFError, zlib.error) as error:
+        raise unreadable(source, "a table", error) from None
+    return data
+
+
+def _blocks(file: io.BufferedIOBase, source: str) -> Iterable[bytes]:
+    """Yield a stream of unknown size. Raises UserError past a limit."""
+    size = 0
+    while block := file.read(MAX_LINE + 1):
+        size += len(block)
+        check_bytes(source, size)
+        if len(block) > MAX_LINE and b"\n" not in block and b"\r" not in block:
+            raise UserError(f"{source}: more than {MAX_LINE} bytes are no line of a table")
+        yield block
