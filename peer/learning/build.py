@@ -83,7 +83,7 @@ def prepare(
         raise UserError("the plan wants each peer's own data", "name them: --data SPEC")
     own = (data is not None or plan.data == "own") and not dealt
     if dataset is None:
-        dataset = load_data(plan, data, shared=not own)
+        dataset = load_data(plan, data, shared=not own, task=task)
     check_inputs(plan.model, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
     card = ModelCard(
@@ -124,7 +124,14 @@ def _check_factory(card: ModelCard, learner: Learner) -> None:
     _FACTORIES_SEEN.add(seen)
 
 
-def load_data(plan: Plan, data: str | None, *, shared: bool = False) -> Dataset:
+def load_data(
+    plan: Plan,
+    data: str | None,
+    *,
+    shared: bool = False,
+    dealt: bool = False,
+    task: str | None = None,
+) -> Dataset:
     """Return the data of the spec `data`, else of the plan, with the plan's classes and seed;
     `shared`: one copy for all callers in this process. Raises UserError."""
     load = _shared_dataset if shared else load_dataset

@@ -59,6 +59,10 @@ ModelPath = Annotated[
     str | None,
     typer.Option(help="Factory of the model of a custom plan.", metavar="MODULE:FUNCTION"),
 ]
+TaskName = Annotated[
+    str | None,
+    typer.Option(help="classification, regression or MODULE:NAME, instead of the plan's task."),
+]
 Exact = Annotated[
     bool,
     typer.Option("--exact", help="Train one peer at a time: bit by bit as live peers, slower."),
@@ -154,14 +158,23 @@ def ray_options(
     gpu: bool = False,
     modules: list[str] | None = None,
     model: str | None = None,
+    task: str | None = None,
 ) -> RayOptions | None:
     """Return the cluster that the options name, None without --ray."""
     from simulations.running.ray_cluster import RayOptions
 
     if address is None:
         return None
-    own = [*(modules or []), *([model.partition(":")[0]] if model else [])]
+    own = [*(modules or []), *(path.partition(":")[0] for path in (model, task) if path)]
     return RayOptions(address, cores, gpus=int(gpu), modules=tuple(own))
+
+
+def task_option(task: str | None) -> tuple[str | None, str | None]:
+    """Return the task.kind that --task sets, and the path of a custom task. Raises UserError."""
+    from peer.task_check import task_kind
+
+    kind = None if task is None else task_kind(task)
+    return kind, task if kind == "custom" else None
 
 
 def import_methods(modules: list[str] | None) -> None:

@@ -42,10 +42,12 @@ from simulations.cli.options import (
     RayShards,
     Rounds,
     Seed,
+    TaskName,
     Track,
     app,
     import_methods,
     ray_options,
+    task_option,
     threat_of,
 )
 
@@ -105,6 +107,7 @@ def run(
     ] = False,
     data: DataSpec = None,
     model: ModelPath = None,
+    task: TaskName = None,
     exact: Exact = False,
     device: OnDevice = ComputeDevice.CPU,
     precision: InPrecision = Precision.FLOAT32,
@@ -131,13 +134,14 @@ def run(
     import_methods(modules)
     targets = [Target.parse(text) for text in track or []]
     threat = threat_of(attack, attackers, attack_scale, feign)
-    compute = ComputeOptions(False, exact, device.value, data, model, threat, precision.value)
-    plain = compute == ComputeOptions(data=data, model=model)
+    kind, task = task_option(task)
+    compute = ComputeOptions(False, exact, device.value, data, model, threat, precision.value, task)
+    plain = compute == ComputeOptions(data=data, model=model, task=task)
     usual = compute == ComputeOptions() and not modules
-    changes = {"method": method, "seed": seed, "rounds": rounds, "n": peers}
+    changes = {"method": method, "seed": seed, "rounds": rounds, "n": peers, "task.kind": kind}
     changes["data"] = None if data is None else OWN  # no run says that it had the plan's
     cluster = ray_options(
-        ray, ray_cores, gpu=device is ComputeDevice.CUDA, modules=modules, model=model
+        ray, ray_cores, gpu=device is ComputeDevice.CUDA, modules=modules, model=model, task=task
     )
     if is_scenario(found := find(plan)):
         if cluster is not None:
@@ -223,7 +227,7 @@ def _run_plan(
     if cluster is not None and backend is not Backend.LABORATORY:
         raise UserError("--ray is for the laboratory", "use --backend laboratory")
     if backend is Backend.PROCESSES:
-        if compute != ComputeOptions(data=compute.data, model=compute.model):
+        if compute != ComputeOptions(data=compute.data, model=compute.model, task=compute.task):
             raise UserError(f"--attack, {EQUIPMENT} the laboratory", "use --backend laboratory")
         _check_models(models)
         run = partial(_run_processes, compute=compute, modules=modules)
@@ -251,7 +255,7 @@ def _run_processes(
     from simulations.running.launcher import ProcessInputs
     from simulations.running.run import run_processes
 
-    inputs = ProcessInputs(compute.data, compute.model, tuple(modules))
+    inputs = ProcessInputs(compute.data, compute.model, tuple(modules), compute.task)
     return run_processes(plan, out, inputs=inputs, **options)
 
 

@@ -74,7 +74,7 @@ def run(
                 overwrite=overwrite,
             )  # fmt: skip
         else:
-            inputs = ProcessInputs(compute.data, compute.model, tuple(modules))
+            inputs = ProcessInputs(compute.data, compute.model, tuple(modules), compute.task)
             summary = run_real(
                 scenario,
                 out,

@@ -32,10 +32,12 @@ from simulations.cli.options import (
     RayAddress,
     RayCores,
     Seeds,
+    TaskName,
     Track,
     app,
     import_methods,
     ray_options,
+    task_option,
     threat_of,
 )
 
@@ -69,6 +71,7 @@ def compare(
     ] = None,
     data: DataSpec = None,
     model: ModelPath = None,
+    task: TaskName = None,
     exact: Exact = False,
     device: OnDevice = ComputeDevice.CPU,
     precision: InPrecision = Precision.FLOAT32,
@@ -99,11 +102,12 @@ def compare(
     import_methods(modules)
     targets = [Target.parse(text) for text in track or []]
     threat = threat_of(attack, attackers, attack_scale, feign)
-    compute = ComputeOptions(False, exact, device.value, data, model, threat, precision.value)
+    kind, task = task_option(task)
+    compute = ComputeOptions(False, exact, device.value, data, model, threat, precision.value, task)
     if is_scenario(found := find(plan)):
         if targets:
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
-        if compute != ComputeOptions() or modules:
+        if compute != ComputeOptions() or modules or kind:
             raise UserError(
                 "scenarios say for themselves who attacks, and run with built-in things on the cpu",
                 "leave these options out: methods, --seeds and --set remain",
@@ -118,7 +122,7 @@ def compare(
             processes=None, overwrite=overwrite, ray=ray_options(ray, ray_cores),
         )  # fmt: skip
         return
-    chosen = changed(Plan.load(plan), {"data": None if data is None else OWN})
+    chosen = changed(Plan.load(plan), {"data": None if data is None else OWN, "task.kind": kind})
     run_comparison(
         chosen,
         usual_methods(chosen)
@@ -132,7 +136,12 @@ def compare(
         evaluate_every=evaluate_every,
         overwrite=overwrite,
         ray=ray_options(
-            ray, ray_cores, gpu=device is ComputeDevice.CUDA, modules=modules, model=model
+            ray,
+            ray_cores,
+            gpu=device is ComputeDevice.CUDA,
+            modules=modules,
+            model=model,
+            task=task,
         ),
         finished=(lambda run: _track(run, targets)) if targets else None,
     )

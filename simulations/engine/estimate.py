@@ -8,6 +8,7 @@ from pathlib import Path
 import psutil
 
 from peer.errors import UserError
+from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
 
 PRODUCTS_PER_SECOND = 2e10
@@ -51,7 +52,7 @@ def beside(plan: Plan, e: int) -> int:
 def least_time(plan: Plan, e: int, cores: int) -> timedelta:
     """Return a lower bound of the training time: of products alone, of dense layers."""
     samples = plan.partition.train_per_peer or 1
-    products = 6.0 * e * samples * plan.training.epochs * plan.n * plan.rounds
+    products = 6.0 * e * samples_per_round(plan, samples) * plan.n * plan.rounds
     return timedelta(seconds=round(products / (PRODUCTS_PER_SECOND * cores)))
 
 

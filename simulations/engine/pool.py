@@ -25,10 +25,11 @@ from peer.catalog import model_of
 from peer.errors import FederationError, UserError
 from peer.learning.build import check_inputs, load_data
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import Manifest, Scores, Vector, digest
+from peer.learning.learner import UNTESTED, Manifest, Scores, Vector, digest
 from peer.learning.partition import deal
 from peer.learning.training import sklearn_learner
 from peer.learning.training.models import build_model
+from peer.learning.training.tasks import Task, output_count, task_for
 from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import check_samples
 from peer.metrics import METRICS
@@ -76,6 +77,7 @@ class Engine:
         precision: str = "float32",
         holdings: Sequence[Holding] | None = None,
         shard: range | None = None,
+        task: str | None = None,
     ) -> None:
         """Load and deal the data, and start the workers.
 
@@ -84,13 +86,15 @@ class Engine:
         one peer at a time as a device does, bit by bit. `precision` is that of the products'
         operands where models are stacked, float32 or bfloat16. `holdings` say what each peer
         holds, and what else some may `hold` later. `shard`: the peers of the plan that this engine
-        has, with what they deal; all other methods count from its first. Raises UserError.
+        has, with what they deal; all other methods count from its first. `task`: what --task says.
+        Raises UserError.
         """
         self.plan = plan
         self.peers = range(plan.n) if shard is None else shard
         if shard is not None:
             holdings = [Holding(i, plan.cluster_of(i)) for i in shard]
-        dataset = load_data(plan, data)
+        learned = task_for(plan, task)
+        dataset = load_data(plan, data, dealt=True, task=task)
         shares = Shares.deal(dataset, plan, holdings)
         mixed = precision == "bfloat16"
         if mixed and plan.privacy.enabled:
@@ -98,7 +102,7 @@ class Engine:
         counts = [len(own) for own in shares.train.rows]
         for samples in counts:
             check_samples(plan, samples)
-        described = _describe(plan, dataset, model, device, counts, mixed=mixed)
+        described = _describe(plan, dataset, model, device, counts, mixed=mixed, task=learned)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
         # Gradients by sample are the device's own affair.
         self.stacked = stack is not None and not exact and not plan.privacy.enabled
@@ -112,7 +116,6 @@ class Engine:
             "asked": ((_ASKED, e), "<f4"),
             "sketches": ((n, 2, plan.sketch_buckets(trainable)), "<f4"),
             "norms": ((n,), "<f8"),
-            "scores": ((n, 2 + len(METRICS)), "<f8"),
         }
         if plan.outer_momentum:
             fields["previous"] = ((n, e), "<f4")
@@ -141,19 +144,21 @@ class Engine:
             Job(
                 plan, dataset.shape, dataset.classes, dataset.scale, model, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
-                self.peers.start, own, part, modules,
+                self.peers.start, own, part, modules, task, dataset.class_names, dataset.target,
             )
             for own, part in zip(peers, self._columns, strict=True)
         ]  # fmt: skip
-        if workers and "__main__" in modules:
+        if workers and "__main__" in (*modules, (task or "").partition(":")[0]):
             raise UserError(
-                "a metric is defined in the program itself, where other processes cannot find it",
+                "a task or a metric is defined in the program itself, where other processes "
+                "cannot find it",
                 "put it into a module of its own",
             )
         self._owner = np.repeat(np.arange(count), [stop - start for start, stop in peers])
         self._crew: _Crew = (
             _Here(jobs[0], self._arena) if not workers else _Processes(jobs, self._arena.descriptor)
         )
+        self._scores = dict.fromkeys(range(n), UNTESTED)
         self._on_device = device != "cpu"
         self.begin()
 
@@ -329,8 +334,9 @@ class Engine:
 
     def evaluate(self, peers: Sequence[int] | None = None) -> list[Scores]:
         """Return every peer's scores of `exported` on its test set, earlier ones beyond `peers`."""
-        self._crew.everyone("evaluate", peers)
-        return [Scores(a, loss, tuple(own)) for a, loss, *own in self._arena["scores"].tolist()]
+        for found in self._crew.everyone("evaluate", peers):
+            self._scores.update(found)
+        return list(self._scores.values())
 
     def losses_of(
         self, i: int, models: Sequence[Vector], t: int, *, held: bool = False
@@ -559,6 +565,7 @@ def _describe(
     counts: Sequence[int],
     *,
     mixed: bool,
+    task: Task,
 ) -> _Described:
     """Return what the model is, by way of peer 0's learner, on which one step is tried.
 
@@ -574,11 +581,20 @@ def _describe(
         learner = sklearn_learner.EstimatorLearner(plan.model, data, plan, 0)
         learner.try_step(counts)
         return _Described(learner.manifest, learner.initial(), digest(learner), None)
-    module = build_model(plan.model, dataset.shape, dataset.classes, plan.seed, factory=model)
-    torch_learner = TorchLearner(module, data, plan, 0, device=device)
+    outputs = output_count(task, dataset.classes)
+    module = build_model(plan.model, dataset.shape, outputs, plan.seed, factory=model)
+    torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task)
     torch_learner.try_step(counts)
     manifest = torch_learner.manifest
-    stack = stackable(module, manifest, dataset.shape, mixed=mixed)
+    # Stacks have cross-entropy and SGD fused into their backward pass.
+    plain = plan.task.kind == "classification" and plan.task.class_weights is None
+    stack = None
+    if plain and plan.training.optimiser == "sgd":
+        stack = stackable(module, manifest, dataset.shape, mixed=mixed)
+    elif mixed:
+        raise UserError(
+            "bfloat16 is for classification by SGD, without class weights", "leave out --precision"
+        )
     return _Described(manifest, torch_learner.initial(), digest(torch_learner), stack)
 
 

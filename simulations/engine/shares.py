@@ -176,10 +176,10 @@ class Shares:
         if channels_last:
             shape = (*shape[1:], shape[0])
         fields = {}
-        for name, split, x, _ in self._parts():
+        for name, split, x, y in self._parts():
             size = sum(map(len, split.picked))
             fields[f"{name}_x"] = ((size, *shape), x.dtype.str)
-            fields[f"{name}_y"] = ((size,), "<i8")
+            fields[f"{name}_y"] = ((size, *y.shape[1:]), "<f4" if y.dtype.kind == "f" else "<i8")
             fields[f"{name}_rows"] = ((sum(map(len, split.rows)),), "<i8")
             fields[f"{name}_counts"] = ((len(split.rows),), "<i8")
         return fields

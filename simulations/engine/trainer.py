@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -17,8 +18,9 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from peer.learning.learner import Scores, own_figures
+from peer.learning.learner import UNTESTED, Scores
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
+from peer.learning.training.scoring import Scorer
 from peer.plan import Plan
 from peer.rng import Purpose, integer_seed
 from simulations.engine.dual import GRAM_BYTES, DualLinear, is_cheaper
@@ -242,22 +244,27 @@ def balanced(members: Sequence[int], chunk: int) -> Iterator[list[int]]:
         yield list(members[place * len(members) // count : (place + 1) * len(members) // count])
 
 
-def evaluate(stack: Stack, models: Tensor, table: Table, rows: Indices) -> list[Scores]:
+def evaluate(
+    stack: Stack, models: Tensor, table: Table, rows: Indices, scorer: Scorer
+) -> list[Scores]:
     """Return the scores of each of `models` [c, e] on the same rows [m] of the table."""
     c = len(models)
+    if not len(rows):
+        return [UNTESTED] * c
     stack.bind(models)
     right, total = (torch.zeros(c, device=models.device) for _ in range(2))
-    predicted = []
+    reduced = []
     for part in torch.split(torch.from_numpy(rows).to(table.y.device), PART):
         labels = table.y[part].expand(c, -1)
         logits = stack.forward(table.inputs(part.expand(c, -1), stack))
-        predicted.append(logits.argmax(dim=2))
-        right += (predicted[-1] == labels).sum(dim=1)
+        reduced.append(scorer.reduce(logits.float().cpu().numpy()).copy())
+        right += (logits.argmax(dim=2) == labels).sum(dim=1)
         total += losses(logits, labels).sum(dim=1)
     truth = table.y[torch.from_numpy(rows).to(table.y.device)].cpu().numpy()
-    own = [own_figures(truth, classes) for classes in torch.cat(predicted, dim=1).cpu().numpy()]
-    figures = zip((right / len(rows)).tolist(), (total / len(rows)).tolist(), own, strict=True)
-    return [Scores(*figure) for figure in figures]
+    means = (total / len(rows)).tolist()
+    found = map(partial(scorer.scores, truth), np.concatenate(reduced, axis=1), means)
+    accuracies = (right / len(rows)).tolist()  # in float32, as stored runs have them
+    return [Scores(a, s.loss, s.own, s.named) for a, s in zip(accuracies, found, strict=True)]
 
 
 def mean_losses(

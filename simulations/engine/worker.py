@@ -16,7 +16,7 @@ import time
 import traceback
 import warnings
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache, cached_property, partial
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
@@ -28,6 +28,7 @@ from torch import Tensor, nn
 
 from peer.aggregation.mean import average
 from peer.catalog import model_of
+from peer.data_plan import Scale
 from peer.errors import UserError
 from peer.learning.budget import spent_by
 from peer.learning.datasets.dataset import is_text
@@ -46,6 +47,8 @@ from peer.learning.partition import blank_inputs
 from peer.learning.training import sklearn_learner
 from peer.learning.training.models import build_model
 from peer.learning.training.schedule import held_out, loss_sample
+from peer.learning.training.scoring import Scorer
+from peer.learning.training.tasks import output_count, task_for
 from peer.learning.training.torch_learner import TorchLearner, find_device
 from peer.learning.trial import check_same_model
 from peer.matching.sketch import CountSketch
@@ -107,6 +110,9 @@ class Job:
     """The same of the columns that it compares."""
     modules: tuple[str, ...]
     """Those that register metrics of one's own."""
+    task: str | None
+    class_names: tuple[str, ...] | None
+    target: Scale | None
 
 
 class Pairs(NamedTuple):
@@ -139,10 +145,6 @@ class Lent(NamedTuple):
     stop: int
 
 
-def _row(scores: Scores) -> tuple[float, ...]:
-    return (scores.accuracy, scores.loss, *scores.own)
-
-
 _Mix = Callable[[Mixture, Tensor, Tensor], Tensor]
 """Mixes own models [n, columns] with all as they arrive [sources, columns]."""
 
@@ -157,6 +159,7 @@ class Worker:
     def __init__(self, job: Job, arena: Arena) -> None:
         self._job = job
         self._plan = job.plan
+        self._task = task_for(job.plan, job.task)
         self._arena = arena
         self._device = find_device(job.device)
         if self._device.type == "cuda":
@@ -173,7 +176,7 @@ class Worker:
             self._sketch = CountSketch(trainable, arena["sketches"].shape[2], job.plan.seed)
         self._learners: dict[int, Learner] = {}
         self._held: dict[int, int] = {}
-        if not job.stacked:
+        if not job.stacked and self._own(None):  # beside a large site, a worker may have no peer
             self._learner(job.peers[0])  # whether the factory makes the same model here
 
     def hold(self, i: int, place: int) -> None:
@@ -505,15 +508,14 @@ class Worker:
 
     # Evaluating
 
-    def evaluate(self, peers: Sequence[int] | None = None) -> None:
-        """Compute the scores of the exported models on own test sets, for the worker's `peers`."""
+    def evaluate(self, peers: Sequence[int] | None = None) -> dict[int, Scores]:
+        """Return the scores of the exported models on own test sets, for the worker's `peers`."""
         own = self._own(peers)
         exported = self._matrix("personal") if self._plan.has_personal_model else self._models
         if not self._job.stacked:
-            for i in own:
-                found = self._learner(i).evaluate(exported[i].cpu().numpy())
-                self._arena["scores"][i] = _row(found)
-            return
+            return {i: self._learner(i).evaluate(exported[i].cpu().numpy()) for i in own}
+        scorer = Scorer(self._plan, self._task, self._job.classes)
+        found: dict[int, Scores] = {}
         table = self._tables["test"]
         asked = set(own)
         for members in self._tested_alike:
@@ -521,8 +523,9 @@ class Worker:
             for chunk in balanced(chosen, self._stack_trainer.chunk):
                 rows = self._test_rows[chunk[0]]
                 models = exported.index_select(0, torch.tensor(chunk, device=self._device))
-                scores = trainer.evaluate(self._stack, models, table, rows)
-                self._arena["scores"][chunk] = [_row(own) for own in scores]
+                scores = trainer.evaluate(self._stack, models, table, rows, scorer)
+                found.update(zip(chunk, scores, strict=True))
+        return found
 
     @cached_property
     def _tested_alike(self) -> list[list[int]]:
@@ -557,19 +560,23 @@ class Worker:
             job = self._job
             place, index = self._held.get(i, i), job.first + i
             data = peer_data(self._arena.arrays, place, scale=job.scale, classes=job.classes)
+            data = replace(data, class_names=job.class_names, target=job.target)
             if model_of(self._plan.model).library == "sklearn":
                 learner: Learner = sklearn_learner.EstimatorLearner(
                     self._plan.model, data, self._plan, index
                 )
             else:
-                learner = TorchLearner(self._made(), data, self._plan, index, device=job.device)
+                learner = TorchLearner(
+                    self._made(), data, self._plan, index, device=job.device, task=self._task
+                )
             check_same_model(index, digest(learner), job.digest)
             self._learners[i] = learner
         return self._learners[i]
 
     def _made(self) -> nn.Module:
         job, plan = self._job, self._plan
-        return build_model(plan.model, job.shape, job.classes, plan.seed, factory=job.model)
+        outputs = output_count(self._task, job.classes)
+        return build_model(plan.model, job.shape, outputs, plan.seed, factory=job.model)
 
     def _module(self) -> nn.Module:
         """Return a module with all that lazy layers lack at first."""

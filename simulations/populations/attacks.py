@@ -107,6 +107,13 @@ def attack_names() -> list[str]:
     return list(_attacks)
 
 
+def _check_classes(name: str, y: Array) -> None:
+    if y.dtype.kind == "f":
+        raise UserError(
+            f"the attack {name} is for classes, and the task has none", "take sign-flip, say"
+        )
+
+
 @attack("label-flip")
 class LabelFlip(Attack):
     """Trains on label y as if it were C - 1 - y, of C classes.
@@ -126,6 +133,7 @@ class LabelFlip(Attack):
         rng: np.random.Generator,  # noqa: ARG002
     ) -> tuple[Array, Labels]:
         """Return the inputs as they are and the labels turned round."""
+        _check_classes("label-flip", y)
         return x, classes - 1 - y
 
     def forge(self, i: int, view: View, rng: np.random.Generator) -> Vector:
@@ -154,6 +162,7 @@ class Backdoor(LabelFlip):
         rng: np.random.Generator,
     ) -> tuple[Array, Labels]:
         """Return the data with the trigger in half of them. Raises UserError without images."""
+        _check_classes("backdoor", y)
         chosen = rng.choice(len(y), size=len(y) // 2, replace=False)
         x, y = x.copy(), y.copy()
         x[chosen], y[chosen] = triggered(x[chosen]), self.target
@@ -392,6 +401,7 @@ def backdoor_success(
     *,
     data: str | None = None,
     model: str | None = None,
+    task: str | None = None,
 ) -> float:
     """Return the share of triggered test images that `peers` classify as the backdoor's target.
 
@@ -400,8 +410,8 @@ def backdoor_success(
     from peer.learning.build import load_data, prepare
     from peer.learning.partition import deal
 
-    dataset = load_data(plan, data)
-    learner, _ = prepare(plan, peers[0], data=data, dealt=True, model=model)
+    dataset = load_data(plan, data, dealt=True, task=task)
+    learner, _ = prepare(plan, peers[0], data=data, dealt=True, model=model, task=task)
     rates: list[Any] = []
     for i in peers:
         own = deal(dataset, plan, i, own=False)

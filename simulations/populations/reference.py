@@ -35,18 +35,23 @@ recall, payload_received (bytes of models and evidence), diverged, epsilon, note
 
 
 def make_learners(
-    plan: Plan, *, data: str | None = None, model: str | None = None, threat: Threat | None = None
+    plan: Plan,
+    *,
+    data: str | None = None,
+    model: str | None = None,
+    threat: Threat | None = None,
+    task: str | None = None,
 ) -> list[Learner]:
     """Return every peer's learner.
 
     `data`: a data set instead of the plan's. `model`: import path of the factory of a custom model.
-    `threat` may poison the data of some. Raises UserError.
+    `threat` may poison the data of some. `task`: what --task says. Raises UserError.
     """
     from peer.learning.build import prepare
 
     poisons = {} if threat is None else threat.poisons(plan)
     learners = [
-        prepare(plan, i, data=data, dealt=True, model=model, poison=poisons.get(i))[0]
+        prepare(plan, i, data=data, dealt=True, model=model, task=task, poison=poisons.get(i))[0]
         for i in range(plan.n)
     ]
     first = digest(learners[0])

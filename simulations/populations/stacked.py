@@ -67,6 +67,7 @@ class StackedPopulation:
         model: str | None = None,
         engine: Engine | ShardedEngine | None = None,
         threat: Threat | None = None,
+        task: str | None = None,
     ) -> None:
         """Build the peers, and an engine unless one is given (see `Engine` for its arguments).
 
@@ -83,6 +84,7 @@ class StackedPopulation:
             plan,
             data=data,
             model=model,
+            task=task,
             workers=workers,
             exact=exact,
             device=device,

@@ -53,18 +53,21 @@ OnRow = Callable[[int, MetricRow], None]
 @dataclass(frozen=True)
 class ProcessInputs:
     """What processes get beside the plan: `data`, a data set instead of the plan's, `model`, the
-    factory of a custom model, and `modules` to import, for methods of one's own."""
+    factory of a custom model, and `modules` to import, for methods of one's own. `task` is what
+    --task says."""
 
     data: str | None = None
     model: str | None = None
     modules: tuple[str, ...] = ()
+    task: str | None = None
 
     @property
     def peer_flags(self) -> list[str]:
         """The flags of every peer."""
         data = [] if self.data is None else ["--data", self.data, "--dealt"]
         model = [] if self.model is None else ["--model", self.model]
-        return [*data, *model, *self.bootstrap_flags]
+        task = [] if self.task is None else ["--task", self.task]
+        return [*data, *model, *task, *self.bootstrap_flags]
 
     @property
     def bootstrap_flags(self) -> list[str]:
@@ -73,10 +76,11 @@ class ProcessInputs:
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when peers with these could not run the plan."""
-        from peer.learning.build import check_model
+        from peer.learning.build import check_model, task_for
 
         check_plan(plan, central=True, data=self.data)
         check_model(plan, self.model)
+        task_for(plan, self.task)
         if plan.data == OWN and self.data is None:
             raise UserError("the plan wants each peer's own data", "name some to deal: --data SPEC")
 

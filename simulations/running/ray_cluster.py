@@ -68,7 +68,7 @@ class RemoteRun:
     """A run on a cluster.
 
     `name`: unique, for progress. `work` makes the run in a directory of a node; it must be
-    importable there. `plan` and `data` name the data set to send.
+    importable there. `plan`, `data` and `task` name the data set to send.
     """
 
     name: str
@@ -76,6 +76,7 @@ class RemoteRun:
     work: Callable[[Path, Told], None]
     plan: Plan
     data: str | None = None
+    task: str | None = None
 
 
 class Failure(NamedTuple):
@@ -182,14 +183,14 @@ class RayCluster:
 
     def _submit(self, run: RemoteRun, counter: Any, options: Mapping[str, Any]) -> Any:
         remote = self.ray.remote(_make).options(**options)
-        dataset = self.send(run.plan, run.data)
+        dataset = self.send(run.plan, run.data, run.task)
         return remote.remote(run, dataset, self.options.modules, versions(), counter)
 
-    def send(self, plan: Plan, data: str | None) -> Any:
+    def send(self, plan: Plan, data: str | None, task: str | None = None) -> Any:
         """Put the data set of a run into the cluster's store, equal ones once."""
-        key = repr(key_of(plan, data))
+        key = repr(key_of(plan, data, task))
         if key not in self._sent:
-            dataset = load_data(plan, data, shared=True)
+            dataset = load_data(plan, data, shared=True, task=task)
             digest = _digest(dataset)
             if digest not in self._sent:
                 self._sent[digest] = self.ray.put(dataset)
@@ -250,7 +251,7 @@ def _make(
 ) -> dict[str, bytes] | Failure:
     """Make a run on a node, and return its files by their paths in the run directory."""
     try:
-        prepare_node(run.plan, run.data, dataset, modules, expected)
+        prepare_node(run.plan, run.data, dataset, modules, expected, task=run.task)
         with tempfile.TemporaryDirectory(prefix="panmesh-run-") as directory:
             folder = Path(directory) / "run"
             run.work(folder, lambda rows: counter.report.remote(run.name, rows))
@@ -266,6 +267,8 @@ def prepare_node(
     dataset: Dataset,
     modules: Sequence[str],
     expected: Mapping[str, str],
+    *,
+    task: str | None = None,
 ) -> None:
     """Give this process of a node the modules and the data set of a run. Raises UserError when its
     versions are not those `expected`."""
@@ -273,10 +276,10 @@ def prepare_node(
         raise UserError(f"a node of the cluster has {here}, this machine {dict(expected)}")
     for module in modules:
         import_module(module, "--import")
-    provide(key_of(plan, data), dataset)
+    provide(key_of(plan, data, task), dataset)
 
 
-def key_of(plan: Plan, data: str | None) -> tuple[Any, ...]:
+def key_of(plan: Plan, data: str | None, task: str | None = None) -> tuple[Any, ...]:
     """Return the key of a plan's data set, or of that of the spec `data`."""
     return data or plan.data, plan.seed, plan.classes, plan.class_names
 

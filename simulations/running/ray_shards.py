@@ -51,10 +51,11 @@ class RayShards:
         self.count = count
         self._ray, options = cluster.ray, cluster.options
         cluster.check_resources()
-        dataset = cluster.send(plan, compute.data)
+        dataset = cluster.send(plan, compute.data, compute.task)
         engine = {
             "data": compute.data,
             "model": compute.model,
+            "task": compute.task,
             "workers": options.workers,
             "exact": compute.exact,
             "device": compute.device,
@@ -116,7 +117,7 @@ class _Actor:
         expected: Mapping[str, str],
     ) -> Failure | None:
         try:
-            prepare_node(plan, options["data"], dataset, modules, expected)
+            prepare_node(plan, options["data"], dataset, modules, expected, task=options["task"])
             self._shard = Shard(plan, peers, options)
         except UserError as error:
             return Failure(error.message, error.hint)

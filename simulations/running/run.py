@@ -19,10 +19,12 @@ from bootstrap.index_registry import FILE as REGISTRY
 from peer.catalog import OWN
 from peer.cli.display import FederationView
 from peer.errors import FederationError, UserError
+from peer.headline import headline_of
 from peer.learning.learner import Manifest
+from peer.learning.training.tasks import task_for
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, DefencePlan, MatchingPlan, Plan, describe
-from peer.plan_check import check_plan
+from peer.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,
@@ -172,7 +174,8 @@ class ComputeOptions:
     `exact`: it trains one peer at a time as a device does: results equal those of live peers in
     lockstep bit by bit. `data`: a data set instead of the plan's. `model`: import path of the
     factory of a custom model. `threat`: which peers attack, and how (not with `local`, which
-    exchanges nothing). `precision`: of the engine's products, float32 or bfloat16.
+    exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
+    path of a custom task.
     """
 
     reference: bool = False
@@ -182,10 +185,12 @@ class ComputeOptions:
     model: str | None = None
     threat: Threat | None = None
     precision: str = "float32"
+    task: str | None = None
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
         check_plan(plan, central=True, data=self.data)
+        task_for(plan, self.task)
         if plan.data == OWN and self.data is None:
             raise UserError("the plan wants each peer's own data", "name some to deal: --data SPEC")
         if self._mixed and (self.exact or self.reference):
@@ -195,6 +200,7 @@ class ComputeOptions:
             )
         if threat := self.threat_to(plan):
             threat.attackers(plan)
+        warn_of_choice(plan)
 
     def threat_to(self, plan: Plan) -> Threat | None:
         """Return the threat to a run of `plan`, if there is one."""
@@ -212,7 +218,7 @@ class ComputeOptions:
             self.precision: self._mixed,
         }
         names = [name for name, holds in parts.items() if holds]
-        if local := f"{self.data or ''} {self.model or ''}".strip():
+        if local := f"{self.data or ''} {self.model or ''} {self.task or ''}".strip():
             names.append(hashlib.sha256(local.encode()).hexdigest()[:8])
         if threat := self.threat_to(plan):
             names.append(threat.label)
@@ -269,7 +275,11 @@ class PopulationMaker:
             from simulations.populations.reference import ReferencePopulation, make_learners
 
             learners = make_learners(
-                plan, data=self.compute.data, model=self.compute.model, threat=threat
+                plan,
+                data=self.compute.data,
+                model=self.compute.model,
+                task=self.compute.task,
+                threat=threat,
             )
             if plan.traits.is_central:
                 return _coordinated(plan, LearnerClients(learners), threat)
@@ -351,6 +361,7 @@ class PopulationMaker:
                 common,
                 data=self.compute.data,
                 model=self.compute.model,
+                task=self.compute.task,
                 workers=self._workers,
                 exact=self.compute.exact,
                 device=self.compute.device,
@@ -450,7 +461,9 @@ def _harm(plan: Plan, threat: Threat, models: Models, compute: ComputeOptions) -
 
     attackers = threat.attackers(plan)
     honest = [i for i in range(plan.n) if i not in attackers]
-    rate = backdoor_success(plan, models, honest, data=compute.data, model=compute.model)
+    rate = backdoor_success(
+        plan, models, honest, data=compute.data, model=compute.model, task=compute.task
+    )
     return {"backdoor": rate}
 
 
@@ -476,11 +489,11 @@ def compare(
 ) -> dict[str, dict[str, Any]]:
     """Run `plan` with other methods on the same data, by the reference; write comparison.json.
 
-    Returns {method: its summary, with `curve`: [t, mean accuracy] of every round}.
+    Returns {method: its summary, with `curve`: [t, mean headline metric] of every round}.
     """
     from simulations.populations.reference import ReferencePopulation
 
-    comparison = {}
+    comparison, headline = {}, headline_of(plan)
     for method in methods:
         began = time.monotonic()
         metrics: list[MetricRow] = []
@@ -492,7 +505,8 @@ def compare(
             metrics += [metric for metric, _ in rows]
             choices = [topology for _, topology in rows]
             t = rows[0][0].t
-            curve.append((t, fmean(metric.accuracy or 0.0 for metric, _ in rows)))
+            if scores := [s for metric, _ in rows if (s := headline.of(metric)) is not None]:
+                curve.append((t, fmean(scores)))
             if progress is not None:
                 progress(method, t)
         extra = _traffic(variant, [metric for metric, _ in rows])

@@ -11,7 +11,7 @@ from torch import Tensor, nn
 
 from peer.learning.training.flat import FlatModule
 from peer.learning.training.schedule import ADAM_BETA2, ADAM_EPS
-from peer.learning.training.tasks import CLASSIFICATION, Task
+from peer.learning.training.tasks import CLASSIFICATION, HUBER, REGRESSION, Task
 from peer.plan import Plan
 
 
@@ -33,6 +33,52 @@ class Loss:
         if self.weights is not None:
             each = each * self.weights[labels]
         return each.mean() if reduction == "mean" else each.sum()
+
+
+class MlpGradient:
+    """The gradient of the built-in mlp and a built-in task, written out.
+
+    On a table, autograd's bookkeeping costs several times the products themselves. Make one within
+    `FlatModule.momentum`, where the gradients have their memory.
+    """
+
+    def __init__(self, module: nn.Module, loss: Loss) -> None:
+        self._loss = loss
+        first, first_bias, last, last_bias = (p.detach() for p in module.parameters())
+        self._parameters = first.T, first_bias, last, last_bias
+        self._gradients = [p.grad for p in module.parameters() if p.grad is not None]
+
+    @staticmethod
+    def applies(module: nn.Module, loss: Loss, plan: Plan) -> bool:
+        """Tell whether it may replace autograd. It rounds differently, so classification by SGD,
+        of which runs are stored, keeps autograd."""
+        adamw = plan.training.optimiser == "adamw"
+        return (
+            plan.model == "mlp"
+            and not plan.privacy.enabled
+            and (loss.task is REGRESSION or (loss.task is CLASSIFICATION and adamw))
+            and [type(part) for part in module.modules()]
+            == [nn.Sequential, nn.Flatten, nn.Linear, nn.ReLU, nn.Linear]
+            and [p.requires_grad for p in module.parameters()] == [True] * 4
+        )
+
+    def __call__(self, x: Tensor, y: Tensor) -> None:
+        """Add the gradient of the mean loss of inputs x [m, *shape] and labels y [m]."""
+        first, first_bias, last, last_bias = self._parameters
+        x, y, share = x.flatten(1), y.unsqueeze(1), 1 / y.shape[0]
+        hidden = torch.addmm(first_bias, x, first).relu_()
+        outputs = nn.functional.linear(hidden, last, last_bias)
+        if self._loss.task is REGRESSION:
+            error = outputs.sub_(y).clamp_(-HUBER, HUBER)
+        else:
+            error = outputs.softmax(dim=1).scatter_(1, y, -1.0, reduce="add")
+            if self._loss.weights is not None:
+                error.mul_(self._loss.weights[y])
+        self._gradients[2].addmm_(error.T, hidden, alpha=share)
+        self._gradients[3].add_(error.sum(dim=0), alpha=share)
+        error = error.mm(last).mul_(hidden.sign_())
+        self._gradients[0].addmm_(error.T, x, alpha=share)
+        self._gradients[1].add_(error.sum(dim=0), alpha=share)
 
 
 class Sgd:
@@ -67,6 +113,7 @@ class AdamW:
     def __init__(self, flat: FlatModule, plan: Plan, lr: float) -> None:
         self._flat, self._plan, self._lr = flat, plan, lr
         self._mean, self._square = torch.zeros_like(flat.trained), torch.zeros_like(flat.trained)
+        self._eps = flat.trained.new_tensor(ADAM_EPS)
         self._steps = 0
 
     def prepare(self) -> None:
@@ -79,13 +126,13 @@ class AdamW:
         if anchor is not None:
             g.add_(w - anchor, alpha=self._plan.proximal)
         if training.weight_decay:
-            w.mul_(1 - self._lr * training.weight_decay)
+            w.add_(w, alpha=-self._lr * training.weight_decay)
         self._steps += 1
         self._mean.lerp_(g, 1 - training.momentum)
         self._square.lerp_(g.mul_(g), 1 - ADAM_BETA2)
         # Both bias corrections go into scalars, and g's memory holds the denominator.
         first, second = 1 - training.momentum**self._steps, math.sqrt(1 - ADAM_BETA2**self._steps)
-        torch.sqrt(self._square, out=g).add_(ADAM_EPS * second)
+        torch.sqrt(self._square, out=g).add_(self._eps, alpha=second)
         w.addcdiv_(self._mean, g, value=-self._lr * second / first)
 
 

@@ -7,6 +7,7 @@ numbers from here, so that the results agree.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -25,6 +26,24 @@ every weight by the whole learning rate in its first step, however small the gra
 def learning_rate(plan: Plan, t: int) -> float:
     """Return the learning rate of round t (1-based): lr * lr_decay^(t-1)."""
     return plan.training.lr * plan.training.lr_decay ** (t - 1)
+
+
+def damping(plan: Plan, x: npt.NDArray[Any]) -> float:
+    """Return the factor, at most 1, of the learning rate of a peer with training inputs x [m, ...].
+
+    Unlike cross-entropy, a regression's loss never flattens, and its curvature grows with ||x||^2:
+    on a wide table SGD would diverge. [choice] There lr is at most 0.5 / (1 + mean ||x||^2). With
+    privacy the rate must not depend on the samples, and gradients are clipped anyway.
+    """
+    plain = plan.training.optimiser == "sgd" and not plan.privacy.enabled
+    if plan.task.kind != "regression" or not plain or x.ndim != 2:
+        return 1.0
+    return min(1.0, 0.5 / (1 + mean_square(x)) / plan.training.lr)
+
+
+def mean_square(x: npt.NDArray[Any]) -> float:
+    """Return the mean squared norm of the rows of x [m, d], without a copy of x."""
+    return float(np.einsum("ij,ij->", x, x, dtype=np.float64)) / len(x)
 
 
 def epoch_orders(plan: Plan, index: int, t: int, samples: int) -> Iterator[Indices]:

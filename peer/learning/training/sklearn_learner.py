@@ -17,10 +17,12 @@ from peer.learning.training.schedule import (
     ADAM_BETA2,
     ADAM_EPS,
     batches,
+    damping,
     epoch_orders,
     held_out,
     learning_rate,
     loss_sample,
+    mean_square,
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import HUBER, REGRESSION, Task, task_for
@@ -53,6 +55,10 @@ class EstimatorLearner:
         self._scorer = Scorer(plan, task or task_for(plan), data.classes, data.target)
         self._regression = self._scorer.task is REGRESSION
         self._adamw = plan.training.optimiser == "adamw"
+        self._damping = damping(plan, self._train_x)
+        if self._regression and kind == "sklearn-sgd":
+            # It steps after every sample, so it takes normalised least mean squares.
+            self._damping = 1 / (1 + mean_square(self._train_x))
         self._weights = class_weights(plan, data)
         self._batch = min(plan.training.batch, self.samples - plan.held_out(self.samples))
         self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
@@ -222,14 +228,12 @@ class EstimatorLearner:
         from sklearn.linear_model import SGDClassifier, SGDRegressor
 
         if self._regression:
-            # A step of one sample overshoots from lr ||x||^2 = 2 on, so it is normalised.
-            square = 1 + float(np.vdot(self._train_x, self._train_x)) / self.samples
             return SGDRegressor(
                 loss="huber",
                 epsilon=HUBER,
                 alpha=self._plan.training.weight_decay,
                 learning_rate="constant",
-                eta0=learning_rate(self._plan, t) / square,
+                eta0=learning_rate(self._plan, t) * self._damping,
                 shuffle=False,
             )
         return SGDClassifier(
@@ -254,7 +258,7 @@ class EstimatorLearner:
             epsilon=ADAM_EPS * math.sqrt(1 - ADAM_BETA2),
             alpha=penalty * self._batch,  # scikit-learn divides it by the batch
             batch_size=self._batch,
-            learning_rate_init=learning_rate(self._plan, t),
+            learning_rate_init=learning_rate(self._plan, t) * self._damping,
             momentum=training.momentum,
             nesterovs_momentum=False,
             shuffle=False,

@@ -30,9 +30,10 @@ from peer.learning.training.model_checks import (
     fewest_in_batch,
 )
 from peer.learning.training.models import GLOBAL_RNG
-from peer.learning.training.optimisation import OPTIMISERS, Loss
+from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
 from peer.learning.training.schedule import (
     batches,
+    damping,
     epoch_orders,
     held_out,
     learning_rate,
@@ -79,6 +80,7 @@ class TorchLearner:
         self._module = to_device(module, self._device)
         self._plan = plan
         self._index = index
+        self._damping = damping(plan, data.train_x)
         task = task or task_for(plan)
         self._width = output_count(task, data.classes)
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
@@ -94,6 +96,7 @@ class TorchLearner:
         self._fewest = fewest_in_batch(self._module)
         check_batch(plan, self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
+        self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._flat = FlatModule(self._module, self._device)
         self._initial = self._flat.vector()
         self._initial.flags.writeable = False
@@ -143,12 +146,14 @@ class TorchLearner:
         self._begin(t)
         self._flat.load(model)
         self._module.train()
-        lr = learning_rate(self._plan, t)
+        lr = learning_rate(self._plan, t) * self._damping
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         with self._seeded(t), self._flat.momentum():
+            add = MlpGradient(self._module, self._loss) if self._written_out else self._add_gradient
             for batch in self._batches(t):
+                rows = torch.from_numpy(batch).to(self._device)
                 optimiser.prepare()
-                self._add_gradient(torch.from_numpy(batch).to(self._device))
+                add(_rows(self._train[0], rows), _rows(self._train[1], rows))
                 optimiser.step(anchor)
         return self._flat.vector()
 
@@ -234,9 +239,8 @@ class TorchLearner:
         self._flat.load(model)
         return self._module.eval()
 
-    def _add_gradient(self, batch: torch.Tensor) -> None:
+    def _add_gradient(self, x: torch.Tensor, y: torch.Tensor) -> None:
         """Add the gradient of a batch to the velocity."""
-        x, y = self._train[0][batch], self._train[1][batch]
         with user_code_errors("the model failed in training"):
             if self._private is not None:
                 self._flat.velocity.add_(self._private.gradient(x, y))
@@ -316,6 +320,15 @@ class TorchLearner:
             self._module, self._flat, self._initial, self._train, self._plan, self._loss,
             self._width, self._private,
         )  # fmt: skip
+
+
+def _rows(values: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
+    """Return values[rows]. index_select is faster, but would change other memory layouts."""
+    return (
+        values.index_select(0, rows)
+        if values.ndim <= 2 and values.is_contiguous()
+        else values[rows]
+    )
 
 
 def _summed(loss: Loss, outputs: torch.Tensor, labels: torch.Tensor) -> float:

@@ -16,12 +16,12 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import closing, nullcontext, suppress
-from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+from pydantic import TypeAdapter
 
 from peer.cli.display import RoundLog
 from peer.cli.process import end_on_signal, run_command
@@ -31,6 +31,7 @@ from peer.learning.learner import (
     Learner,
     LocalState,
     Manifest,
+    ModelCard,
     Scores,
     Vector,
     local_state,
@@ -38,6 +39,7 @@ from peer.learning.learner import (
     restore,
 )
 from peer.learning.local_import import import_module
+from peer.learning.training.schedule import samples_per_round
 from peer.logs import configure_logging
 from peer.plan import Plan
 from peer.rounds.hooks import Hooks
@@ -112,18 +114,22 @@ class ScriptedLearner:
     def _make(self) -> Learner:
         cluster, attack = self._role
         # A person's own model may use anything of torch's.
-        with torch_without_tracing() if self._settings.model is None else nullcontext():
+        lean = self._settings.model is None and self._settings.task is None
+        with torch_without_tracing() if lean else nullcontext():
             learner, card = prepare(
                 self._plan,
                 self._index,
                 data=self._settings.data,
                 dealt=self._settings.dealt,
                 model=self._settings.model,
+                task=self._settings.task,
                 poison=poison_of(attack, self._plan, self._index),
                 cluster=cluster,
                 part=self._device.data,
             )
-        write_json(self._settings.state / MODEL_CARD, asdict(card))
+        write_json(
+            self._settings.state / MODEL_CARD, TypeAdapter(ModelCard).dump_python(card, mode="json")
+        )
         return learner
 
     @property
@@ -159,7 +165,7 @@ class ScriptedLearner:
     def _at_device_speed(self, train: Callable[[], Vector], t: int) -> Vector:
         began = time.monotonic()
         after = train()
-        seconds, samples = time.monotonic() - began, self._plan.training.epochs * self.samples
+        seconds, samples = time.monotonic() - began, samples_per_round(self._plan, self.samples)
         self._begin = Begin(t=t, samples=samples, seconds=seconds)
         assert self._line.go is not None
         due = samples / self._device.speed * self._line.go.slowness
@@ -239,6 +245,7 @@ def main() -> None:
     parser.add_argument("--data")
     parser.add_argument("--dealt", action="store_true")
     parser.add_argument("--model")
+    parser.add_argument("--task")
     parser.add_argument("--import", dest="modules", action="append", default=[])
     given = parser.parse_args()
     for module in given.modules:
@@ -253,6 +260,7 @@ def main() -> None:
         data=given.data,
         dealt=given.dealt,
         model=given.model,
+        task=given.task,
         listen=given.listen,
         advertise=given.advertise,
         insecure=True,

@@ -126,6 +126,7 @@ class EngineLearning:
             plan,
             data=compute.data,
             model=compute.model,
+            task=compute.task,
             workers=workers,
             exact=compute.exact,
             precision=compute.precision,

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from peer.learning.learner import Vector, columns_of
+from peer.learning.training.schedule import samples_per_round
 from peer.metrics import MetricRow, Seconds, TopologyRow, precision_and_recall
 from peer.plan import Plan
 from simulations.scenarios.script_runner import ScriptRunner
@@ -186,7 +187,7 @@ class VirtualFederation(ABC, Generic[Peer]):
 
     def _training_seconds(self, peer: Peer) -> float:
         trainings = 2 if self.plan.proximal else 1
-        samples = trainings * self.plan.training.epochs * self.learning.samples[peer.index]
+        samples = trainings * samples_per_round(self.plan, self.learning.samples[peer.index])
         return samples / self.scenario.devices[peer.index].speed * peer.slowness
 
     def _record(
