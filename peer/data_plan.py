@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, field_validator, model_validator
 
 MAX_COLUMNS = 100_000
 MAX_CATEGORIES = 1000
@@ -74,11 +74,34 @@ class TablePlan(PlanTable):
         default=None, gt=0, lt=1, description="share of the rows for testing; 0.2 if not given"
     )
 
+    @property
+    def labels(self) -> tuple[str, ...]:
+        """The label columns; none where they are not given."""
+        return (self.label,) if isinstance(self.label, str) else self.label or ()
+
+    @field_validator(
+        "label", "omit", "keep", "categorical", "positive", "split_by_time", mode="before"
+    )
+    @classmethod
+    def _names(cls, value: object, info: ValidationInfo) -> object:
+        """Take a number for its text, and a single name for a list of one."""
+        if isinstance(value, list | tuple):
+            return [str(item) if isinstance(item, int) else item for item in value]
+        if isinstance(value, str | int):
+            return str(value) if info.field_name == "label" else [str(value)]
+        return value
+
+    @model_validator(mode="after")
+    def _one_split(self) -> Self:
+        if self.split_column is not None and (self.split_by_time or self.test):
+            raise ValueError("split_column goes with neither split_by_time nor test")
+        return self
+
 
 class Scale(PlanTable):
     """A number x enters a model as (x - centre) / scale."""
 
-    centre: Finite = Field(default=0.0, description="is subtracted; it also fills missing cells")
+    centre: Finite = Field(default=0.0, description="is subtracted")
     scale: float = Field(default=1.0, ge=1e-100, le=1e100, description="divides the difference")
 
 
@@ -92,6 +115,9 @@ class ColumnEncoding(Scale):
     categories: tuple[Text, ...] = Field(
         default=(), max_length=MAX_CATEGORIES, description="each has an input; others have none"
     )
+    fill: Finite | None = Field(
+        default=None, description="replaces a missing cell; the centre if not given"
+    )
     indicator: bool = Field(default=False, description="whether an input marks missing cells")
 
     @model_validator(mode="after")
@@ -99,6 +125,11 @@ class ColumnEncoding(Scale):
         if (self.kind == "category") != bool(self.categories):
             raise ValueError('kind = "category" and categories go together')
         return self
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether the column is one number and becomes one input."""
+        return self.kind in ("number", "yes-no") and not self.indicator
 
 
 class Encoding(PlanTable):
@@ -114,6 +145,13 @@ class Encoding(PlanTable):
         default=(), max_length=100_000, description="the labels, unless class_names lists them"
     )
     target: Scale | None = Field(default=None, description="scale of the label (regression)")
+
+    @property
+    def is_identity(self) -> bool:
+        """Whether complete rows enter a model as they are."""
+        return self.clip is None and all(
+            column.is_plain and (column.centre, column.scale) == (0, 1) for column in self.columns
+        )
 
     @property
     def digest(self) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import Any, Literal, TextIO
 
 LogFormat = Literal["text", "json"]
@@ -39,6 +40,12 @@ def configure_logging(
     handler.addFilter(_add_context)
     handler.setFormatter(_JsonFormatter() if form == "json" else _TextFormatter())
     logging.basicConfig(level=level, handlers=[handler], force=True)
+
+
+@lru_cache(maxsize=4096)
+def warn_once(message: str) -> None:
+    """Log a warning once in a process, however many peers or runs it is true for."""
+    logging.getLogger("peer").warning("%s", message)
 
 
 def _add_context(record: logging.LogRecord) -> bool:

@@ -606,6 +606,15 @@ class Plan(_Table):
         that it neither transforms nor deals by their groups, nobody knows them."""
         return self.partition.makes_clusters or (self.partition.kind == "none" and self.data != OWN)
 
+    @property
+    def describes_data(self) -> bool:
+        """Whether the plan has [task], [table] or sites. Then tables are always scaled, and only
+        the labels that occur are classes."""
+        return self.partition.kind == "sites" or (self.task, self.table) != (
+            TaskPlan(),
+            TablePlan(),
+        )
+
     def name_of(self, index: int) -> str:
         """Name of a peer for people: that of its site, else its index."""
         return str(index) if self.partition.names is None else self.partition.names[index]

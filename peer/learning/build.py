@@ -14,9 +14,9 @@ import numpy as np
 from peer.catalog import CUSTOM, model_of
 from peer.errors import UserError
 from peer.learning.budget import Budget
+from peer.learning.datasets.advice import far_from_unit
 from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.loading import load_dataset
-from peer.learning.datasets.unit_scale import far_from_unit
 from peer.learning.learner import Learner, ModelCard
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal
 from peer.learning.training import sklearn_learner

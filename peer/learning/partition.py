@@ -12,9 +12,12 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from peer.catalog import OWN
 from peer.data_plan import Scale
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset, is_text
+from peer.learning.datasets.splits import stratified
+from peer.learning.schema import shown
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 
@@ -106,8 +109,8 @@ def blank_inputs(count: int, shape: tuple[int, ...], *, text: bool) -> Array:
 class Dealer:
     """Says which training and test samples of a data set each peer of a plan gets.
 
-    In a natural partition peer i gets its part of group i mod K, train and test. What the peers of
-    a group share, such as the shuffled samples, is computed once.
+    In a natural partition peer i gets its part of group i mod K, train and test; of sites it gets
+    all of site i. What the peers of a group share, such as the shuffled samples, is computed once.
     """
 
     def __init__(self, dataset: Dataset, plan: Plan) -> None:
@@ -122,6 +125,14 @@ class Dealer:
             self._train_y, self._test_y = map(np.zeros_like, (self._train_y, self._test_y))
         if plan.partition.kind == "natural":
             _check_groups(dataset, plan)
+        if plan.partition.kind == "sites":
+            _check_sites(dataset, plan)
+        if dataset.train_y.dtype.kind == "f":  # numbers are dealt as one class
+            self._train_y, self._test_y = (
+                np.zeros(len(y), dtype=np.int64) for y in (dataset.train_y, dataset.test_y)
+            )
+        # The papers balance their test sets; a user's test set keeps its class shares.
+        self._balanced = plan.data != OWN and dataset.features is None
         self._decks: dict[int, tuple[Deal, Deal]] = {}
 
     def share(self, index: int) -> tuple[Indices, Indices]:
@@ -129,12 +140,28 @@ class Dealer:
 
         Raises UserError when there are too few.
         """
+        if self._plan.partition.kind == "sites":
+            return self._samples_of(index)
         natural = self._plan.partition.kind == "natural"
         group, rank = self._place(index) if natural else (0, index)
         if group not in self._decks:
             self._decks[group] = self._group(group) if natural else self._everyone()
         train, test = self._decks[group]
         return train(rank), test(rank)
+
+    def _samples_of(self, group: int) -> tuple[Indices, Indices]:
+        data = self._dataset
+        return np.flatnonzero(data.train_group == group), np.flatnonzero(data.test_group == group)
+
+    def _tests(self, y: Labels, n: int) -> Deal:
+        """Return the deal of test samples of labels `y` [m] to `n` peers."""
+        plan, most = self._plan, self._plan.partition.test_per_peer
+        if not len(y):
+            return lambda _index: np.empty(0, dtype=np.int64)
+        if self._balanced or len(y) <= most or not y.any() or plan.partition.skew == "dirichlet":
+            return _deal_tests(y, plan, n)
+        _, pool = stratified(y, most, generator(plan.seed, Purpose.TEST_SPLIT))
+        return lambda _index: pool
 
     def _place(self, index: int) -> tuple[int, int]:
         """Return the group of a peer, and its number among the group's peers."""
@@ -146,21 +173,26 @@ class Dealer:
 
     def _everyone(self) -> tuple[Deal, Deal]:
         plan = self._plan
-        return deal_training(self._train_y, plan, plan.n), _deal_tests(self._test_y, plan, plan.n)
+        return deal_training(self._train_y, plan, plan.n), self._tests(self._test_y, plan.n)
 
     def _group(self, group: int) -> tuple[Deal, Deal]:
         """Return the deal of one group's samples to its members."""
-        plan, dataset = self._plan, self._dataset
+        plan = self._plan
         members = sum(plan.cluster_of(j) == group for j in range(plan.n))
-        train, test = (
-            np.flatnonzero(numbers == group)
-            for numbers in (dataset.train_group, dataset.test_group)
-        )
-        if not len(test):
-            raise UserError(f"the group {dataset.groups[group]!r} has no sample to test on")
+        train, test = self._samples_of(group)
         train_of = deal_training(self._train_y[train], plan, members)
-        test_of = _deal_tests(self._test_y[test], plan, members)
+        test_of = self._tests(self._test_y[test], members)
         return lambda rank: train[train_of(rank)], lambda rank: test[test_of(rank)]
+
+
+def _check_sites(dataset: Dataset, plan: Plan) -> None:
+    found = () if dataset.train_group is None else dataset.groups[: dataset.train_group.max() + 1]
+    if len(found) != plan.n or plan.partition.names not in (None, found):
+        raise UserError(
+            f"the data have {len(found)} sites ({shown(found)}), the plan has {plan.n} "
+            f"({shown([plan.name_of(index) for index in range(plan.n)])})",
+            "each file of a table is a site, or each value of #group=COLUMN",
+        )
 
 
 def _check_groups(dataset: Dataset, plan: Plan) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
@@ -29,8 +29,8 @@ class Schema:
     multiplied by. `features` names the columns of a table in their order; `colour` is that of
     images (grey, rgb, rgba), None for other inputs. `class_names` names the `classes` in their
     order, None where labels are numbers. Of a `text`, inputs are token ids, and `class_names` is
-    the vocabulary. `standardised` says whether each peer subtracts its training mean and divides
-    by its training standard deviation.
+    the vocabulary. `standardised` says whether inputs are centred and scaled. `encoding` is the
+    digest of the federation's encoding, None where that changes nothing.
     """
 
     shape: tuple[int, ...]
@@ -41,11 +41,15 @@ class Schema:
     scale: float = 1.0
     text: bool = False
     standardised: bool = False
+    encoding: str | None = None
 
     @property
     def canonical(self) -> bytes:
         """The one JSON text of this schema; ASCII."""
-        return json.dumps(asdict(self), sort_keys=True, separators=(",", ":")).encode()
+        fields = dict(vars(self))
+        if self.encoding is None:  # as peers have it that know no encodings
+            del fields["encoding"]
+        return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @property
     def digest(self) -> str:
@@ -99,6 +103,11 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
             f"inputs that are multiplied by {ours.scale:.4g}",
             "store the inputs of all peers as bytes (0 to 255), or all as floats",
         )
+    if theirs.encoding != ours.encoding:
+        yield Difference(
+            f"the encoding {theirs.encoding}", f"the encoding {ours.encoding}",
+            "this peer began with other peers or other data: give it another --state",
+        )  # fmt: skip
 
 
 def _kind(schema: Schema) -> str:
@@ -183,7 +192,7 @@ def plan_line(names: Sequence[str]) -> str:
 
 @dataclass(frozen=True)
 class Statistics:
-    """Mean and standard deviation of a peer's training inputs, by which it standardises inputs.
+    """Mean and standard deviation by which inputs are standardised.
 
     One number each for every feature of a table, for every channel of images [c, h, w], for every
     value of other inputs, flat. [choice] A feature that never changes is only centred.

@@ -37,6 +37,7 @@ class _Described(BaseModel):
     scale: Annotated[float, Field(allow_inf_nan=False)]
     text: bool
     standardised: bool
+    encoding: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
 
 
 def describe(schema: Schema) -> bytes | None:

@@ -21,7 +21,7 @@ from safetensors.numpy import save
 from peer.errors import UserError, install
 from peer.files.user_files import unwritable, write_output
 from peer.learning.datasets.prediction import model_inputs, read_inputs
-from peer.learning.datasets.sources.tables import Given
+from peer.learning.datasets.tabular.new_rows import Given
 from peer.learning.learner import Learner, LocalState, ModelCard, restore
 from peer.learning.partition import blank_inputs
 from peer.storage.run_directory import replica_states

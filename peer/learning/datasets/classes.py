@@ -13,14 +13,16 @@ import numpy as np
 
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array, Labels
-from peer.learning.datasets.sources.cells import canonical, is_missing, is_numeric, whole
 from peer.learning.schema import plan_line, printable, shown
+from peer.learning.tables.cells import canonical, is_missing, is_numeric, whole
 
 MAX_CLASSES = 100_000
 
 SPARSE = 10
 """Whole numbers are names, not class numbers, if the largest is at least 1,000 and at least this
 times the number of different labels."""
+
+REGRESSION = 'for a quantity, give the plan [task] kind = "regression"'
 
 Where = Callable[[int], str]
 """Number of a sample, from 0 -> where it was read, for people."""
@@ -102,22 +104,35 @@ def _unlisted(
                 raise UserError(
                     f"{where(row)}: the label {printable(name)!r} is not a whole number",
                     "classes are whole numbers or names; numbers that are names are listed in the "
-                    "plan's class_names",
+                    f"plan's class_names; {REGRESSION}",
                 )
     class_names = tuple(sorted(row_of))
     return {name: number for number, name in enumerate(class_names)}, class_names
 
 
+def one_class(source: str) -> UserError:
+    """Return what to raise for data of a single class."""
+    return UserError(
+        f"{source} has one class only: there is nothing to learn",
+        'if other peers have more, list all of them in the plan: class_names = ["a", "b"]',
+    )
+
+
+def is_sparse(values: set[int]) -> bool:
+    """Tell whether whole numbers are too few and too large to be class numbers."""
+    return max(values, default=0) >= max(1000, SPARSE * len(values))
+
+
 def _check_dense(values: set[int], plan: ClassPlan, where: Where) -> None:
     """Raise UserError for whole numbers that are most likely names, such as postal codes."""
     largest = max(values, default=0)
-    if plan.count is None and largest >= max(1000, SPARSE * len(values)):
+    if plan.count is None and is_sparse(values):
         names = [str(value) for value in sorted(values)]
         raise UserError(
             f"{where(0)}: the {len(values)} different labels ({shown(names)}) would be "
             f"{largest + 1} numbered classes",
             f"if they are names, list them in the plan: {plan_line(names)}; if they are numbers, "
-            f"say how many classes there are: classes = {largest + 1}",
+            f"say how many classes there are: classes = {largest + 1}; {REGRESSION}",
         )
 
 

@@ -11,6 +11,7 @@ import numpy.typing as npt
 
 from peer.data_plan import Encoding, Scale
 from peer.learning.schema import Schema, Statistics
+from peer.learning.tables.table import Dialect
 
 Array = npt.NDArray[Any]
 Labels = npt.NDArray[np.int64]
@@ -25,7 +26,8 @@ class Dataset:
     and `colour` are those of a `Schema`. `groups`: sorted names of natural groups (sites, writers,
     topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
     table's columns that are no features. `statistics`: of the standardisation, if any. Byte inputs
-    may be mapped from the disk.
+    may be mapped from the disk. `encoding`, `dialect` and `labels` are those of a `ModelCard`.
+    `drawn`: the test set was drawn by the seed. Labels that are numbers are as `PeerData` has them.
     """
 
     train_x: Array
@@ -44,6 +46,9 @@ class Dataset:
     colour: str | None = None
     statistics: Statistics | None = None
     encoding: Encoding | None = None
+    dialect: Dialect | None = None
+    labels: tuple[str, ...] = ()
+    drawn: bool = False
 
     @property
     def target(self) -> Scale | None:
@@ -53,6 +58,9 @@ class Dataset:
     @property
     def schema(self) -> Schema:
         """What inputs and classes mean."""
+        encoding = self.encoding
+        if encoding is not None and encoding.is_identity and encoding.target is None:
+            encoding = None
         return Schema(
             shape=self.shape,
             classes=self.classes,
@@ -62,6 +70,7 @@ class Dataset:
             scale=self.scale,
             text=is_text(self.train_x),
             standardised=self.statistics is not None,
+            encoding=None if encoding is None else encoding.digest,
         )
 
 

@@ -12,24 +12,21 @@ import numpy as np
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.arrays import channels_first, read_npz_inputs
-from peer.learning.datasets.sources.tables import (
-    NOTHING_GIVEN,
-    Given,
-    in_order,
-    is_table,
-    read_table_inputs,
-)
 from peer.learning.datasets.sources.texts import read_prompts
+from peer.learning.datasets.tabular.advice import warn_of_units
+from peer.learning.datasets.tabular.new_rows import NOTHING_GIVEN, Given, read_cells
+from peer.learning.encoding.inputs import inputs_of
 from peer.learning.learner import ModelCard
 from peer.learning.partition import to_inputs
 from peer.learning.schema import Schema, shown
+from peer.learning.tables.reading import is_frame, is_table
 
 log = logging.getLogger(__name__)
 
 
 def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Array:
-    """Return the inputs [m, *shape] in a file as the model takes them: npz (key x), a table (csv,
-    parquet), or an image.
+    """Return the inputs [m, *shape] in a file as the model takes them: npz (key x), a table,
+    or an image.
 
     `given` is what a person says of a table. For a model of text, a file that is no npz is a text,
     and each line's next word is asked for. Raises UserError.
@@ -42,7 +39,7 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
             case _ if card.schema.text:
                 return read_prompts(file, card.schema)
             case _ if card.schema.features is not None or is_table(file):
-                return model_inputs(read_table_inputs(file, card, given), card, what=str(file))
+                return model_inputs(read_cells(file, card, given), card, what=str(file))
             case _:
                 # Pillow is imported only where it is needed.
                 from peer.learning.datasets.sources.images import SCALE, read_image_inputs
@@ -67,14 +64,23 @@ def _check_unnamed(file: Path, card: ModelCard) -> None:
 def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") -> Array:
     """Return inputs [m, ...] as the model takes them [m, *shape], as they were in training.
 
+    A model of a table takes a data frame, or the numbers of `read_cells`.
     Bytes are scaled where the training's were, other numbers are then taken as scaled already; all
     are standardised where the training's were. `what` names them in messages. Raises UserError when
     they have another shape or scale, or are not finite numbers.
     """
     schema = card.schema
-    x = np.asarray(in_order(inputs, card))
+    if schema.features is not None and is_frame(inputs):
+        inputs = read_cells(inputs, card)
+    x = np.asarray(inputs)
     if x.dtype.kind not in "buif" or x.ndim < 1:
         raise UserError(f"{what}: type {x.dtype} and shape {x.shape} are no inputs of a model")
+    if schema.features is not None and card.encoding is not None:
+        if x.shape[1:] != (wanted := (len(schema.features),)):
+            raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {wanted}")
+        x = inputs_of(np.where(np.isinf(x), np.nan, x).astype(np.float32), card.encoding)
+        warn_of_units(what, x, card.encoding)
+        return x
     finite = np.isfinite(x).all(axis=tuple(range(1, x.ndim)))
     if not finite.all():
         raise UserError(f"{what}: input {int(np.argmin(finite))} (from 0) is not finite")

@@ -21,7 +21,7 @@ from peer.learning.datasets.spec import (
     split_spec,
 )
 
-_TABLE = ("label", "group", "omit", "standardise")
+_TABLE = Source(tables.read_tables, (*tables.ROLES, *tables.DIALECT, "standardise"))
 
 
 def _read_images(request: Request) -> Samples:
@@ -42,12 +42,12 @@ def standard_sources(data_sets: Mapping[str, DataSet]) -> dict[str, Source]:
 SOURCES: dict[str, Source] = {
     **standard_sources(DATA_SETS),
     "npz": Source(arrays.read_npz, ("standardise",)),
-    "csv": Source(tables.read_csv, (*_TABLE, "separator")),
-    "parquet": Source(tables.read_parquet, _TABLE),
+    # The content of a file says what its format is.
+    **dict.fromkeys(("table", "csv", "parquet", "xlsx", "arff"), _TABLE),
     "images": Source(_read_images, ("size", "colour")),
     "text": Source(texts.read_text, ("words", "window", "vocabulary", "topic")),
 }
-_IMPORT = Source(arrays.read_import, ("standardise",))
+_IMPORT = Source(arrays.read_import, (*tables.ROLES, "decimal", "dates", "standardise"))
 
 
 def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
@@ -58,6 +58,10 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
     if "\0" in spec:
         raise UserError(f"a NUL character is in {spec!r}", "no file has such a name")
     text, name, options = split_spec(spec)
+    is_path = "/" in name or (":" not in text and "." in name)
+    if name not in SOURCES and is_path and not text.partition(":")[2].isidentifier():
+        name = "npz" if text.endswith(".npz") else "table"
+        text = f"{name}:{text}"
     if name not in SOURCES and ":" not in text:
         known = ", ".join(SOURCES)
         raise UserError(f"there is no data source {text!r}", f"there are {known}, module:function")

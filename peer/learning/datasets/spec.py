@@ -9,11 +9,16 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
+from peer.data_plan import Encoding, TablePlan, Targets
 from peer.errors import UserError
 from peer.learning.datasets.classes import ClassPlan
 from peer.learning.datasets.dataset import Samples
+
+if TYPE_CHECKING:
+    from peer.learning.datasets.sources.tables import Tables
 
 _CODES = {"%23": "#", "%25": "%", "%26": "&", "%7C": "|"}
 _CODE = re.compile("|".join(_CODES), re.IGNORECASE)
@@ -38,16 +43,20 @@ def split_list(text: str) -> tuple[str, ...]:
 @dataclass(frozen=True)
 class Request:
     """A parsed spec: `text` before the options, `argument` after the colon, its `parts` between
-    `|`, the options, and the plan's classes."""
+    `|`, the options, the plan's classes and `roles` of columns, the labels that the task takes,
+    and the `encoding` where it is known already."""
 
     text: str
     argument: str
     options: Mapping[str, str]
     classes: ClassPlan
     parts: tuple[str, ...] = ()
+    roles: TablePlan = field(default_factory=TablePlan)
+    targets: Targets = "classes"
+    encoding: Encoding | None = None
 
 
-Reader = Callable[[Request], Samples]
+Reader = Callable[[Request], "Samples | Tables"]
 
 
 @dataclass(frozen=True)
@@ -59,7 +68,7 @@ class Source:
 
 
 COMMON_OPTIONS = ("shard", "test")
-_LISTS = ("omit",)
+LISTS = ("omit", "keep", "categorical", "positive", "split_by_time")
 """Options that take several values, between `|`; `split_list` takes them apart."""
 
 
@@ -69,13 +78,14 @@ def split_spec(spec: str) -> tuple[str, str, dict[str, str]]:
     options: dict[str, str] = {}
     for part in filter(None, tail.split("&")):
         key, _, value = part.partition("=")
+        key = key.replace("-", "_")
         if not value or key in options:
-            again = ", several columns as #omit=A|B" if key in _LISTS else ""
+            again = ", several columns as #omit=A|B" if key in LISTS else ""
             raise UserError(
                 f"cannot read {part!r} in {spec!r}",
                 f"write #key=value&key=value{again}; # and & in a name are written %23 and %26",
             )
-        options[key] = value if key in _LISTS else decoded(value)
+        options[key] = value if key in LISTS else decoded(value)
     return text, text.partition(":")[0], options
 
 

@@ -9,6 +9,8 @@ from peer.errors import UserError
 from peer.learning.datasets.dataset import Array, Labels
 from peer.rng import Purpose, generator
 
+DEFAULT_TEST = 0.2
+
 
 def take(samples: tuple[Array, Labels], chosen: Labels) -> tuple[Array, Labels]:
     """Return the chosen samples, inputs [n, *shape] and labels [n]."""

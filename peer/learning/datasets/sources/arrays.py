@@ -18,9 +18,11 @@ import numpy as np
 from peer.errors import UserError
 from peer.learning.datasets.classes import ClassPlan, numbered_arrays, renumbered
 from peer.learning.datasets.dataset import Array, Dataset, Samples, is_text
+from peer.learning.datasets.sources.tables import DIALECT, ROLES, Tables, read_frames
 from peer.learning.datasets.spec import Request
 from peer.learning.local_import import import_callable
 from peer.learning.schema import shown
+from peer.learning.tables.reading import is_frame
 from peer.learning.user_code import user_code_errors
 
 log = logging.getLogger(__name__)
@@ -41,7 +43,7 @@ def read_npz(request: Request) -> Samples:
         if all(key in arrays for key in keys):
             if others := sorted(set(arrays) - set(keys)):
                 log.warning("%s: skipped the arrays %s", path, shown(others))
-            return _from_arrays(tuple(arrays[key] for key in keys), path, request.classes)
+            return _from_arrays(tuple(arrays[key] for key in keys), path, request)
     raise UserError(
         f"{path} has no x and y, nor x_train, y_train, x_test and y_test",
         f"it has {shown(sorted(arrays)) or 'nothing'}",
@@ -68,12 +70,18 @@ def _opened(path: str) -> Iterator[Mapping[str, Array]]:
         ) from None
 
 
-def read_import(request: Request) -> Samples:
-    """Read what a person's function returns: a Dataset or arrays. Raises UserError."""
+def read_import(request: Request) -> Samples | Tables:
+    """Read what a person's function returns: a Dataset, arrays or data frames. Raises UserError."""
     path = request.argument
     function = import_callable(path, "data")
     with user_code_errors(f"data: {path} failed"):
         result = function()
+    if is_frame(result) and not isinstance(result, dict):
+        return read_frames(request, [result])
+    if isinstance(result, tuple) and len(result) in (2, 4) and all(map(_is_named, result[::2])):
+        return _from_frames(result, request)
+    if options := [key for key in request.options if key in (*ROLES, *DIALECT)]:
+        raise UserError(f"data: {path} returns no data frame, and takes no option {options[0]!r}")
     if isinstance(result, Dataset):
         parts = (result.train_x, result.train_y, result.test_x, result.test_y)
         train_x, train_y, test_x, test_y = _as_arrays(parts, path)
@@ -89,7 +97,26 @@ def read_import(request: Request) -> Samples:
             f"data: {path} returned {type(result).__name__}",
             "return a Dataset, (x, y) or (x_train, y_train, x_test, y_test)",
         )
-    return _from_arrays(_as_arrays(result, path), path, request.classes)
+    return _from_arrays(_as_arrays(result, path), path, request)
+
+
+def _is_named(x: Any) -> bool:
+    """Tell whether inputs are a data frame with names. One of bytes holds pixels."""
+    if not is_frame(x) or isinstance(x, dict):
+        return False
+    kinds = {str(kind) for kind in getattr(x, "dtypes", ())}
+    numbered = all(isinstance(name, int) for name in x.columns)
+    plain = all(kind.startswith(("int", "float")) for kind in kinds)
+    return kinds != {"uint8"} and not (numbered and plain and np.isfinite(np.asarray(x)).all())
+
+
+def _from_frames(parts: tuple[Any, ...], request: Request) -> Tables:
+    """Return the table of (frame, y) or (training frame, y, test frame, y)."""
+    with user_code_errors(f"data: {request.argument}: the labels are no array"):
+        labels = [_as_array(y) for y in parts[1::2]]
+    if request.targets == "classes":
+        labels, _ = _from_one_hot(labels)
+    return read_frames(request, parts[::2], [y * 1 if y.dtype == bool else y for y in labels])
 
 
 def _as_arrays(parts: Sequence[Any], path: str) -> tuple[Array, ...]:
@@ -127,7 +154,7 @@ def _as_array(part: Any) -> Array:
     return np.asarray(part)
 
 
-def _from_arrays(arrays: tuple[Array, ...], source: str, classes: ClassPlan) -> Samples:
+def _from_arrays(arrays: tuple[Array, ...], source: str, request: Request) -> Samples:
     """Return the samples of (x, y) or (x_train, y_train, x_test, y_test).
 
     [choice] [m, h, w] are images of one channel; the last axis of [m, h, w, c] is moved first when
@@ -139,10 +166,15 @@ def _from_arrays(arrays: tuple[Array, ...], source: str, classes: ClassPlan) -> 
             f"{source}: only one of x_train and x_test holds bytes, which are scaled to [0, 1]",
             "store both as the same type",
         )
-    labels, columns = _from_one_hot(list(arrays[1::2]))
-    if columns is not None:
-        classes = _agreed(columns, classes, source)
-    targets, class_names = numbered_arrays(labels, source, classes)
+    targets, classes = list(arrays[1::2]), request.classes
+    class_names = columns = None
+    if request.targets == "classes":
+        # pandas keeps names as objects.
+        targets = [y.astype(str) if y.dtype == object else y for y in targets]
+        labels, columns = _from_one_hot(targets)
+        if columns is not None:
+            classes = _agreed(columns, classes, source)
+        targets, class_names = numbered_arrays(labels, source, classes)
     pairs = list(zip(inputs, targets, strict=True))
     scale = 1 / 255 if all(x.dtype == np.uint8 for x in inputs) else 1.0
     return Samples(

@@ -20,9 +20,9 @@ from PIL import Image, ImageOps, UnidentifiedImageError
 from peer.errors import UserError
 from peer.learning.datasets.classes import numbered
 from peer.learning.datasets.dataset import Samples
-from peer.learning.datasets.sources.cells import canonical
 from peer.learning.datasets.spec import Request
 from peer.learning.schema import Schema, printable, shown
+from peer.learning.tables.cells import canonical
 
 log = logging.getLogger(__name__)
 

@@ -1,0 +1,178 @@
+"""The labels of a table's rows, and the number that the federation gives each class."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.data_plan import MAX_NAME, TablePlan, Targets
+from peer.errors import UserError
+from peer.learning.datasets.classes import MAX_CLASSES, REGRESSION, ClassPlan, is_sparse, numbered
+from peer.learning.datasets.dataset import Array
+from peer.learning.datasets.sources.tables import column_of
+from peer.learning.encoding.columns import as_numbers, distinct
+from peer.learning.schema import printable, shown
+from peer.learning.tables.cells import canonical, is_missing, is_numeric, whole
+from peer.learning.tables.table import Table
+from peer.logs import warn_once
+from peer.names import natural
+from peer.plan import Plan
+
+MANY_CLASSES = 20
+"""[choice] More different numbers than these are most likely a quantity."""
+_COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?[0-9]*\.?[0-9]+)")
+_OPERATORS = {
+    ">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le, "!=": operator.ne,
+}  # fmt: skip
+
+
+class RowLabels(NamedTuple):
+    """The labels of a table: `values` are places [m] in `names`, or numbers [m, labels].
+
+    `present` [m] marks the rows that have a label. `strata` [m] are what a split keeps the shares
+    of.
+    """
+
+    values: Array
+    present: Array
+    strata: Array
+    names: tuple[str, ...] = ()
+
+
+def read_labels(table: Table, roles: TablePlan, targets: Targets, plan: Plan) -> RowLabels:
+    """Return the labels of a table, and warn of rows without one. Raises UserError."""
+    labels = _classes(table, roles, plan) if targets == "classes" else _numbers(table, roles)
+    if len(absent := np.flatnonzero(~labels.present)):
+        count = "1 row" if len(absent) == 1 else f"{len(absent):,} rows"
+        warn_once(f"{table.where(absent[0])}: no label; left out {count} without one")
+    return labels
+
+
+def _numbers(table: Table, roles: TablePlan) -> RowLabels:
+    if roles.positive:
+        raise UserError("positive makes two classes, but the task takes numbers", "leave it out")
+    parts = []
+    for column in (column_of(table, name) for name in roles.labels):
+        values, words = as_numbers(column, np.arange(len(table)))
+        if column.kind == "date":
+            raise UserError(f"{table.source}: the label {printable(column.name)!r} holds dates")
+        if len(words):
+            cell = printable(column.levels[column.values[words[0]]])
+            raise UserError(
+                f"{table.where(words[0])}: the label {cell!r} is not a number",
+                "correct it; names are labels of the task classification",
+            )
+        parts.append(values)
+    y = np.stack(parts, axis=1)
+    return RowLabels(y, ~np.isnan(y).any(axis=1), np.zeros(len(y), dtype=np.int64))
+
+
+def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
+    cells, places = distinct(column_of(table, roles.labels[0]), np.arange(len(table)))
+    listed = set(map(canonical, (*(plan.class_names or ()), *roles.positive)))
+    if not any(map(is_numeric, cells)):
+        # [choice] A frequent "none" among names is a class, as in none, mild, severe.
+        counted = zip(cells, np.bincount(places), strict=True)
+        listed |= {c for c, count in counted if c.lower() == "none" and count >= len(table) / 10}
+    spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]
+    names = tuple(sorted({name for name in spelled if name is not None}))
+    number = {name: place for place, name in enumerate(names)}
+    values = np.array([-1 if name is None else number[name] for name in spelled], int)[places]
+
+    def where(place: int) -> str:
+        return table.where(int(np.argmax(values == place)))
+
+    if roles.positive:
+        order = np.array([is_positive(name, roles.positive) for name in names], dtype=np.int64)
+    else:
+        order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names))
+        if plan.class_names is None and plan.classes is None:
+            _check_names(table.source, names)
+    return RowLabels(values, values >= 0, np.append(order, 0)[values], names)
+
+
+def _check_names(source: str, names: Sequence[str]) -> None:
+    if len(names) > MAX_CLASSES or max(map(len, names), default=0) > MAX_NAME:
+        raise UserError(f"{source}: the labels are free text, not classes", "name another column")
+    if len(names) > MANY_CLASSES and all(map(is_numeric, names)):
+        warn_once(f"{source}: the {len(names)} different numbers become classes; {REGRESSION}")
+    seen: dict[str, str] = {}
+    for name in names:
+        if len(name) > 1 and (other := seen.setdefault(name.casefold(), name)) != name:
+            warn_once(f"{source}: the classes {shown([other, name])} differ only in letter case")
+
+
+def is_comparison(positive: Sequence[str]) -> bool:
+    """Tell whether `positive` compares numbers, and does not only list labels."""
+    return any(map(_COMPARISON.fullmatch, positive))
+
+
+def is_positive(name: str, positive: Sequence[str]) -> bool:
+    """Tell whether a label is one of `positive`, or a number that fulfils a comparison in it."""
+    for rule in positive:
+        if canonical(rule).casefold() == name.casefold():
+            return True
+        found = _COMPARISON.fullmatch(rule)
+        if found and is_numeric(name) and _OPERATORS[found[1]](float(name), float(found[2])):
+            return True
+    return False
+
+
+class Classes(NamedTuple):
+    """The federation's classes: their `size`, and their names unless labels are class numbers."""
+
+    size: int
+    names: tuple[str, ...] | None
+    positive: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> Classes:
+        """Return the classes of the plan, else those of all sites' `labels`. Raises UserError."""
+        if positive:
+            return cls(2, _two_names(labels, positive, plan), positive)
+        if plan.class_names is not None:
+            return cls(len(plan.class_names), plan.class_names)
+        numbers = {value for name in labels if (value := whole(name)) is not None and value >= 0}
+        if len(numbers) == len(labels):
+            if plan.classes is not None:
+                return cls(plan.classes, None)
+            if not plan.describes_data and not is_sparse(numbers):
+                return cls(max(numbers, default=0) + 1, None)
+            labels = sorted(labels, key=natural)
+        if plan.classes not in (None, len(labels)):
+            raise UserError(
+                f"the data name {len(labels)} classes, but the plan has {plan.classes}",
+                "list all class names in the plan: class_names = [...]",
+            )
+        return cls(len(labels), tuple(labels))
+
+    def numbers(self, labels: Sequence[str]) -> Array:
+        """Return the class number of each label; -1 where it is no class of the federation."""
+        if self.positive:
+            return np.array([is_positive(name, self.positive) for name in labels], dtype=np.int64)
+        listed = {canonical(name): place for place, name in enumerate(self.names or ())}
+        return np.array([listed.get(name, -1) if listed else self._place(name) for name in labels])
+
+    def _place(self, label: str) -> int:
+        value = whole(label)
+        return value if value is not None and 0 <= value < self.size else -1
+
+
+def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> tuple[str, ...]:
+    """Return the names of the negative and the positive class: two labels keep theirs."""
+    hits = [name for name in labels if is_positive(name, positive)]
+    if labels and len(hits) in (0, len(labels)):
+        raise UserError(
+            f"{'every' if hits else 'no'} label is positive ({shown(positive)})",
+            f"the labels are {shown(labels)}",
+        )
+    names = plan.class_names or (labels if len(labels) == 2 else ("0", "1"))
+    if len(names) != 2:
+        raise UserError(f"positive makes two classes, but class_names has {len(names)}")
+    if set(names) == set(labels):
+        return tuple(sorted(names, key=hits.__contains__))
+    return tuple(names)

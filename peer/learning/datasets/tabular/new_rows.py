@@ -1,0 +1,97 @@
+"""Rows to predict: read as the training's were, and matched with the model's columns by name."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from peer.errors import UserError
+from peer.learning.datasets.sources.tables import categorical
+from peer.learning.encoding.inputs import Matrix, as_they_are, cells_of, check_complete
+from peer.learning.learner import ModelCard
+from peer.learning.schema import printable, shown
+from peer.learning.tables.reading import from_frame, read_table
+from peer.learning.tables.table import Dialect, Table
+from peer.logs import warn_once
+from peer.names import name_key, natural
+
+
+class Given(NamedTuple):
+    """A person's options for a table to predict: the label's column, others to omit, and how the
+    file is written."""
+
+    label: str | None = None
+    omit: Sequence[str] = ()
+    separator: str | None = None
+    dialect: Dialect = Dialect()
+
+
+NOTHING_GIVEN = Given()
+
+
+def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Matrix:
+    """Return the rows of a file or a data frame as `cells_of` does: [m, the model's columns].
+
+    Other columns are ignored. Raises UserError for a column that is missing or cannot be read.
+    """
+    features = card.schema.features
+    encoding = None if features is None else card.encoding
+    omitted = [name for name in (given.label, *given.omit) if name is not None]
+    needed = set(map(name_key, features or ()))
+    unused = [name for name in card.left_out if name_key(name) not in needed]
+    options: dict[str, Any] = {
+        "dialect": replace(given.dialect, separator=given.separator or given.dialect.separator),
+        "text": categorical(encoding),
+        "skip": (*omitted, *unused),
+        "fallback": card.dialect or Dialect(),
+    }
+    if isinstance(source, Path):
+        table = read_table(source, expect=features or (), **options)
+        if table.dialect.header == "no" and card.dialect and card.dialect.header == "no":
+            table = _by_position(source, table, card, options)
+    else:
+        table = from_frame(source, "the inputs", **options)
+    for note in table.notes:
+        warn_once(note)
+    for name in omitted:
+        if name_key(name) not in map(name_key, table.header):
+            raise UserError(
+                f"{table.source} has no column {printable(name)!r}",
+                f"{table.source} has {shown(table.header)}",
+            )
+    names = [column.name for column in table.columns if column.name not in table.index]
+    if features is None and len(names) != (count := math.prod(card.schema.shape)):
+        raise UserError(
+            f"{table.source} has {len(names)} columns of features, the model takes {count}",
+            "--omit COLUMN leaves a column out",
+        )
+    rows, used = np.arange(len(table)), encoding or as_they_are(features or names)
+    x = cells_of(table, rows, used)
+    if encoding is None:
+        check_complete(x, table, rows, used, "fill it in: this model knows no value for it")
+    if features and (unknown := [name for name in names if name_key(name) not in needed]):
+        warn_once(f"{table.source}: ignored {shown(unknown)}, which the model does not know")
+    return x
+
+
+def _by_position(path: Path, table: Table, card: ModelCard, options: dict[str, Any]) -> Table:
+    """Return a table without a header, numbered as in training: its label may be absent."""
+    trained = sorted({*(card.schema.features or ()), *card.left_out}, key=natural)
+    if len(table.header) == len(trained):
+        return table
+    names = [name for name in trained if name not in card.labels]
+    if len(table.header) != len(names):
+        raise UserError(
+            f"{path} has no header and {len(table.header)} columns",
+            f"give it the {len(trained)} columns of the training, or all of them but the label",
+        )
+    now = dict(zip(names, table.header, strict=True))
+    moved = {key: [now[name] for name in options[key] if name in now] for key in ("text", "skip")}
+    table = read_table(path, **(options | moved | {"dialect": table.dialect}))
+    columns = tuple(column._replace(name=names[int(column.name) - 1]) for column in table.columns)
+    return replace(table, header=tuple(names), columns=columns)
