@@ -4,9 +4,6 @@ builds it again, without the data, to use what was learned.
 
 from __future__ import annotations
 
-import logging
-import shlex
-from functools import lru_cache
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -14,9 +11,8 @@ import numpy as np
 from peer.catalog import CUSTOM, model_of
 from peer.errors import UserError
 from peer.learning.budget import Budget
-from peer.learning.datasets.advice import far_from_unit
 from peer.learning.datasets.dataset import Dataset, is_text
-from peer.learning.datasets.loading import load_dataset
+from peer.learning.datasets.loading import data_key, read_data
 from peer.learning.learner import Learner, ModelCard
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal
 from peer.learning.training import sklearn_learner
@@ -28,16 +24,10 @@ from peer.plan import Plan
 if TYPE_CHECKING:
     from torch import nn
 
-log = logging.getLogger(__name__)
-
-_shared_dataset = lru_cache(maxsize=1)(load_dataset)
-"""A data set that is dealt is loaded once for all peers of a process."""
+_shared: dict[tuple[object, ...], Dataset] = {}
+"""The last data set that was dealt, by its `data_key`: it is loaded once for a process's peers."""
 _provided: dict[tuple[object, ...], Dataset] = {}
-"""The data set that this process was given, by spec, seed, classes and their names."""
-
-
-_SCALES_SEEN: set[str] = set()
-"""Sources of data whose scale this process has looked at."""
+"""The data set that this process was given, by its `data_key`."""
 
 
 def make_learner(plan: Plan, index: int, *, data: str | None = None) -> Learner:
@@ -83,7 +73,7 @@ def prepare(
         raise UserError("the plan wants each peer's own data", "name them: --data SPEC")
     own = (data is not None or plan.data == "own") and not dealt
     if dataset is None:
-        dataset = load_data(plan, data, shared=not own, task=task)
+        dataset = load_data(plan, data, shared=not own, task=task, index=index)
     check_inputs(plan.model, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
     card = ModelCard(
@@ -94,8 +84,8 @@ def prepare(
         left_out=dataset.left_out,
         statistics=dataset.statistics,
         encoding=dataset.encoding,
-        dialect=getattr(dataset, "dialect", None),
-        labels=getattr(dataset, "labels", ()),
+        dialect=dataset.dialect,
+        labels=dataset.labels,
         task=task or plan.task.kind,
     )
     learner = _learner(card, share, plan, index, device=device, threads=threads, budget=budget)
@@ -131,42 +121,31 @@ def load_data(
     shared: bool = False,
     dealt: bool = False,
     task: str | None = None,
+    index: int | None = None,
 ) -> Dataset:
-    """Return the data of the spec `data`, else of the plan, with the plan's classes and seed;
-    `shared`: one copy for all callers in this process. Raises UserError."""
-    load = _shared_dataset if shared else load_dataset
-    spec = data or plan.data
-    dataset = _provided.get((spec, plan.seed, plan.classes, plan.class_names))
+    """Return the data of the spec `data`, else of the plan, with labels for the plan's `task`.
+
+    `dealt`: they are all peers' data, not those of peer `index`. `shared`: they are dealt, and one
+    copy serves all callers in this process. Raises UserError.
+    """
+    spec, targets = data or plan.data, task_for(plan, task).targets
+    if not (shared or dealt or data is None):
+        return read_data(spec, plan, targets, index=index).dataset()
+    key = data_key(spec, plan, targets)
+    dataset = _provided.get(key) or (_shared.get(key) if shared else None)
     if dataset is None:
-        dataset = load(spec, seed=plan.seed, classes=plan.classes, class_names=plan.class_names)
-    if plan.privacy.enabled and dataset.statistics is not None:
-        raise UserError(
-            "privacy: mean and deviation of the training samples would be told without noise",
-            "leave out #standardise; scale the inputs by numbers that do not come from them",
-        )
-    _recommend_scale(plan, spec, dataset)
+        dataset = read_data(spec, plan, targets, dealt=True).dataset()
+        if shared:
+            _shared.clear()
+            _shared[key] = dataset
     return dataset
 
 
 def provide(key: tuple[object, ...], dataset: Dataset) -> None:
-    """Let `load_data` return `dataset` for `key` (spec, seed, classes, class names): a process on
+    """Let `load_data` return `dataset` for the dealt data of a `data_key`: a process on
     another machine may lack the files. It replaces an earlier one."""
     _provided.clear()
     _provided[key] = dataset
-
-
-def _recommend_scale(plan: Plan, spec: str, dataset: Dataset) -> None:
-    """Warn, once a process and source, of inputs that are far from unit scale."""
-    source = spec.partition("#")[0]
-    if source in _SCALES_SEEN:
-        return
-    _SCALES_SEEN.add(source)
-    if found := far_from_unit(dataset):
-        advised = f"{spec}{'&' if '#' in spec else '#'}standardise=yes"
-        advice = f"--data {shlex.quote(advised)} is recommended"
-        if plan.privacy.enabled:
-            advice = "scale them by numbers that do not come from them"
-        log.warning("%s: %s", found, advice)
 
 
 def check_model(plan: Plan, model: str | None) -> None:

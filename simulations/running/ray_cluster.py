@@ -24,8 +24,9 @@ import numpy as np
 
 from peer.errors import FederationError, UserError, install
 from peer.files.atomic import write_atomically
-from peer.learning.build import load_data, provide
+from peer.learning.build import load_data, provide, task_for
 from peer.learning.datasets.dataset import Dataset
+from peer.learning.datasets.loading import data_key
 from peer.learning.local_import import import_module
 from peer.learning.user_code import first_line
 from peer.plan import Plan
@@ -281,7 +282,7 @@ def prepare_node(
 
 def key_of(plan: Plan, data: str | None, task: str | None = None) -> tuple[Any, ...]:
     """Return the key of a plan's data set, or of that of the spec `data`."""
-    return data or plan.data, plan.seed, plan.classes, plan.class_names
+    return data_key(data or plan.data, plan, task_for(plan, task).targets)
 
 
 def versions() -> dict[str, str]:
