@@ -10,10 +10,11 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, SerializerFunctionWrapHandler, model_serializer
 
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
+from peer.headline import headline_of
 from peer.network.messages import Digest, Index, PeerId, Round, Status
 from peer.plan import Plan
 
@@ -21,8 +22,21 @@ RESULTS = "results.json"
 """The file of a bootstrap node's state directory that holds them."""
 
 
-class PeerResult(BaseModel):
-    """A peer's progress, as it reports; `accuracy` and `precision` in [0, 1], None if not told."""
+class _WithScores(BaseModel):
+    """Omits the headline's keys while they are empty: release 5db6c07 refuses a file with them."""
+
+    @model_serializer(mode="wrap")
+    def _without_empty(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        later = ("score", "metric", "direction", "score_mean", "score_worst")
+        fields: dict[str, Any] = serialise(self)
+        return {k: value for k, value in fields.items() if value is not None or k not in later}
+
+
+class PeerResult(_WithScores):
+    """A peer's progress, as it reports; `accuracy` and `precision` in [0, 1], None if not told.
+
+    `score` is the headline metric, unless that is accuracy.
+    """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -31,9 +45,10 @@ class PeerResult(BaseModel):
     finished: bool
     accuracy: float | None = None
     precision: float | None = None
+    score: float | None = None
 
 
-class _Saved(Checksummed):
+class _Saved(Checksummed, _WithScores):
     """What the state directory holds: the results, and what they were of, as in a summary.json."""
 
     plan: Digest
@@ -46,6 +61,10 @@ class _Saved(Checksummed):
     accuracy_mean: float | None
     accuracy_worst: float | None
     precision: float | None
+    metric: str | None = None
+    direction: str | None = None
+    score_mean: float | None = None
+    score_worst: float | None = None
     peers: dict[Index, PeerResult]
 
 
@@ -58,6 +77,7 @@ class Results:
 
     def __init__(self, plan: Plan, *, patience: float, now: float) -> None:
         self.plan = plan
+        self.headline = headline_of(plan)
         self.peers: dict[int, PeerResult] = {}
         self.changed = False
         """Whether there is something that `save` has not saved."""
@@ -75,6 +95,7 @@ class Results:
             finished=status.done,
             accuracy=status.accuracy,
             precision=status.precision,
+            score=status.score,
         )
         before = self.peers.get(index)
         if before is not None and before.peer == peer and before.finished:
@@ -117,9 +138,17 @@ class Results:
         """Those that are known, of those that have finished; none without true clusters."""
         return [r.precision for r in self.finished if r.precision is not None]
 
+    def score_of(self, index: int) -> float | None:
+        """Return the headline metric of a peer; None unless it has finished and reported it."""
+        if not self.has_finished(index):
+            return None
+        result = self.peers[index]
+        return result.accuracy if self.headline.is_accuracy else result.score
+
     def summary(self) -> dict[str, Any]:
         """Return what was run and the figures of merit, by the names of a summary.json."""
         accuracies, precisions = self.accuracies, self.precisions
+        scores = self.headline.summary(result.score for result in self.finished)
         return {
             "name": self.plan.name,
             "method": self.plan.method,
@@ -130,6 +159,7 @@ class Results:
             "accuracy_mean": fmean(accuracies) if accuracies else None,
             "accuracy_worst": min(accuracies, default=None),
             "precision": fmean(precisions) if precisions else None,
+            **({} if self.headline.is_accuracy else scores),
         }
 
     def save(self, directory: Path) -> None:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 from bootstrap.results import Results
 from bootstrap.server import BootstrapNode
-from peer.formatting import percent, ratio
+from peer.formatting import filled, ratio, site_cell, site_name
+from peer.headline import headline_of, scores_in
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -30,10 +31,12 @@ def live_table(node: BootstrapNode) -> Iterator[None]:
 
 def _render(node: BootstrapNode) -> Table:
     from rich.table import Table
+    from rich.text import Text
 
+    headline, named = headline_of(node.plan), bool(node.plan.partition.names)
     present = sum(entry.present for entry in node.registered.values())
     table = Table(
-        "peer", "address", "state", "round", "accuracy", "seen",
+        "peer", *["site"] * named, "address", "state", "round", headline.title, "seen",
         title=f"{node.plan.name} at {node.address}: {present} of {node.plan.n} present",
     )  # fmt: skip
     now = time.monotonic()
@@ -42,10 +45,11 @@ def _render(node: BootstrapNode) -> Table:
         state = "done" if entry.present and status.done else str(entry.update.state)
         table.add_row(
             str(index),
+            *[Text(site_name(node.plan, index))] * named,
             entry.update.record.control.removeprefix("tcp://"),
             state,
             f"{status.finished}/{node.plan.rounds}",
-            percent(status.accuracy),
+            headline.format(headline.of_status(status)),
             f"{now - entry.seen:.0f} s ago",
         )
     return table
@@ -58,13 +62,14 @@ def print_results(results: Results) -> None:
         return
     import rich
     from rich.table import Table
+    from rich.text import Text
 
     title, headings, rows = _cells(results)
     table = Table()
     for heading in headings:
         table.add_column(heading, justify="right")
     for number, row in enumerate(rows, start=1):
-        table.add_row(*row, end_section=number == results.plan.n)
+        table.add_row(*map(Text, row), end_section=number == results.plan.n)
     # The console of a live table, too, if there is one: this appears above it.
     console = rich.get_console()
     console.print(title, highlight=False, markup=False)
@@ -88,22 +93,23 @@ def _cells(results: Results) -> tuple[str, list[str], list[list[str]]]:
         f"{plan.name} ({plan.method}, {plan.data}): {summary['finished']} of {plan.n} peers have "
         f"finished {plan.rounds} rounds"
     )
+    headline = results.headline
+
+    def line(
+        peer: str, site: str, t: str, score: float | None, precision: float | None
+    ) -> dict[str, str]:
+        cells = {"peer": peer, "site": site, "round": t}
+        return cells | {"score": headline.format(score), "precision": ratio(precision)}
+
     rows = []
     for index in range(plan.n):
         result = results.peers.get(index)
-        done = result is not None and result.finished
-        rows.append(
-            [
-                str(index),
-                "-" if result is None else str(result.round),
-                percent(result.accuracy if result is not None and done else None),
-                ratio(result.precision if result is not None and done else None),
-            ]
-        )
-    rows.append(["mean", "", percent(summary["accuracy_mean"]), ratio(summary["precision"])])
-    worst = min(results.precisions, default=None)
-    rows.append(["worst", "", percent(summary["accuracy_worst"]), ratio(worst)])
-    headings = ["peer", "round", "accuracy", "precision"]
-    if not results.precisions:
-        headings, rows = headings[:-1], [row[:-1] for row in rows]
-    return title, headings, rows
+        t = "-" if result is None else str(result.round)
+        precision = result.precision if result is not None and result.finished else None
+        rows.append(line(str(index), site_cell(plan, index), t, results.score_of(index), precision))
+    mean, worst = scores_in(summary)
+    rows.append(line("mean", "", "", mean, summary["precision"]))
+    rows.append(line("worst", "", "", worst, min(results.precisions, default=None)))
+    keys = filled(rows, ("site", "precision"))
+    headings = [headline.title if key == "score" else key for key in keys]
+    return title, headings, [[row[key] for key in keys] for row in rows]

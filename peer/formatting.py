@@ -1,6 +1,12 @@
-"""Numbers as people read them, and the colours of clusters, for terminals and figures."""
+"""Numbers and names as people read them, and the colours of clusters, for terminals and figures."""
 
 from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from peer.plan import Plan
 
 CLUSTER_COLOURS = (
     "#0072B2", "#E69F00", "#009E73", "#CC79A7", "#56B4E9", "#D55E00", "#8C6D00", "#5A5A5A",
@@ -31,3 +37,32 @@ def ratio(share: float | None) -> str:
 def significant(value: float) -> str:
     """Return a number of any unit with at least four significant digits: 0.01234, 12.30, 25,310."""
     return f"{value:,.0f}" if 999.95 <= abs(value) < 1e9 else f"{value:#.4g}"
+
+
+def site_name(plan: Plan, index: int, width: int = 28) -> str:
+    """Return `plan.name_of(index)` on one line, without control characters.
+
+    A name of more than `width` characters loses its middle. The caller escapes markup.
+    """
+    name = "".join(char if char.isprintable() else " " for char in plan.name_of(index))
+    half = (width - 1) // 2
+    return name if len(name) <= width else f"{name[:half]}…{name[-half:]}"
+
+
+def peer_title(plan: Plan, index: int) -> str:
+    """Return how a sentence calls a peer: "peer 3", or "peer 3 (Cleveland)"."""
+    return f"peer {index}" + (f" ({site_name(plan, index)})" if plan.partition.names else "")
+
+
+def site_cell(plan: Plan, index: int) -> str:
+    """Return the cell of a table's column of sites; empty where sites have no names."""
+    return site_name(plan, index) if plan.partition.names else ""
+
+
+def filled(rows: Sequence[Mapping[str, object]], optional: Collection[str]) -> list[str]:
+    """Return the keys of a table's rows, without the `optional` ones that hold no value."""
+    return [
+        key
+        for key in (rows[0] if rows else ())
+        if key not in optional or any(str(row[key]) not in ("", "-") for row in rows)
+    ]

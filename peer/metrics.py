@@ -62,6 +62,7 @@ class MetricRow(_Row):
 
     `accuracy` (in [0, 1]) and `loss` (nats) are of w_i^t on the peer's own test set; `precision`
     and `recall` of the bag against the true cluster, null where there is no bag or no true cluster.
+    Regression has no accuracy, and a peer without test rows has no score at all.
     The four byte counts are cumulative: payload is models and evidence, wire is everything.
     """
 
@@ -70,7 +71,7 @@ class MetricRow(_Row):
     precision: float | None = None
     recall: float | None = None
     metrics: dict[str, float | None] = Field(
-        default_factory=dict, description="figures of one's own, on the peer's test set"
+        default_factory=dict, description="the task's and own metrics, on the peer's test set"
     )
     bag_size: int | None = None
     payload_sent: int = 0
@@ -151,13 +152,13 @@ def precision_and_recall_of_counts(
     """Return precision and recall of a bag: `members` counts it by true cluster, with `index`.
 
     Precision is the share of the bag that is of the true cluster of `index`; recall the share of
-    that cluster's other members that is in the bag. Both are None when the bag is empty, or all
-    peers are of one cluster: nothing is then right or wrong. Recall is None, too, when the cluster
-    has nobody else.
+    that cluster's other members that is in the bag. Both are None when the bag is empty, all
+    peers are of one cluster, or no cluster has two: nothing is then right or wrong. Recall is None,
+    too, when the cluster has nobody else.
     """
     own, size = members[clusters[index]] - 1, sum(members.values()) - 1
     others = clusters.sizes[clusters[index]] - 1
-    if not size or len(clusters.sizes) == 1:
+    if not size or len(clusters.sizes) in (1, len(clusters)):
         return {"precision": None, "recall": None}
     return {"precision": own / size, "recall": own / others if others else None}
 

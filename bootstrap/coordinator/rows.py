@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from bootstrap.coordination.cfl import Attempt
+from peer.headline import headline_of
 from peer.metrics import MetricRow, TopologyRow, TrueClusters, precision_and_recall
 from peer.network.counters import Counters
 from peer.plan import Plan
@@ -20,13 +21,14 @@ class RoundRows:
 
     They equal the rows of peers and laboratory, without a peer's own measurements (loss, bytes,
     seconds). The row of a cluster's first member has the attempt to split it, as in the laboratory;
-    it is written before the round is finished, and again with the peer's accuracy.
+    it is written before the round is finished, and again with the peer's scores.
     """
 
     def __init__(self, path: Path, plan: Plan) -> None:
         """Go on with the directory. Raises StateError when it holds a run of another plan."""
         self._path = path
         self._plan = plan
+        self._headline = headline_of(plan)
         self._writer = RunWriter(path, plan)
         self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
         self._started = time.monotonic()
@@ -46,14 +48,18 @@ class RoundRows:
         """Go on with the rows of a round that are there. Raises UserError when one is damaged."""
         self.begin(t, assignment, ())
         rows = [row for row in read_metrics(self._path) if row.t == t]
-        self._reported = {row.index for row in rows if row.accuracy is not None}
+        self._reported = {
+            row.index
+            for row in rows
+            if row.accuracy is not None or self._headline.of(row) is not None
+        }
         self._attempts = {r.index: r.notes["attempt"] for r in rows if "attempt" in r.notes}
 
-    def add(self, t: int, index: int, accuracy: float | None) -> None:
+    def add(self, t: int, index: int, accuracy: float | None, score: float | None = None) -> None:
         """Write the row of a peer that has closed round t, once, if these are that round's rows."""
         if t == self._t and index not in self._reported and index in self._assignment.places:
             self._reported.add(index)
-            self._write(index, accuracy)
+            self._write(index, accuracy, score)
 
     def sum_up(self, counters: Counters) -> None:
         """Write the summary, and what this node has sent and received since it was started."""
@@ -63,7 +69,7 @@ class RoundRows:
             self._writer.write_traffic(counters.snapshot())
             self._writer.write_summary(wall_s=time.monotonic() - self._started, extra=own)
 
-    def _write(self, index: int, accuracy: float | None) -> None:
+    def _write(self, index: int, accuracy: float | None, score: float | None = None) -> None:
         assignment, method = self._assignment, self._plan.method
         bag, neighbours = assignment.bag(index), assignment.neighbours(index, method)
         place = {"t": self._t, "index": index, "cluster": self._plan.true_cluster(index)}
@@ -72,7 +78,7 @@ class RoundRows:
             notes["attempt"] = self._attempts[index]
         metric = MetricRow(
             **place,
-            accuracy=accuracy,
+            **(self._headline.columns(score) | {"accuracy": accuracy}),
             **precision_and_recall(method, bag, neighbours, index, self._clusters),
             bag_size=len(bag),
             time=time.time(),

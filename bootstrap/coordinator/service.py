@@ -175,7 +175,7 @@ class Coordinator:
         self._decisions.report(record.index, client)
         self._take_answer(record, request)
         if self._rows is not None:
-            self._rows.add(status.finished, record.index, status.accuracy)
+            self._rows.add(status.finished, record.index, status.accuracy, status.score)
         self._notify()
         await self._wait_for_task(record, request.wait)
         task = self._task_of(record)

@@ -12,7 +12,16 @@ import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Self, TextIO
 
-from peer.formatting import CLUSTER_COLOURS, human_bytes, percent, ratio
+from peer.formatting import (
+    CLUSTER_COLOURS,
+    filled,
+    human_bytes,
+    peer_title,
+    percent,
+    ratio,
+    site_cell,
+)
+from peer.headline import BALANCED_ACCURACY, balanced_beside, headline_of
 from peer.metrics import MetricRow
 from peer.plan import Plan
 
@@ -27,6 +36,10 @@ LINE_SECONDS = 10.0
 """Seconds after which a peer without a live view has something to tell of its rounds again."""
 LINES = 10
 """Lines about its rounds that a peer tells at least, if it runs as many."""
+_COLUMNS = (
+    "peer", "site", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "received",
+    "state",
+)  # fmt: skip
 
 
 class _LiveView:
@@ -73,9 +86,12 @@ class _LiveView:
 
 def round_line(plan: Plan, row: MetricRow) -> str:
     """Return a line about a finished round of one peer."""
-    parts = [f"{plan.name} ({plan.method}, {plan.data})", f"peer {row.index}"]
+    parts = [f"{plan.name} ({plan.method}, {plan.data})", peer_title(plan, row.index)]
     parts.append(f"round {row.t}/{plan.rounds}")
-    parts.append(f"accuracy {percent(row.accuracy)}")
+    headline = headline_of(plan)
+    parts.append(headline.text(headline.of(row)))
+    if row.t >= plan.rounds and (balanced := balanced_beside(plan, row)) is not None:
+        parts.append(BALANCED_ACCURACY.text(balanced))
     if row.bag_size is not None:
         parts.append(f"bag {row.bag_size}")
     if row.precision is not None:
@@ -133,6 +149,7 @@ class FederationView(_LiveView):
     def __init__(self, plan: Plan, *, stream: TextIO | None = None) -> None:
         super().__init__(stream)
         self._plan = plan
+        self._headline = headline_of(plan)
         self._rows: dict[int, MetricRow] = {}
         self._states: dict[int, str] = {}
 
@@ -152,18 +169,21 @@ class FederationView(_LiveView):
     def last_line(self) -> str:
         total = self._totals()
         finished = sum(row.t >= self._plan.rounds for row in self._rows.values())
-        return (
-            f"{finished} of {self._plan.n} peers finished: accuracy {total['accuracy']}, "
-            f"precision {total['precision']}, {total['sent']} sent"
-        )
+        titles = {"balanced": BALANCED_ACCURACY.title, "precision": "precision"}
+        parts = [f"{self._headline.title} {total['score']}"]
+        parts += [f"{title} {total[key]}" for key, title in titles.items() if total[key] != "-"]
+        parts.append(f"{total['sent']} sent")
+        return f"{finished} of {self._plan.n} peers finished: {', '.join(parts)}"
 
     def _totals(self) -> Mapping[str, str]:
         rows = list(self._rows.values())
-        accuracy = [row.accuracy for row in rows if row.accuracy is not None]
+        headline = self._headline
         precision = [row.precision for row in rows if row.precision is not None]
         return {
+            "peer": "all",
             "round": str(min((row.t for row in rows), default=0)),
-            "accuracy": percent(sum(accuracy) / len(accuracy) if accuracy else None),
+            "score": headline.format(headline.mean(map(headline.of, rows))),
+            "balanced": percent(headline.mean(balanced_beside(self._plan, row) for row in rows)),
             "precision": ratio(sum(precision) / len(precision) if precision else None),
             "sent": human_bytes(sum(row.wire_sent for row in rows)),
             "received": human_bytes(sum(row.wire_received for row in rows)),
@@ -182,38 +202,39 @@ class FederationView(_LiveView):
             title=f"{self._plan.method} on {self._plan.data}, {self._plan.rounds} rounds",
             title_justify="left",
         )
-        table.add_column("peer", "all", justify="right")
-        table.add_column("cluster")
-        table.add_column("round", total["round"], justify="right")
-        table.add_column("accuracy", total["accuracy"], justify="right")
-        table.add_column("bag", justify="right")
-        table.add_column("precision", total["precision"], justify="right")
-        table.add_column("sent", total["sent"], justify="right")
-        table.add_column("received", total["received"], justify="right")
-        table.add_column("state")
-        for index in range(self._plan.n):
-            table.add_row(*self._cells(index))
+        rows = [self._cells(index) for index in range(self._plan.n)]
+        keys = filled(rows, ("site", "cluster", "balanced", "precision"))
+        for key in keys:
+            table.add_column(
+                self._headline.title if key == "score" else key,
+                total.get(key, ""),
+                justify="left" if key in ("site", "cluster", "state") else "right",
+            )
+        for row in rows:
+            table.add_row(*(row[key] for key in keys))
         return table
 
-    def _cells(self, index: int) -> list[str | Text]:
+    def _cells(self, index: int) -> dict[str, str | Text]:
         from rich.text import Text
 
         state = self._states.get(index, "starting")
         row = self._rows.get(index)
+        cells: dict[str, str | Text] = dict.fromkeys(_COLUMNS, "")
+        cells |= {"peer": str(index), "site": Text(site_cell(self._plan, index))}
         if row is None:
-            return [str(index), "", "", "", "", "", "", "", Text(state, style="dim")]
+            return cells | {"state": Text(state, style="dim")}
         mark = Text("-")
         if row.cluster is not None:
             mark = Text(f"■ {row.cluster}", CLUSTER_COLOURS[row.cluster % len(CLUSTER_COLOURS)])
         style = {"killed": "red", "failed": "red", "finished": "green"}.get(state, "")
-        return [
-            str(index),
-            mark,
-            str(row.t),
-            percent(row.accuracy),
-            "-" if row.bag_size is None else str(row.bag_size),
-            ratio(row.precision),
-            human_bytes(row.wire_sent),
-            human_bytes(row.wire_received),
-            Text(state, style=style),
-        ]
+        return cells | {
+            "cluster": mark,
+            "round": str(row.t),
+            "score": self._headline.format(self._headline.of(row)),
+            "balanced": percent(balanced_beside(self._plan, row)),
+            "bag": "-" if row.bag_size is None else str(row.bag_size),
+            "precision": ratio(row.precision),
+            "sent": human_bytes(row.wire_sent),
+            "received": human_bytes(row.wire_received),
+            "state": Text(state, style=style),
+        }

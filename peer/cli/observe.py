@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from peer.cli.display import FederationView
 from peer.errors import UserError, first_failure
-from peer.formatting import human_bytes, percent, ratio
+from peer.formatting import filled, human_bytes, percent, ratio, site_cell
 from peer.network.mqtt.client import Broker, Login
 from peer.network.mqtt.discovery import Topics, sign_plan
 from peer.observing.federation_log import FederationLog, Presence
@@ -130,20 +130,30 @@ def _print_status(log: FederationLog, told: dict[str, Any]) -> None:
     from rich.table import Table
 
     table = Table(box=None, padding=(0, 2, 0, 0), title_justify="left")
-    for name in ("peer", "state", "round", "accuracy", "bag", "precision", "sent", "what is wrong"):
-        table.add_column(name, justify="left" if name in ("state", "what is wrong") else "right")
-    for peer in told["peers"]:
-        table.add_row(
-            str(peer["index"]),
-            peer["state"],
-            f"{peer.get('t', 0)}/{log.plan.rounds}",
-            percent(peer.get("accuracy")),
-            str(peer.get("bag_size", "-")),
-            ratio(peer.get("precision")),
-            human_bytes(peer.get("wire_sent", 0)),
-            peer["wrong"],
+    rows = [
+        {
+            "peer": str(peer["index"]),
+            "site": site_cell(log.plan, peer["index"]),
+            "state": peer["state"],
+            "round": f"{peer.get('t', 0)}/{log.plan.rounds}",
+            "score": log.headline.format(peer.get("score")),
+            "balanced": percent(peer.get("balanced_accuracy")),
+            "bag": str(peer.get("bag_size", "-")),
+            "precision": ratio(peer.get("precision")),
+            "sent": human_bytes(peer.get("wire_sent", 0)),
+            "what is wrong": peer["wrong"],
+        }
+        for peer in told["peers"]
+    ]
+    keys = filled(rows, ("site", "balanced", "precision"))
+    for key in keys:
+        table.add_column(
+            log.headline.title if key == "score" else key,
+            justify="left" if key in ("site", "state", "what is wrong") else "right",
         )
-    console = Console(file=sys.stdout, highlight=False, markup=False)
+    for row in rows:
+        table.add_row(*(row[key] for key in keys))
+    console = Console(file=sys.stdout, highlight=False, markup=False, emoji=False)
     counts = ", ".join(f"{count} {state}" for state, count in told["states"].items() if count)
     console.print(f"{told['name']} ({told['method']}): {counts}", soft_wrap=True)
     console.print(table)

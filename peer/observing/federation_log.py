@@ -9,6 +9,7 @@ from enum import StrEnum
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from peer.headline import balanced_beside, headline_of
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import Plan
 
@@ -43,6 +44,7 @@ class FederationLog:
 
     def __init__(self, plan: Plan, name: str = "") -> None:
         self.plan = plan
+        self.headline = headline_of(plan)
         self.name = name or plan.name
         self.version = 0
         self.events: deque[Event] = deque(maxlen=EVENTS)
@@ -143,16 +145,20 @@ class FederationLog:
         return None if row is None else row.cluster
 
     def values(self, t: int, name: str) -> dict[int, float]:
-        """Return a figure of round t, by peer; peers without it are left out."""
-        found = {i: getattr(row, name) for i, row in self._metrics.get(t, {}).items()}
+        """Return a column of round t, or its headline "score", by peer; of those that have it."""
+        found = {
+            i: self.headline.of(row) if name == "score" else getattr(row, name)
+            for i, row in self._metrics.get(t, {}).items()
+        }
         return {i: float(value) for i, value in found.items() if value is not None}
 
     def curve(self, name: str) -> dict[int, tuple[float, float]]:
-        """Return by round the mean and the least of a figure over the peers that have it."""
+        """Return by round the mean and the worst of a figure over the peers that have it."""
         found = {}
+        worst = max if name == "score" and not self.headline.maximise else min
         for t in self.rounds:
             if values := self.values(t, name).values():
-                found[t] = (fmean(values), min(values))
+                found[t] = (fmean(values), worst(values))
         return found
 
     def summary(self) -> dict[str, Any]:
@@ -171,6 +177,7 @@ class FederationLog:
             "states": counts,
             "accuracy_mean": fmean(accuracy) if accuracy else None,
             "accuracy_worst": min(accuracy, default=None),
+            **self.headline.summary(map(self.headline.of, rows)),
             "wire_sent": sum(row.wire_sent for row in rows),
             "wire_received": sum(row.wire_received for row in rows),
             "peers": [self.peer_summary(index) for index in self.peers],
@@ -181,10 +188,15 @@ class FederationLog:
         row = self._last.get(index)
         told: dict[str, Any] = {"index": index, "state": str(self.presence(index))}
         told["wrong"] = self.wrong(index)
+        if self.plan.partition.names:
+            told["site"] = self.plan.name_of(index)
         if row is not None:
             names = ("t", "cluster", "accuracy", "loss", "precision", "recall", "bag_size")
             told |= {name: getattr(row, name) for name in names}
             told |= {"wire_sent": row.wire_sent, "wire_received": row.wire_received}
+            told["score"] = self.headline.of(row)
+            if (balanced := balanced_beside(self.plan, row)) is not None:
+                told["balanced_accuracy"] = balanced
         return told
 
     def wrong(self, index: int) -> str:

@@ -24,6 +24,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
+from peer.headline import headline_of
 from peer.learning.learner import Scores, Vector, local_state, restore
 from peer.network.address import HostPort, key_of, parse_address, with_key
 from peer.network.counters import Fault
@@ -140,7 +141,7 @@ class Coordinated:
         patience = self.plan.network.linger
         if self.status.finished >= self.plan.rounds:
             self._scores = await self._in_worker(self.learner.evaluate, self._model)
-            self._advance(self.status.finished, self._scores.accuracy)
+            self._advance(self.status.finished, self._scores)
             patience = min(patience, self.plan.network.request_timeout)
         while self.status.finished < self.plan.rounds:
             task = await self._next_task()
@@ -165,6 +166,7 @@ class Coordinated:
             state=self.state.path,
             diverged=self._recorder.diverged,
             untrained=self._recorder.untrained,
+            headline=headline_of(self.plan),
         )
 
     def restore(self, checkpoint: Checkpoint) -> None:
@@ -182,17 +184,8 @@ class Coordinated:
         if checkpoint.t < self.plan.rounds:
             log.info("resuming after round %d", checkpoint.t)
 
-    def _advance(self, t: int, accuracy: float | None) -> None:
-        done = t >= self.plan.rounds
-        if self.plan.privacy.enabled:
-            accuracy = None  # it tells of the samples
-        self.status = Status(
-            published=t,
-            finished=t,
-            done=done,
-            accuracy=accuracy,
-            precision=self._recorder.precision,
-        )
+    def _advance(self, t: int, scores: Scores | None) -> None:
+        self.status = self._recorder.status(t, scores)
         self.swarm.set_status(self.status)
 
     # Asking.
@@ -378,7 +371,7 @@ class Coordinated:
         )
         kept = {"standing": assignment.encode(self.plan.n).hex()}
         await self._in_worker(self._recorder.save, t, self._model, kept, local_state(self.learner))
-        self._advance(t, self._scores.accuracy)
+        self._advance(t, self._scores)
         self._clock = Stopwatch()
 
     async def _finish(self, patience: float) -> None:

@@ -21,12 +21,14 @@ import numpy.typing as npt
 from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
 from peer.files.user_files import user_path
-from peer.learning.learner import Scores, Vector, local_state, proximal, restore
+from peer.headline import ACCURACY, Headline, headline_of
+from peer.learning.learner import Scores, Vector, columns_of, local_state, proximal, restore
 from peer.learning.trial import SCALE_HINT
 from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
+from peer.metrics import MetricRow
 from peer.network.messages import Await, Lookup, Probe, Pull, Reason, Reply, Request, Status
 from peer.network.quantisation import Quantised
 from peer.network.transport import Buffer
@@ -54,7 +56,7 @@ class Result:
     its test set, bag, directory.
 
     `keeps` keeps a temporary directory alive. `diverged` counts rounds with diverged training;
-    `untrained`: all diverged.
+    `untrained`: all diverged. `headline` is the metric that the plan names.
     """
 
     index: int
@@ -66,9 +68,18 @@ class Result:
     keeps: object = field(default=None, repr=False, compare=False)
     diverged: int = 0
     untrained: bool = False
+    headline: Headline = ACCURACY
 
-    def predict(self, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Return the class [m] of each input [m, *shape], scaled as the training inputs were."""
+    @property
+    def score(self) -> float | None:
+        """The headline metric on the peer's test set; None where that set does not define it."""
+        return self.headline.of(
+            MetricRow(t=self.rounds, index=self.index, **columns_of(self.scores))
+        )
+
+    def predict(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the prediction [m] for each input [m, *shape], scaled as the training inputs were:
+        the number of its class, or in regression a number in the label's unit."""
         from peer.storage.export import load_model
 
         return load_model(self.state).predict(inputs)
@@ -179,6 +190,7 @@ class GossipRounds:
             state=self.state.path,
             diverged=self._recorder.diverged,
             untrained=self._recorder.untrained,
+            headline=headline_of(self.plan),
         )
 
     async def _begin(self) -> int:
@@ -375,15 +387,7 @@ class GossipRounds:
         )
         await self._in_worker(save, t, self._model, self._matcher.state(), local)
         self._own = await self._in_worker(self._set_aside, self._own)
-        await self._advance(
-            Status(
-                published=t,
-                finished=t,
-                done=t == self.plan.rounds,
-                accuracy=self._published_accuracy,
-                precision=self._recorder.precision,
-            )
-        )
+        await self._advance(self._recorder.status(t, self._scores))
 
     async def _train(self, t: int) -> tuple[Trained, memoryview | None]:
         """Return the local training of round t, and its model's bytes if it is quantised."""
@@ -488,25 +492,15 @@ class GossipRounds:
         )
         return mixed
 
-    @property
-    def _published_accuracy(self) -> float | None:
-        """The accuracy that the status tells others: none where the samples are private."""
-        return None if self.plan.privacy.enabled else self._scores.accuracy
-
     async def _advance(self, status: Status) -> None:
         await self.snapshots.advance(status)
         self.swarm.set_status(status)
 
     async def _finish(self) -> None:
         """Write the final model and summary, and serve until the others have finished."""
+        published = self.snapshots.status.published
         await self._advance(
-            Status(
-                published=self.snapshots.status.published,
-                finished=self.plan.rounds,
-                done=True,
-                accuracy=self._published_accuracy,
-                precision=self._recorder.precision,
-            )
+            self._recorder.status(self.plan.rounds, self._scores, published=published)
         )
         await self._in_worker(self._recorder.write_model, self._exported, local_state(self.learner))
         self._recorder.write_account()

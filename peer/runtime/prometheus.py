@@ -90,6 +90,7 @@ class PeersCollector(Collector):
             "panmesh_live", "Whether the event loop answers.", float(peers is not None)
         )
         yield from _gauges(peers or ())
+        yield _scores(peers or ())
         yield from _counters(peers or ())
 
     def _ask(self) -> Sequence[Health] | None:
@@ -122,6 +123,17 @@ def _gauges(peers: Sequence[Health]) -> Iterator[Metric]:
     )
     yield gauge("peers_known", "Others believed to be there.", lambda seen: len(seen.known))
     yield gauge("peers_left_out", "Others left out of exchanges.", lambda seen: len(seen.left_out))
+
+
+def _scores(peers: Sequence[Health]) -> Metric:
+    """Return every metric of the last round by its name; the headline metric is among them."""
+    family = GaugeMetricFamily("panmesh_score", "On its own test set.", labels=["peer", "metric"])
+    for seen in peers:
+        if (row := seen.row) is not None:
+            for name, value in ({"accuracy": row.accuracy, "loss": row.loss} | row.metrics).items():
+                if value is not None:
+                    family.add_metric([str(seen.index), name], value)
+    return family
 
 
 def _counters(peers: Sequence[Health]) -> Iterator[Metric]:

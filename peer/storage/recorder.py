@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from peer.headline import ACCURACY, headline_of
 from peer.learning.budget import Budget
 from peer.learning.learner import LocalState, Manifest, Scores, Vector, columns_of
 from peer.learning.schema import Schema
@@ -21,6 +22,7 @@ from peer.metrics import (
     precision_and_recall,
 )
 from peer.network.counters import Counters
+from peer.network.messages import Status
 from peer.plan import Plan
 from peer.storage.journal import Journal
 from peer.storage.run_directory import RunWriter, read_metrics, read_topology
@@ -93,6 +95,22 @@ class Recorder:
     def untrained(self) -> bool:
         """Whether every training so far diverged, and none was made up for."""
         return is_untrained(self._trainings.values())
+
+    def status(self, t: int, scores: Scores | None, *, published: int | None = None) -> Status:
+        """Return the status after round t. It has no scores where the samples are private."""
+        headline = headline_of(self.plan)
+        shown = None if self.plan.privacy.enabled else scores
+        row = MetricRow(t=t, index=self.index, **columns_of(shown))
+        accuracy = ACCURACY.of(row)
+        return Status(
+            published=t if published is None else published,
+            finished=t,
+            done=t >= self.plan.rounds,
+            # A custom task may call any number its accuracy.
+            accuracy=accuracy if accuracy is not None and 0 <= accuracy <= 1 else None,
+            precision=self.precision,
+            score=None if headline.is_accuracy else headline.of(row),
+        )
 
     def warn_of_divergence(self, t: int, what: str) -> None:
         """Log that training diverged in round t, and the remedy; the first time with a hint."""

@@ -27,6 +27,7 @@ from pydantic import ValidationError
 from peer.catalog import model_of
 from peer.errors import StateError, UserError
 from peer.files.atomic import write_atomically
+from peer.headline import headline_of
 from peer.metrics import MetricRow, TopologyRow, clusters_found, is_untrained
 from peer.plan import Plan, describe
 
@@ -261,9 +262,10 @@ class RunTally:
         everything; all in bytes, summed over peers, attackers too; all other figures are of honest
         peers. `epsilon_most` is the largest that any has spent, null without privacy. Training
         diverged in `diverged_rounds` rounds of `diverged_peers` peers; `untrained_peers` counts
-        those with no successful training. `extra` is added as it is.
+        those with no successful training. `extra` is added as it is. `score_mean` and
+        `score_worst` are of the headline `metric`, which is better in its `direction`.
         """
-        plan = self._plan
+        plan, headline = self._plan, headline_of(self._plan)
         last = [self._last[index] for index in sorted(self._last)]
         honest = [row for row in last if not row.attacker]
         accuracies = _present(row.accuracy for row in honest)
@@ -278,6 +280,7 @@ class RunTally:
             "options": plan.options,
             "accuracy_mean": _mean(accuracies),
             "accuracy_worst": min(accuracies, default=None),
+            **headline.summary(map(headline.of, honest)),
             "precision": _mean(_present(row.precision for row in honest)),
             "recall": _mean(_present(row.recall for row in honest)),
             "clusters_found": self._clusters_found(),
@@ -485,7 +488,7 @@ def _read(path: Path, kind: type[RowT]) -> list[RowT]:
 
 
 def _present(values: Iterable[float | None]) -> list[float]:
-    return [value for value in values if value is not None]
+    return [value for value in values if value is not None and math.isfinite(value)]
 
 
 def _mean(values: Sequence[float]) -> float | None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import NamedTuple, Self
 
+from peer.headline import ACCURACY, Headline, headline_of
 from peer.learning.user_code import first_line
 from peer.metrics import MetricRow
 from peer.plan import Plan
@@ -30,7 +31,6 @@ _FIGURES = (
     "accuracy", "loss", "precision", "recall", "bag_size", "payload_sent", "payload_received",
     "wire_sent", "wire_received", "epsilon",
 )  # fmt: skip
-_WORST = ("accuracy",)
 
 
 def figures_of(row: MetricRow) -> dict[str, float]:
@@ -40,20 +40,21 @@ def figures_of(row: MetricRow) -> dict[str, float]:
     return {name: float(value) for name, value in found.items() if value is not None}
 
 
-def figures_of_round(rows: Sequence[MetricRow]) -> dict[str, float]:
-    """Return the figures of a round of a federation: means, the worst accuracy, and each peer's
-    accuracy where they are few. Attackers do not count."""
+def figures_of_round(rows: Sequence[MetricRow], headline: Headline = ACCURACY) -> dict[str, float]:
+    """Return the figures of a round of a federation: means, the worst score of the headline metric,
+    and each peer's score where they are few. Attackers do not count."""
     honest = [row for row in rows if not row.attacker]
     by_name: dict[str, list[float]] = {}
     for row in honest:
         for name, value in figures_of(row).items():
             by_name.setdefault(name, []).append(value)
     found = {f"{name}/mean": fmean(values) for name, values in by_name.items()}
-    found |= {f"{name}/worst": min(by_name[name]) for name in _WORST if name in by_name}
+    scores = {"worst": headline.worst(map(headline.of, honest))}
     if len(rows) <= EACH:
-        each = {f"accuracy/peer-{row.index:03}": row.accuracy for row in rows}
-        found |= {name: value for name, value in each.items() if value is not None}
-    return found
+        scores |= {f"peer-{row.index:03}": headline.of(row) for row in rows}
+    return found | {
+        f"{headline.name}/{of}": value for of, value in scores.items() if value is not None
+    }
 
 
 class _Item(NamedTuple):
@@ -174,9 +175,9 @@ class FederationTrackers:
             self._track(row.t)
 
     def _track(self, t: int) -> None:
-        rows = self._rounds.pop(t)
+        rows, headline = self._rounds.pop(t), headline_of(self._plan)
         for tracker in self._trackers:
-            tracker.log(t, figures_of_round([rows[index] for index in sorted(rows)]))
+            tracker.log(t, figures_of_round([rows[index] for index in sorted(rows)], headline))
 
     def __enter__(self) -> Self:
         return self

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import html
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeGuard
 
-from peer.formatting import CLUSTER_COLOURS
+from peer.formatting import CLUSTER_COLOURS, peer_title, site_name
 from peer.metrics import TopologyRow, mutual_components
 from peer.observing.federation_log import FederationLog, Presence
 
@@ -65,6 +66,10 @@ def topology_options(
     groups = found if by_found else true
     places = positions(true if any(c is not None for c in true.values()) else found, log.peers)
     nodes = [_node(log, index, places[index], groups.get(index)) for index in log.peers]
+    frame: Options = {}
+    if log.plan.partition.names:
+        _name_on_ring(log, nodes, found)
+        frame = {"left": "center", "top": "middle", "height": "56%"}
     edges = _bag_edges(choices) if bags else _averaging_edges(choices)
     return {
         "tooltip": {},
@@ -75,6 +80,7 @@ def topology_options(
                 "type": "graph",
                 "layout": "none",
                 "roam": True,
+                **frame,
                 "data": nodes,
                 "links": edges[:MOST_EDGES],
                 "edgeSymbolSize": [0, 6],
@@ -86,15 +92,43 @@ def topology_options(
     }
 
 
+def _name_on_ring(
+    log: FederationLog, nodes: Sequence[Options], found: Mapping[int, int | None]
+) -> None:
+    """Move the nodes onto one ring, by found cluster, where their sites' names point outwards."""
+    n = log.plan.n
+    for place, index in enumerate(sorted(log.peers, key=lambda i: (found.get(i) or 0, i))):
+        # No two sites lie on a level or upright line alone: their frame would have no area.
+        degrees = 360 * place / n - 135
+        x, y = math.cos(math.radians(degrees)), math.sin(math.radians(degrees))
+        label = {
+            "show": n <= EACH,
+            "color": _TEXT,
+            "fontSize": 11,
+            "position": "inside",
+            "rotate": (180 if x < 0 else 0) - degrees,
+            "align": "right" if x < 0 else "left",
+            "padding": [0, 11],
+        }
+        name = site_name(log.plan, index, 16)
+        nodes[index].update(id=str(index), name=name, x=100 * x, y=100 * y, label=label)
+        nodes[index]["symbolSize"] = max(4, min(16, 600 // n))
+
+
+def _tooltip(text: str) -> str:
+    """Return a text in which ECharts sees neither HTML nor a template."""
+    return html.escape(text).replace("{", "&#123;")
+
+
 def _node(
     log: FederationLog, index: int, place: tuple[float, float], cluster: int | None
 ) -> Options:
     presence, row = log.presence(index), log.last(index)
-    said = [f"peer {index}", str(presence)]
+    said = [peer_title(log.plan, index), str(presence)]
     if row is not None:
         said.append(f"round {row.t}")
-        if row.accuracy is not None:
-            said.append(f"accuracy {100 * row.accuracy:.1f} %")
+        if (score := log.headline.of(row)) is not None:
+            said.append(log.headline.text(score))
     style: Options = {"color": GREY if presence in _GONE else cluster_colour(cluster)}
     if presence is Presence.SUSPECT:
         style |= {"borderColor": "#d32f2f", "borderWidth": 2}
@@ -104,7 +138,7 @@ def _node(
         "y": place[1],
         "symbolSize": 16 if log.plan.n <= 100 else 9,
         "itemStyle": style,
-        "tooltip": {"formatter": ", ".join(said)},
+        "tooltip": {"formatter": _tooltip(", ".join(said))},
     }
 
 
@@ -132,19 +166,20 @@ def _averaging_edges(choices: Mapping[int, TopologyRow]) -> list[Options]:
 
 
 def accuracy_options(log: FederationLog) -> Options:
-    """Return accuracy over rounds: mean, worst, and each peer's where they are few."""
-    curve, rounds = log.curve("accuracy"), log.rounds
-    values = {t: log.values(t, "accuracy") for t in rounds}
+    """Return the headline metric over rounds: mean, worst, and each peer's where they are few."""
+    curve, rounds = log.curve("score"), log.rounds
+    values = {t: log.values(t, "score") for t in rounds}
     series = []
     for index in log.peers if log.plan.n <= EACH else ():
         line = [[t, values[t][index]] for t in rounds if index in values[t]]
         style = {"width": 0.7, "color": cluster_colour(log.cluster_of(index)), "opacity": 0.45}
-        series.append(_line(f"peer {index}", line, style))
+        series.append(_line(peer_title(log.plan, index), line, style))
     mean = [[t, own[0]] for t, own in curve.items()]
     worst = [[t, own[1]] for t, own in curve.items()]
     series.append(_line("mean", mean, {"width": 3, "color": "#1976d2"}))
     series.append(_line("worst peer", worst, {"width": 2, "color": "#d32f2f", "type": "dashed"}))
-    return _curves(log, "accuracy on own test sets", series, ["mean", "worst peer"], percent=True)
+    title = f"{log.headline.title} on own test sets"
+    return _curves(log, title, series, ["mean", "worst peer"], percent=log.headline.unitless)
 
 
 def bags_options(log: FederationLog) -> Options:
@@ -172,14 +207,24 @@ def traffic_options(log: FederationLog) -> Options:
 
 
 def peer_options(log: FederationLog, index: int) -> Options:
-    """Return one peer's accuracy, precision and recall over rounds."""
-    rows = log.rows_of(index)
-    colours = {"accuracy": "#1976d2", "precision": "#009E73", "recall": "#E69F00"}
-    series = [
+    """Return one peer's headline metric over rounds, and precision and recall if it has them."""
+    rows, headline = log.rows_of(index), log.headline
+    score = _line(headline.title, [[r.t, headline.of(r)] for r in rows], {"color": "#1976d2"})
+    bags = [
         _line(name, [[r.t, getattr(r, name)] for r in rows], {"color": colour})
-        for name, colour in colours.items()
+        for name, colour in {"precision": "#009E73", "recall": "#E69F00"}.items()
+        if any(getattr(r, name) is not None for r in rows)
     ]
-    return _curves(log, f"peer {index}", series, [*colours], percent=True)
+    series, title = [score, *bags], peer_title(log.plan, index)
+    legend = [own["name"] for own in series]
+    options = _curves(log, title, series, legend, percent=headline.unitless)
+    if bags and not headline.share:
+        shares = {"min": 0, "max": 1, "splitLine": {"show": False}}
+        options["yAxis"] = [options["yAxis"], options["yAxis"] | shares]
+        options["grid"]["right"] = 36
+        for own in bags:
+            own["yAxisIndex"] = 1
+    return options
 
 
 def similarity_options(log: FederationLog, index: int) -> Options | None:
@@ -256,7 +301,7 @@ def _curves(
         "animation": False,
         "title": {"text": title, "textStyle": {"fontSize": 13, "color": _TEXT}},
         "legend": {"data": list(legend), "top": 26, "textStyle": {"color": _TEXT}},
-        "grid": {"left": 52, "right": 16, "top": 58, "bottom": 38},
+        "grid": {"left": 52 if log.headline.unitless else 72, "right": 16, "top": 58, "bottom": 38},
         "tooltip": {"trigger": "axis"},
         "xAxis": {
             "type": "value",

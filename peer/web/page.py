@@ -9,7 +9,7 @@ from typing import Any
 
 from nicegui import ui
 
-from peer.formatting import human_bytes, percent, ratio
+from peer.formatting import filled, human_bytes, peer_title, percent, ratio, site_cell, site_name
 from peer.observing.federation_log import FederationLog, Presence
 from peer.web import charts
 
@@ -17,8 +17,8 @@ REFRESH = 1.0
 """Seconds between two updates of a page."""
 SHOWN_EVENTS = 100
 _COLUMNS = (
-    ("index", "peer"), ("state", "state"), ("cluster", "cluster"), ("t", "round"),
-    ("accuracy", "accuracy"), ("bag", "bag"), ("precision", "precision"),
+    ("index", "peer"), ("site", "site"), ("state", "state"), ("cluster", "cluster"), ("t", "round"),
+    ("score", ""), ("balanced", "balanced"), ("bag", "bag"), ("precision", "precision"),
     ("recall", "recall"), ("sent", "sent"), ("received", "received"), ("wrong", "what is wrong"),
 )  # fmt: skip
 
@@ -41,13 +41,13 @@ def build(logs: Sequence[FederationLog]) -> None:
             with ui.element("main"):
                 ui.label("There is no such peer.")
             return
-        _frame(f"{logs[number].name}: peer {index}")
+        _frame(f"{logs[number].name}: {peer_title(logs[number].plan, index)}")
         _PeerPage(logs[number], index)
 
 
 def _frame(title: str) -> None:
     """Lay out what every page has."""
-    ui.page_title("panmesh: " + re.sub(r"[^\w .,:-]", "?", title))
+    ui.page_title("panmesh: " + re.sub(r"[^\w .,:()-]", "?", title))
     ui.add_head_html("<script>document.documentElement.lang = 'en'</script>")
     dark = ui.dark_mode(None)
     with ui.element("header").classes("w-full flex items-center justify-between"):
@@ -86,7 +86,9 @@ class _Panel:
             with ui.element("div").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
                 self._build_topology()
                 with ui.element("div").classes("min-w-0 grid gap-2"):
-                    self._accuracy = self._chart(charts.accuracy_options, "accuracy over rounds")
+                    self._accuracy = self._chart(
+                        charts.accuracy_options, f"{log.headline.title} over rounds"
+                    )
                     with ui.element("div").classes("grid grid-cols-1 sm:grid-cols-2 gap-2"):
                         self._bags = self._chart(charts.bags_options, "precision and recall")
                         self._traffic = self._chart(charts.traffic_options, "traffic")
@@ -111,6 +113,7 @@ class _Panel:
                     {"true": "true clusters", "found": "found clusters"}, value="true",
                     on_change=self._draw_topology,
                 ).props('inline dense aria-label="colours"')  # fmt: skip
+                self._colours.visible = self._log.plan.partition.kind != "sites"
             self._topology = ui.echart({"series": [{"type": "graph"}]}).classes("w-full")
             self._topology.style("height: 26rem").props('role=img aria-label="topology"')
             ui.label(
@@ -137,24 +140,15 @@ class _Panel:
         with ui.element("div").classes("min-w-0"):
             ui.label("peers").classes("text-base font-medium").props("role=heading aria-level=2")
             self._table = (
-                ui.table(
-                    columns=[
-                        {
-                            "name": name,
-                            "field": name,
-                            "label": label,
-                            "sortable": True,
-                            "align": "left",
-                        }
-                        for name, label in _COLUMNS
-                    ],
-                    rows=[],
-                    row_key="index",
-                )
+                ui.table(columns=[], rows=[], row_key="index")
                 .classes("w-full h-80")
                 .props("dense virtual-scroll flat :rows-per-page-options=[0]")
             )
             self._table.props("hide-bottom")
+            # The column sorts by the number, and shows the text.
+            self._table.add_slot(
+                "body-cell-score", '<q-td :props="props">{{ props.row.score_text }}</q-td>'
+            )
             self._table.add_slot(
                 "body-cell-index",
                 f"""<q-td :props="props"><a class="underline text-inherit p-1"
@@ -168,25 +162,39 @@ class _Panel:
         here = sum(log.presence(i) in (Presence.ALIVE, Presence.FINISHED) for i in log.peers)
         self._facts.text = (
             f"{log.plan.method} on {log.plan.data}: {here} of {log.plan.n} peers here, round "
-            f"{told['round']} of {log.plan.rounds}, accuracy {percent(told['accuracy_mean'])} "
-            f"(worst {percent(told['accuracy_worst'])}), "
+            f"{told['round']} of {log.plan.rounds}, {log.headline.text(told['score_mean'])} "
+            f"(worst {log.headline.format(told['score_worst'])}), "
             f"{human_bytes(told['wire_sent'])} sent"
         )
         self._trouble.text = log.trouble
         self._draw_topology()
         _show(self._accuracy, charts.accuracy_options(log))
-        _show(self._bags, charts.bags_options(log))
+        bags = charts.bags_options(log)
+        self._bags.visible = any(series["data"] for series in bags["series"])
+        self._traffic.classes(**{"remove" if self._bags.visible else "add": "sm:col-span-2"})
+        _show(self._bags, bags)
         _show(self._traffic, charts.traffic_options(log))
         self._draw_events()
-        self._table.rows = [self._row(peer) for peer in told["peers"]]
+        rows = [self._row(peer) for peer in told["peers"]]
+        keys = filled(rows, ("site", "cluster", "balanced", "precision", "recall"))
+        look = {"sortable": True, "align": "left"}
+        self._table.columns = [
+            {"name": name, "field": name, "label": label or log.headline.title, **look}
+            for name, label in _COLUMNS
+            if name in keys
+        ]
+        self._table.rows = rows
 
     def _row(self, told: dict[str, Any]) -> dict[str, Any]:
         return {
             "index": told["index"],
             "state": told["state"],
-            "cluster": told.get("cluster", "-"),
+            "site": site_cell(self._log.plan, told["index"]),
+            "cluster": "-" if told.get("cluster") is None else told["cluster"],
             "t": told.get("t", 0),
-            "accuracy": percent(told.get("accuracy")),
+            "score": told.get("score"),
+            "score_text": self._log.headline.format(told.get("score")),
+            "balanced": percent(told.get("balanced_accuracy")),
             "bag": told.get("bag_size", "-"),
             "precision": ratio(told.get("precision")),
             "recall": ratio(told.get("recall")),
@@ -203,8 +211,9 @@ class _Panel:
             # Of long runs not all rounds are kept: the last one before is shown.
             shown = max((t for t in rounds if t <= self._round), default=self._round)
             choices, said = log.topology(shown), f"round {shown}"
+        by_found = self._colours.value == "found" or not self._colours.visible
         options = charts.topology_options(
-            log, choices, bags=self._edges.value == "bags", by_found=self._colours.value == "found"
+            log, choices, bags=self._edges.value == "bags", by_found=by_found
         )
         _show(self._topology, options)
         self._shown.text = said
@@ -232,7 +241,7 @@ class _Panel:
             for event in reversed(events):
                 when = time.strftime("%H:%M:%S", time.localtime(event.time))
                 with ui.element("li"):
-                    ui.label(f"{when}  peer {event.peer} {event.text}")
+                    ui.label(f"{when}  {peer_title(self._log.plan, event.peer)} {event.text}")
 
 
 class _PeerPage:
@@ -240,6 +249,7 @@ class _PeerPage:
 
     def __init__(self, log: FederationLog, index: int) -> None:
         self._log, self._index = log, index
+        titles = {"score": log.headline.title}
         with ui.element("main").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
             self._facts = ui.label().classes("text-base lg:col-span-2").props("role=status")
             self._curves = ui.echart(charts.peer_options(log, index)).classes("w-full h-72")
@@ -251,8 +261,13 @@ class _PeerPage:
             self._rows = (
                 ui.table(
                     columns=[
-                        {"name": name, "field": name, "label": name, "align": "left"}
-                        for name in ("round", "accuracy", "bag", "neighbours", "seconds", "notes")
+                        {
+                            "name": name,
+                            "field": name,
+                            "label": titles.get(name, name),
+                            "align": "left",
+                        }
+                        for name in ("round", "score", "bag", "neighbours", "seconds", "notes")
                     ],
                     rows=[],
                     row_key="round",
@@ -267,9 +282,10 @@ class _PeerPage:
     def _draw(self) -> None:
         log, index = self._log, self._index
         told = log.peer_summary(index)
+        cluster = "" if told.get("cluster") is None else f"cluster {told['cluster']}, "
         self._facts.text = (
-            f"{told['state']}, round {told.get('t', 0)} of {log.plan.rounds}, cluster "
-            f"{told.get('cluster', '-')}, accuracy {percent(told.get('accuracy'))}"
+            f"{told['state']}, round {told.get('t', 0)} of {log.plan.rounds}, {cluster}"
+            + log.headline.text(told.get("score"))
             + (f"; {told['wrong']}" if told["wrong"] else "")
         )
         _show(self._curves, charts.peer_options(log, index))
@@ -280,15 +296,18 @@ class _PeerPage:
             _show(self._similarities, similarities)
         self._rows.rows = [self._row(row.t) for row in reversed(log.rows_of(index))]
 
+    def _names(self, peers: Sequence[int]) -> str:
+        return ", ".join(site_name(self._log.plan, index) for index in peers)
+
     def _row(self, t: int) -> dict[str, Any]:
         row = next(own for own in self._log.rows_of(self._index) if own.t == t)
         choice = self._log.topology(t).get(self._index)
         notes = {k: v for k, v in row.notes.items() if k not in ("similarities", "gaussians")}
         return {
             "round": t,
-            "accuracy": percent(row.accuracy),
-            "bag": "-" if choice is None else ", ".join(map(str, choice.bag)),
-            "neighbours": "-" if choice is None else ", ".join(map(str, choice.neighbours)),
+            "score": self._log.headline.format(self._log.headline.of(row)),
+            "bag": "-" if choice is None else self._names(choice.bag),
+            "neighbours": "-" if choice is None else self._names(choice.neighbours),
             "seconds": f"{row.seconds.round:.2f}",
             "notes": str(notes)[:300] if notes else "",
         }

@@ -2,7 +2,8 @@
 
 The bar: under an attack the honest peers' mean accuracy stays within 2 points of what it is
 without, and none ends more than 2 points below its own run of `local`; and when nobody attacks, a
-defence costs 1 point at most.
+defence costs 1 point at most. Another headline metric takes the place of accuracy; where it has a
+unit, a point is one percent of the score compared with.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from rich.table import Table
 
 from peer.errors import UserError
 from peer.formatting import percent
+from peer.headline import common_headline
 from peer.methods import traits_of
 from peer.plan import UNDEFENDED, DefencePlan, Plan, describe
 from simulations.experiments.compare import make_console
@@ -142,17 +144,18 @@ def run_matrix(
 
 
 def matrix_table(lines: Sequence[Line], defence: str) -> Table:
-    """Return one defence's table: attacks by methods, each with the mean and the worst accuracy.
+    """Return one defence's table: attacks by methods, each with the mean and the worst score.
 
     In brackets, how many peers are far below their own `local`; a * where the bar is missed. Below
     an attack with a backdoor, its success.
     """
     found = {(own.labels["attack"], own.labels["defence"], own.variant): own for own in lines}
     methods = dict.fromkeys(method for _, name, method in found if name == defence)
+    metric = common_headline(line.headline for line in lines).title
     table = Table(
         box=box.SIMPLE_HEAD,
         padding=(0, 1, 0, 0),
-        title=f"defence: {defence}   accuracy of honest peers: mean / worst (far below local)",
+        title=f"defence: {defence}   {metric} of honest peers: mean / worst (far below local)",
         title_justify="left",
     )
     table.add_column("attack", no_wrap=True)
@@ -175,16 +178,15 @@ def misses(line: Line, reference: Line) -> bool:
 
     That is the attack, or for a line without attack the defence.
     """
-    if line.accuracy_mean is None or reference.accuracy_mean is None:
+    if line.score_mean is None or reference.score_mean is None:
         return True
     allowed = UNATTACKED if line.labels["attack"] == NOBODY else UNDER_ATTACK
-    if line.accuracy_mean < reference.accuracy_mean - allowed:
+    sign, margin = line.headline.sign, line.headline.margin(allowed, reference.score_mean)
+    if sign * line.score_mean < sign * reference.score_mean - margin:
         return True
     return line.labels["attack"] != NOBODY and bool(line.far_below_local)
 
 
 def _cell(line: Line) -> str:
-    mean, worst = (
-        percent(value).removesuffix(" %") for value in (line.accuracy_mean, line.accuracy_worst)
-    )
+    mean, worst = map(line.headline.number, (line.score_mean, line.score_worst))
     return f"{mean} / {worst} ({line.far_below_local})"

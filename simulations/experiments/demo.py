@@ -7,15 +7,16 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
-from rich import box
 from rich.console import Console
 from rich.status import Status
 from rich.table import Table
 
-from peer.formatting import human_bytes, percent, ratio
+from peer.formatting import human_bytes, ratio
+from peer.headline import common_headline, headline_in, scores_in
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.reports.report import write_report
+from simulations.reports.study_tables import terminal_table
 from simulations.running.run import changed, check_out, compare, run_processes
 
 BASELINES = ("local", "random", "oracle")
@@ -68,23 +69,20 @@ def run_demo(
 
 def comparison_table(runs: Sequence[tuple[str, Mapping[str, Any]]]) -> Table:
     """Return a table of runs, one a line: what each was run by, and its summary."""
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0))
-    table.add_column("method")
-    table.add_column("run by")
-    for heading in ("accuracy", "worst", "precision", "recall", "payload", "seconds"):
-        table.add_column(heading, justify="right")
-    for engine, summary in runs:
-        table.add_row(
-            summary["method"],
-            engine,
-            percent(summary["accuracy_mean"]),
-            percent(summary["accuracy_worst"]),
-            ratio(summary["precision"]),
-            ratio(summary["recall"]),
-            human_bytes(summary["bytes_sent"]),
-            f"{summary['wall_s']:.1f}",
-        )
-    return table
+    headline = common_headline(headline_in(summary) for _, summary in runs)
+    labels = [{"method": summary["method"], "run by": engine} for engine, summary in runs]
+    figures = [
+        {
+            "score": headline.format(scores_in(summary)[0]),
+            "worst": headline.format(scores_in(summary)[1]),
+            "precision": ratio(summary["precision"]),
+            "recall": ratio(summary["recall"]),
+            "payload": human_bytes(summary["bytes_sent"]),
+            "seconds": f"{summary['wall_s']:.1f}",
+        }
+        for _, summary in runs
+    ]
+    return terminal_table(labels, figures, headline.title)
 
 
 def _progress(status: Status, rounds: int) -> Any:

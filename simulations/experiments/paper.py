@@ -224,7 +224,7 @@ def _report_ranks(
         (out / "ranks.csv").unlink(missing_ok=True)
         return
     found = ranks(lines, OURS)
-    console.print(ranks_table(found, OURS))
+    console.print(ranks_table(found, OURS, lines[0].headline))
     _write_rows([vars(own) for own in found], out / "ranks.csv")
 
 

@@ -21,7 +21,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rich import box
 from rich.console import Console
 from rich.progress import (
     BarColumn,
@@ -35,7 +34,8 @@ from rich.table import Table
 
 from peer.errors import FederationError, UserError
 from peer.files.atomic import write_atomically
-from peer.formatting import human_bytes, percent, ratio
+from peer.formatting import human_bytes, ratio
+from peer.headline import common_headline, headline_in, scores_in
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
 from simulations.running.run import ComputeOptions
 from simulations.running.study import check_collection, check_count, toml_value
@@ -245,33 +245,36 @@ def _log(cell: SweepCell) -> Path:
 
 def sweep_table(results: Sequence[tuple[SweepCell, Mapping[str, Any]]]) -> Table:
     """Return the runs as a table for a terminal."""
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0))
-    for key in results[0][0].labels:
-        table.add_column(key)
-    for heading in ("accuracy", "worst", "prec.", "recall", "payload", "virtual s", "seconds"):
-        table.add_column(heading, justify="right", no_wrap=True)
-    for cell, summary in results:
-        table.add_row(
-            *cell.labels.values(),
-            percent(summary["accuracy_mean"]),
-            percent(summary["accuracy_worst"]),
-            ratio(summary["precision"]),
-            ratio(summary["recall"]),
-            human_bytes(summary["bytes_received"]),
-            f"{summary['virtual_s']:.1f}",
-            f"{summary['wall_s']:.1f}",
-        )
-    return table
+    # Not at the top: every run's process imports this module, and draws nothing.
+    from simulations.reports.study_tables import terminal_table
+
+    headline = common_headline(headline_in(summary) for _, summary in results)
+    figures = [
+        {
+            "score": headline.format(scores_in(summary)[0]),
+            "worst": headline.format(scores_in(summary)[1]),
+            "prec.": ratio(summary["precision"]),
+            "recall": ratio(summary["recall"]),
+            "payload": human_bytes(summary["bytes_received"]),
+            "virtual s": f"{summary['virtual_s']:.1f}",
+            "seconds": f"{summary['wall_s']:.1f}",
+        }
+        for _, summary in results
+    ]
+    return terminal_table([cell.labels for cell, _ in results], figures, headline.title)
 
 
 def write_csv(results: Sequence[tuple[SweepCell, Mapping[str, Any]]], path: Path) -> Path:
     """Write the runs as CSV, figures at full precision, and return `path`."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerow([*results[0][0].labels, *COLUMNS, "run"])
+    scored = any(not headline_in(summary).is_accuracy for _, summary in results)
+    more = ["metric", "score_mean", "score_worst"] * scored
+    writer.writerow([*results[0][0].labels, *more, *COLUMNS, "run"])
     for cell, summary in results:
         figures = ["" if summary[name] is None else summary[name] for name in COLUMNS]
-        writer.writerow([*cell.labels.values(), *figures, cell.folder.name])
+        scores = [headline_in(summary).name, *scores_in(summary)] * scored
+        writer.writerow([*cell.labels.values(), *scores, *figures, cell.folder.name])
     write_atomically(path, text.getvalue())
     return path
 

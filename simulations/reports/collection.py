@@ -18,6 +18,7 @@ from typing import Any
 import numpy as np
 
 from peer.errors import UserError
+from peer.headline import Headline, common_headline, headline_of
 from peer.matching.registry import method_names
 from peer.methods import ALONE, METHODS, central_methods
 from peer.metrics import MetricRow, TopologyRow
@@ -43,6 +44,11 @@ class Run:
     keys: Mapping[str, str]
 
     @property
+    def headline(self) -> Headline:
+        """The metric that its plan names."""
+        return headline_of(self.plan)
+
+    @property
     def everybody(self) -> bool:
         """Whether every peer could hear of every other all the time, as far as the files say."""
         return self.keys.get("topology.kind", "complete") == "complete" and not any(
@@ -56,9 +62,9 @@ class Run:
 
     @cached_property
     def timed(self) -> tuple[Curve, Curve]:
-        """Mean accuracy over time, and over payload, by what each peer had at every moment."""
-        times, accuracies, payload = over_time(self.plan.n, self.rows)
-        mean = np.nanmean(accuracies, axis=1)
+        """Mean score over time, and over payload, by what each peer had at every moment."""
+        times, scores, payload = over_time(self.plan.n, self.rows, headline=self.headline)
+        mean = np.nanmean(scores, axis=1)
         return Curve(times, mean), Curve(payload, mean)
 
     @cached_property
@@ -95,6 +101,11 @@ class Collection:
     def runs(self) -> list[Run]:
         """All finished runs."""
         return [run for group in self.groups for run in group.runs]
+
+    @property
+    def headline(self) -> Headline:
+        """The metric of the runs, see `common_headline`."""
+        return common_headline(run.headline for run in self.runs)
 
     def settings(self) -> dict[str, list[Group]]:
         """Return the groups of each setting, by its name; those of `ANY` value are of all.

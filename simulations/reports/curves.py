@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
+from peer.headline import ACCURACY, Headline
 from peer.metrics import MetricRow
 
 Values = npt.NDArray[np.float64]
@@ -41,11 +42,16 @@ class Band(NamedTuple):
     sd: Values | None
 
 
-def over_rounds(rows: Sequence[MetricRow], measure: Measure = "accuracy") -> Curve:
+def value_of(row: MetricRow, measure: Measure | Headline) -> float | None:
+    """Return a column of a row, or its score by a metric."""
+    return measure.of(row) if isinstance(measure, Headline) else getattr(row, measure)
+
+
+def over_rounds(rows: Sequence[MetricRow], measure: Measure | Headline = "accuracy") -> Curve:
     """Return the mean over peers in every round in which any of them has the measure."""
     by_round: dict[int, list[float]] = {}
     for row in rows:
-        if (value := getattr(row, measure)) is not None:
+        if (value := value_of(row, measure)) is not None:
             by_round.setdefault(row.t, []).append(value)
     rounds = sorted(by_round)
     means = [np.mean(by_round[t]) for t in rounds]
@@ -53,23 +59,23 @@ def over_rounds(rows: Sequence[MetricRow], measure: Measure = "accuracy") -> Cur
 
 
 def over_time(
-    n: int, rows: Sequence[MetricRow], points: int = 400
+    n: int, rows: Sequence[MetricRow], points: int = 400, headline: Headline = ACCURACY
 ) -> tuple[Values, Values, Values]:
-    """Return at most `points` times [m], every peer's accuracy then [m, n] (NaN before its first),
+    """Return at most `points` times [m], every peer's score then [m, n] (NaN before its first),
     and the payload bytes received by then, the mean over all n peers [m].
 
-    Times are seconds since the first peer began, from when `MOST` of the peers have an accuracy on:
-    a mean over those who are first would rise and fall with who is there. A peer's accuracy holds
+    Times are seconds since the first peer began, from when `MOST` of the peers have a score on:
+    a mean over those who are first would rise and fall with who is there. A peer's score holds
     until its next round ends.
     """
-    judged = sorted((row for row in rows if row.accuracy is not None), key=lambda row: row.time)
+    judged = sorted((row for row in rows if headline.of(row) is not None), key=lambda row: row.time)
     if not judged:
         return np.empty(0), np.empty((0, n)), np.empty(0)
     began = start_of(rows)
     times = np.unique([row.time - began for row in judged])
     if len(times) > points:
         times = np.linspace(times[0], times[-1], points)
-    accuracy = np.full((len(times), n), np.nan)
+    scores = np.full((len(times), n), np.nan)
     payload = np.zeros(len(times))
     by_peer: dict[int, list[MetricRow]] = {}
     for row in judged:
@@ -77,13 +83,13 @@ def over_time(
     for i, own in sorted(by_peer.items()):
         place = np.searchsorted([row.time - began for row in own], times, side="right") - 1
         there = place >= 0
-        values = np.array([row.accuracy for row in own], dtype=np.float64)
+        values = np.array([headline.of(row) for row in own], dtype=np.float64)
         received = np.array([row.payload_received for row in own], dtype=np.float64)
-        accuracy[there, i] = values[place[there]]
+        scores[there, i] = values[place[there]]
         payload[there] += received[place[there]] / n
-    known = np.isfinite(accuracy).sum(axis=1)
+    known = np.isfinite(scores).sum(axis=1)
     first = int(np.argmax(known >= MOST * known.max(initial=0)))
-    return times[first:], accuracy[first:], payload[first:]
+    return times[first:], scores[first:], payload[first:]
 
 
 def start_of(rows: Sequence[MetricRow]) -> float:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from matplotlib.figure import Figure
 
+from peer.headline import headline_of
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import COMPARISON, perplexity, read_json
@@ -53,14 +54,15 @@ def pictures_of_run(
     some = f" Shown are {DRAWN} of the {plan.n} peers." * (plan.n > DRAWN)
     scenario = load(run / SCENARIO) if (run / SCENARIO).exists() else None
     references = {
-        method: [(float(t), float(mean)) for t, mean in summary["curve"]]
+        method: [(float(t), float(mean)) for t, mean in summary["curve"] if mean is not None]
         for method, summary in read_json(run / COMPARISON).items()
         if method in REFERENCES and method != plan.method
     }
     coloured = ", in the colour of its true cluster" if plan.knows_clusters else ""
     framed = " Peers are ordered by true cluster, which the frames show." * plan.knows_clusters
     honest = [row for row in rows if not row.attacker]
-    judged = [row for row in honest if row.accuracy is not None]
+    headline = headline_of(plan)
+    judged = [row for row in honest if headline.of(row) is not None]
     if scenario is not None:
         yield Drawn(
             "scenario", "The scenario",
@@ -68,7 +70,7 @@ def pictures_of_run(
         )  # fmt: skip
     if judged:
         yield Drawn(
-            "accuracy", "Accuracy over rounds",
+            "accuracy" if headline.is_accuracy else "score", f"{headline.capitalised} over rounds",
             f"Each thin line is a peer on its own test set{coloured}; the thick one is the mean."
             + some,
             accuracy_figure(plan, honest, references),
@@ -83,7 +85,7 @@ def pictures_of_run(
         events = [] if scenario is None else moments(scenario, rows)
         happened = [(str(getattr(event, "do", "")), second) for event, second in events]
         yield Drawn(
-            "cost", "What accuracy costs",
+            "cost", f"What {headline.title} costs",
             "The mean over peers, and the band from the worst to the best, against what a peer has "
             "received in models and evidence, and against time where rounds took time of their "
             "own.", cost_figure(plan, honest, happened),
@@ -127,7 +129,8 @@ def pictures_of_run(
     if attempts_of(rows):
         yield Drawn(
             "clustering", "How the clusters came apart",
-            "Accuracy by true cluster; the two norms of updates against their thresholds; the "
+            f"{headline.capitalised}{' by true cluster' * plan.knows_clusters}; the two norms of "
+            "updates against their thresholds; the "
             "cosines of each node's best cut. Upright lines are splits.",
             clustering_figure(plan, rows),
         )  # fmt: skip
@@ -155,9 +158,8 @@ def _among(row: TopologyRow, drawn: Container[int]) -> TopologyRow:
     )
 
 
-def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
-    """Yield what there is to see of many runs."""
-    runs = collection.runs
+def _score_pictures(collection: Collection) -> Iterator[Drawn]:
+    metric = collection.headline.capitalised
     yield Drawn(
         "learning", "What the methods learn",
         "The mean over peers and seeds, and a band of one standard deviation over seeds: against "
@@ -166,12 +168,19 @@ def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
     )  # fmt: skip
     yield Drawn(
         "final", "How it ends",
-        "Accuracy at the last round: the mean over seeds and one standard deviation.",
+        f"{metric} at the last round: the mean over seeds and one standard deviation.",
         study_figure(
             [group.line for group in collection.groups],
-            f"Accuracy at the end: {collection.path.resolve().name}",
+            f"{metric} at the end: {collection.path.resolve().name}",
         ),
     )  # fmt: skip
+
+
+def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
+    """Yield what there is to see of many runs."""
+    runs = collection.runs
+    if any(group.line.score_mean is not None for group in collection.groups):
+        yield from _score_pictures(collection)
     if any(row.precision is not None for run in runs for row in run.rows):
         yield Drawn(
             "bags", "How true the bags are",
@@ -184,5 +193,6 @@ def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
         yield Drawn(
             "averaging", "Who averaged with whom",
             "Of the first seed of each method: in how many rounds the peer of a row took the model "
-            "of the peer of a column, by true cluster.", averaging_figure(collection),
+            f"of the peer of a column{', by true cluster' * runs[0].plan.knows_clusters}.",
+            averaging_figure(collection),
         )  # fmt: skip

@@ -13,6 +13,7 @@ from PIL import Image
 from peer.files.atomic import write_atomically
 from peer.storage.run_directory import panmesh_version
 from simulations.reports.latex import Sheet
+from simulations.reports.partners import PartnerTable
 
 CSS_DPI = 96.0
 TYPES = {".png": "image/png", ".gif": "image/gif"}
@@ -57,6 +58,7 @@ class Page:
     pictures: Sequence[Picture]
     files: Sequence[tuple[str, str]]
     collection: bool = False
+    partners: Sequence[PartnerTable] = ()
 
 
 def write_page(page: Page, path: Path) -> Path:

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from statistics import fmean, stdev
 from typing import Literal, NamedTuple
 
-from peer.formatting import human_bytes
+from peer.formatting import human_bytes, site_name
+from peer.headline import BALANCED_ACCURACY, MIXED, Headline, headline_named, headline_of
 from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, perplexity
@@ -20,6 +21,7 @@ from simulations.reports.collection import Collection, Group, short_key
 NO_CONTESTANT = "oracle"
 """Is told the clusters, so that no column's best is among its figures."""
 DASH = "–"
+_BEST: dict[bool, Literal["most", "least"]] = {True: "most", False: "least"}
 _ESCAPES = str.maketrans(
     {
         "\\": r"\textbackslash{}", "&": r"\&", "%": r"\%", "$": r"\$", "#": r"\#", "_": r"\_",
@@ -130,14 +132,17 @@ def study_sheet(collection: Collection) -> Sheet:
         for key in lines[0].labels
     }
     seeds = max(line.seeds for line in lines)
+    headline = collection.headline
+    worse = "below" if all(line.headline.maximise for line in lines) else "worse than"
+    best = None if headline is MIXED else _BEST[headline.maximise]
     text = any(line.perplexity is not None for line in lines)
     columns = [
         Column("perplexity", [Value(own.perplexity, own.perplexity_sd) for own in lines], _one,
                "least"),
-        Column("accuracy, %", [Value(own.accuracy_mean, own.accuracy_sd) for own in lines],
-               _percent, "most"),
-        Column("worst peer, %", [Value(own.accuracy_worst) for own in lines], _percent, "most"),
-        Column("peers below local", [Value(own.below_local) for own in lines], "{:.3g}".format),
+        Column(headline.heading, [Value(own.score_mean, own.score_sd) for own in lines],
+               headline.number, best),
+        Column(_worst(headline), [Value(own.score_worst) for own in lines], headline.number, best),
+        Column(f"peers {worse} local", [Value(own.below_local) for own in lines], "{:.3g}".format),
         Column("precision", [Value(own.precision, own.precision_sd) for own in lines], _two,
                "most"),
         Column("recall", [Value(own.recall, own.recall_sd) for own in lines], _two, "most"),
@@ -155,8 +160,11 @@ def study_sheet(collection: Collection) -> Sheet:
 
 def run_sheet(plan: Plan, rows: Sequence[MetricRow]) -> Sheet:
     """Return means and deviations over each true cluster's peers and over all, each peer at its own
-    last round."""
+    last round. Named sites have a line each instead, with all metrics of the task."""
     last = [row for row in final_rows(rows) if not row.attacker]
+    if plan.partition.names:
+        return _sites_sheet(plan, last)
+    headline = headline_of(plan)
     clusters = sorted({row.cluster for row in last if row.cluster is not None})
     parts = [("all", last)]
     if len(clusters) > 1:
@@ -167,8 +175,10 @@ def run_sheet(plan: Plan, rows: Sequence[MetricRow]) -> Sheet:
     columns = [
         Column("peers", [Value(float(len(group))) for group in groups], "{:.0f}".format),
         Column("perplexity", perplexities, _one),
-        Column("accuracy, %", [_over(group, "accuracy") for group in groups], _percent),
-        Column("worst peer, %", [_least(group) for group in groups], _percent),
+        _scores(headline, groups),
+        *([_scores(BALANCED_ACCURACY, groups)] if headline.is_accuracy else []),
+        Column(_worst(headline), [Value(headline.worst(map(headline.of, own))) for own in groups],
+               headline.number),
         Column("precision", [_over(group, "precision") for group in groups], _two),
         Column("recall", [_over(group, "recall") for group in groups], _two),
         Column("received by a peer", [_over(group, "payload_received") for group in groups],
@@ -176,6 +186,27 @@ def run_sheet(plan: Plan, rows: Sequence[MetricRow]) -> Sheet:
     ]  # fmt: skip
     caption = f"{plan.name}, {plan.method}: means over peers ± standard deviation."
     return Sheet(caption, {"cluster": names}, _present(columns), [None] * len(groups))
+
+
+def _sites_sheet(plan: Plan, last: Sequence[MetricRow]) -> Sheet:
+    headline = headline_of(plan)
+    names = dict.fromkeys(["accuracy", *(name for row in last for name in row.metrics)])
+    metrics = [headline, *(headline_named(name) for name in names if name != headline.name)]
+    groups = [*([row] for row in last), last]
+    columns = [_scores(metric, groups) for metric in metrics]
+    received = [_over(group, "payload_received") for group in groups]
+    columns.append(Column("received", received, human_bytes))
+    sites = [*(f"{row.index}: {site_name(plan, row.index, 60)}" for row in last), "all"]
+    caption = f"{plan.name}, {plan.method}: each site, and the mean ± standard deviation of all."
+    return Sheet(caption, {"site": sites}, _present(columns), [None] * len(groups))
+
+
+def _scores(metric: Headline, groups: Sequence[Sequence[MetricRow]]) -> Column:
+    return Column(metric.heading, [_over(group, metric) for group in groups], metric.number)
+
+
+def _worst(headline: Headline) -> str:
+    return "worst peer, %" if headline.share else "worst peer"
 
 
 def _contests(groups: Sequence[Group]) -> list[int | None]:
@@ -194,15 +225,12 @@ def _present(columns: Sequence[Column]) -> list[Column]:
     return [own for own in columns if any(value.mean is not None for value in own.values)]
 
 
-def _over(rows: Sequence[MetricRow], name: str) -> Value:
-    values = [float(value) for row in rows if (value := getattr(row, name)) is not None]
+def _over(rows: Sequence[MetricRow], name: str | Headline) -> Value:
+    found = (name.of(row) if isinstance(name, Headline) else getattr(row, name) for row in rows)
+    values = [float(value) for value in found if value is not None]
     if not values:
         return Value(None)
     return Value(fmean(values), stdev(values) if len(values) > 1 else None)
-
-
-def _least(rows: Sequence[MetricRow]) -> Value:
-    return Value(min((row.accuracy for row in rows if row.accuracy is not None), default=None))
 
 
 def _written(column: Column) -> list[str]:
@@ -213,10 +241,6 @@ def _written(column: Column) -> list[str]:
         else:
             texts.append(column.write(mean) + ("" if sd is None else f" ± {column.write(sd)}"))
     return texts
-
-
-def _percent(share: float) -> str:
-    return f"{100 * share:.1f}"
 
 
 def _one(value: float) -> str:

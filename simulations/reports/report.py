@@ -15,7 +15,8 @@ from typing import Any
 
 from peer.errors import UserError
 from peer.files.atomic import write_atomically
-from peer.formatting import human_bytes, percent, ratio
+from peer.formatting import human_bytes, ratio
+from peer.headline import Headline, headline_in, headline_of, scores_in
 from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import (
@@ -31,13 +32,14 @@ from peer.storage.run_directory import (
     summarise,
     write_json,
 )
-from simulations.reports.collection import is_collection, read_collection
+from simulations.reports.collection import is_collection, read_collection, setting_name
 from simulations.reports.curves import Measure, over_rounds
 from simulations.reports.figures.bags import animate_bags
 from simulations.reports.figures.single_run import save, told_partition
 from simulations.reports.gallery import Drawn, pictures_of_collection, pictures_of_run, shown
 from simulations.reports.html import Page, Picture, write_page
 from simulations.reports.latex import latex, run_sheet, study_sheet
+from simulations.reports.partners import has_partners, partner_table
 from simulations.reports.study_tables import write_csv
 from simulations.running.run import check_out
 from simulations.scenarios.spec.scenario import SCENARIO
@@ -111,13 +113,14 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         facts=_facts(summary),
         sheet=sheet,
         pictures=pictures,
-        files=[(name, (run / name).read_text()) for name in (PLAN, SCENARIO, SUMMARY)
+        partners=[partner_table(run, plan.method)] if has_partners(plan) else [],
+        files=[(name, (run / name).read_text("utf-8")) for name in (PLAN, SCENARIO, SUMMARY)
                if (run / name).exists()],
     )  # fmt: skip
     labels = {"method": plan.method}
     return [
         write_page(page, run / f"{REPORT}.html"),
-        _write_rounds([(labels, [rows])], run / ROUNDS),
+        _write_rounds([(labels, [rows])], run / ROUNDS, [headline_of(plan)]),
         *_write_text(run / f"{REPORT}.tex", latex(sheet)),
         *files,
     ]
@@ -146,10 +149,17 @@ def _report_collection(path: Path) -> list[Path]:
         sheet=sheet,
         pictures=pictures,
         files=[
-            (f"{PLAN} of {first.folder.name}", (first.folder / PLAN).read_text()),
+            (f"{PLAN} of {first.folder.name}", (first.folder / PLAN).read_text("utf-8")),
             ("all runs", "\n".join(run.folder.name for run in collection.runs)),
         ],
         collection=True,
+        partners=[
+            partner_table(
+                group.runs[0].folder, f"{group.name} {setting_name(group.labels)}".strip()
+            )
+            for group in collection.groups
+            if has_partners(group.runs[0].plan)
+        ],
     )
     lines = [group.line for group in collection.groups]
     told = [
@@ -159,7 +169,7 @@ def _report_collection(path: Path) -> list[Path]:
     return [
         write_page(page, path / f"{REPORT}.html"),
         write_csv(lines, path / f"{REPORT}.csv"),
-        _write_rounds(told, path / ROUNDS),
+        _write_rounds(told, path / ROUNDS, [run.headline for run in collection.runs]),
         *_write_text(path / f"{REPORT}.tex", latex(sheet)),
         *files,
     ]
@@ -189,9 +199,10 @@ def _lead(plan: Plan, *, several: bool = False) -> str:
 
 def _facts(summary: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return what matters most of a summary, as texts; what it does not have is left out."""
+    headline, (mean, worst) = headline_in(summary), scores_in(summary)
     told = [
-        ("accuracy, mean over peers", percent(summary["accuracy_mean"])),
-        ("accuracy, worst peer", percent(summary["accuracy_worst"])),
+        (f"{headline.title}, mean over peers", headline.format(mean)),
+        (f"{headline.title}, worst peer", headline.format(worst)),
         ("precision of the bags", ratio(summary["precision"])),
         ("recall of the bags", ratio(summary["recall"])),
         ("clusters found", str(summary["clusters_found"] or "-")),
@@ -207,15 +218,19 @@ def _facts(summary: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 
 def _write_rounds(
-    told: Sequence[tuple[Mapping[str, str], Sequence[Sequence[MetricRow]]]], path: Path
+    told: Sequence[tuple[Mapping[str, str], Sequence[Sequence[MetricRow]]]],
+    path: Path,
+    headlines: Sequence[Headline],
 ) -> Path:
     """Write the means over peers (and seeds) of every round as CSV, and return `path`."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerow([*told[0][0], "round", *MEASURES, "payload_received"])
+    more = {own.name: own for own in headlines if own.name not in MEASURES}
+    measures: list[Measure | Headline] = [*more.values(), *MEASURES]
+    writer.writerow([*told[0][0], "round", *more, *MEASURES, "payload_received"])
     for labels, runs in told:
         rows = [row for own in runs for row in own if not row.attacker]
-        curves = [over_rounds(rows, measure) for measure in MEASURES]
+        curves = [over_rounds(rows, measure) for measure in measures]
         tables = [dict(zip(curve.x, curve.y, strict=True)) for curve in curves]
         received: dict[int, list[int]] = {}
         for row in rows:

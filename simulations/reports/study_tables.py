@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import csv
 import io
-import math
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -15,68 +14,84 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from rich import box
 from rich.table import Table
+from rich.text import Text
 
 from peer.files.atomic import write_atomically
-from peer.formatting import CLUSTER_COLOURS, human_bytes, percent, ratio
-from simulations.reports.figures.single_run import METHOD_COLOURS, MUTED, STYLE
-from simulations.running.study import Line
+from peer.formatting import CLUSTER_COLOURS, filled, human_bytes, ratio
+from peer.headline import Headline, common_headline
+from simulations.reports.figures.single_run import METHOD_COLOURS, MUTED, STYLE, score_axis
+from simulations.running.study import SCORES, Line
 
 MARKERS = "osD^vP*X"
 
 
+def terminal_table(
+    labels: Sequence[Mapping[str, str]], figures: Sequence[Mapping[str, str]], score: str
+) -> Table:
+    """Return a table of lines, each of labels and figures by heading.
+
+    The figure "score" gets the heading `score`; other columns of dashes alone are left out.
+    """
+    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), title_justify="left")
+    for label in labels[0] if labels else ():
+        table.add_column(label, no_wrap=label == "method")
+    keys = filled(figures, {key for own in figures for key in own} - {"score"})
+    for key in keys:
+        table.add_column(score if key == "score" else key, justify="right", no_wrap=True)
+    for texts, own in zip(labels, figures, strict=True):
+        table.add_row(*map(Text, texts.values()), *(own[key] for key in keys))
+    return table
+
+
 def study_table(lines: Sequence[Line], title: str = "") -> Table:
     """Return the lines of a study as a table for a terminal, a gap between its settings."""
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), title=title, title_justify="left")
-    for label in lines[0].labels:
-        table.add_column(label)
-    table.add_column("method", no_wrap=True)
-    text = any(line.perplexity is not None for line in lines)
-    for heading in (
-        *(("perplexity",) if text else ()),
-        *("accuracy, %", "worst", "< local", "prec.", "recall", "payload", "seconds"),
-    ):
-        table.add_column(heading, justify="right", no_wrap=True)
-    before: Mapping[str, str] = lines[0].labels
-    for line in lines:
-        if line.labels != before:
-            table.add_section()
-            before = line.labels
-        table.add_row(
-            *line.labels.values(),
-            line.variant,
-            *((f"{line.perplexity or math.nan:.1f}",) if text else ()),
-            _accuracy(line),
-            percent(line.accuracy_worst).removesuffix(" %"),
-            "-" if line.below_local is None else f"{line.below_local:.3g}",
-            ratio(line.precision),
-            ratio(line.recall),
-            human_bytes(line.bytes_moved),
-            f"{line.seconds:.1f}",
-        )
+    headline = common_headline(line.headline for line in lines)
+    worse = "< local" if all(line.headline.maximise for line in lines) else "worse than local"
+    figures = [
+        {
+            "perplexity": "-" if line.perplexity is None else f"{line.perplexity:.1f}",
+            "score": _score(line, headline),
+            "worst": headline.number(line.score_worst),
+            worse: "-" if line.below_local is None else f"{line.below_local:.3g}",
+            "prec.": ratio(line.precision),
+            "recall": ratio(line.recall),
+            "payload": human_bytes(line.bytes_moved),
+            "seconds": f"{line.seconds:.1f}",
+        }
+        for line in lines
+    ]
+    labels = [{**line.labels, "method": line.variant} for line in lines]
+    table = terminal_table(labels, figures, headline.heading)
+    table.title = title
+    for row, line, following in zip(table.rows, lines, lines[1:], strict=False):
+        row.end_section = line.labels != following.labels
     options = dict.fromkeys(f"{line.variant}: {line.options}" for line in lines if line.options)
     table.caption, table.caption_justify = "\n".join(options) or None, "left"
     return table
 
 
-def _accuracy(line: Line) -> str:
-    mean = percent(line.accuracy_mean).removesuffix(" %")
-    return mean if line.accuracy_sd is None else f"{mean} ± {100 * line.accuracy_sd:.1f}"
+def _score(line: Line, headline: Headline) -> str:
+    mean = headline.number(line.score_mean)
+    return mean if line.score_sd is None else f"{mean} ± {headline.number(line.score_sd)}"
 
 
 def write_csv(lines: Sequence[Line], path: Path) -> Path:
     """Write the lines of a study as CSV, figures at full precision, and return `path`."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
-    writer.writerow([*lines[0].labels, "method", *lines[0].figures, "options"])
+    scored = any(not line.headline.is_accuracy for line in lines)
+    more = ["metric", *SCORES] * scored
+    writer.writerow([*lines[0].labels, "method", *more, *lines[0].figures, "options"])
     for line in lines:
         figures = ["" if value is None else value for value in line.figures.values()]
-        writer.writerow([*line.labels.values(), line.variant, *figures, line.options])
+        scores = [line.headline.name, *(getattr(line, name) for name in SCORES)] * scored
+        writer.writerow([*line.labels.values(), line.variant, *scores, *figures, line.options])
     write_atomically(path, text.getvalue())
     return path
 
 
 def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
-    """Return mean accuracy with its deviation over seeds.
+    """Return the mean score with its deviation over seeds.
 
     Settings that are the numbers of one key lie on a line each method has; other settings lie side
     by side, and a single one has its methods side by side.
@@ -84,6 +99,7 @@ def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
     variants = list(dict.fromkeys(line.variant for line in lines))
     names = list(dict.fromkeys(_name(line) for line in lines))
     numbers = _numbers(lines)
+    headline = common_headline(line.headline for line in lines)
     if len(names) == 1:
         slots, shifts = len(variants), [float(place) for place in range(len(variants))]
     else:
@@ -107,7 +123,7 @@ def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
                 x = [numbers[_name(line)] for line in own]
             else:
                 x = [names.index(_name(line)) + shifts[place] for line in own]
-            _draw(axes, x, own, variant, place, joined=bool(numbers))
+            _draw(axes, x, own, variant, place, scale=headline.scale, joined=bool(numbers))
         if numbers:
             axes.set_xlabel(next(iter(lines[0].labels)))
             axes.set_xticks(sorted(numbers.values()))
@@ -117,7 +133,7 @@ def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
             else:
                 axes.set_xticks(range(len(names)), [name.replace(" ", "\n") for name in names])
             axes.set_xlim(-0.5, slots - 0.5)
-        axes.set_ylabel("accuracy, %")
+        score_axis(axes, headline)
         axes.grid(axis="y")
         if numbers or len(names) > 1:
             figure.legend(loc="outside right center")
@@ -141,18 +157,23 @@ def _numbers(lines: Sequence[Line]) -> dict[str, float]:
 
 
 def _draw(
-    axes: Axes, x: Sequence[float], lines: Sequence[Line], label: str, place: int, *, joined: bool
+    axes: Axes,
+    x: Sequence[float],
+    lines: Sequence[Line],
+    label: str,
+    place: int,
+    *,
+    scale: int,
+    joined: bool,
 ) -> None:
-    means = np.array(
-        [np.nan if line.accuracy_mean is None else line.accuracy_mean for line in lines]
-    )
+    means = np.array([np.nan if line.score_mean is None else line.score_mean for line in lines])
     deviations = None
-    if any(line.accuracy_sd is not None for line in lines):
-        deviations = [100 * (line.accuracy_sd or 0.0) for line in lines]
+    if any(line.score_sd is not None for line in lines):
+        deviations = [scale * (line.score_sd or 0.0) for line in lines]
     usual = CLUSTER_COLOURS[place % len(CLUSTER_COLOURS)]
     marker = MARKERS[(place + place // len(MARKERS)) % len(MARKERS)]  # no pair of both comes twice
     axes.errorbar(
-        x, 100 * means, yerr=deviations, label=label, ms=6, capsize=2.5, elinewidth=1,
+        x, scale * means, yerr=deviations, label=label, ms=6, capsize=2.5, elinewidth=1,
         color=METHOD_COLOURS.get(label, usual), marker=marker,
         ls="-" if joined else "", lw=1.4,
     )  # fmt: skip

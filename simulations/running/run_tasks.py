@@ -25,6 +25,7 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
+from peer.headline import headline_in, scores_in
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 from simulations.running.run import ComputeOptions, PopulationMaker, run_population
@@ -134,7 +135,8 @@ def time_left(elapsed: float, done: int, total: int) -> timedelta:
 
 
 def _outcome(summary: Mapping[str, Any]) -> str:
-    return f"accuracy {100 * summary['accuracy_mean']:.1f}, {summary['wall_s']:.0f} s"
+    headline, (mean, _) = headline_in(summary), scores_in(summary)
+    return f"{headline.title} {headline.number(mean)}, {summary['wall_s']:.0f} s"
 
 
 def _run_here(tasks: Sequence[RunTask], evaluate_every: int | None, progress: RunProgress) -> None:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from rich.console import Console
 
 from peer.errors import UserError
+from peer.headline import ACCURACY, Headline, headline_in
 from peer.matching.registry import method_names
 from peer.methods import ALONE, central_methods
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan, Plan
@@ -29,9 +30,10 @@ if TYPE_CHECKING:
     from simulations.running.ray_cluster import RayOptions
 
 CELLS = "cells"
+SCORES = ("score_mean", "score_sd", "score_worst")
 MAX_CELLS = 10_000
 FAR_BELOW = 0.02
-"""How much accuracy a peer may lose by learning with others, by the noise of its test set."""
+"""What a peer may lose by learning with others, by the noise of its tests: `Headline.margin`."""
 
 
 @dataclass(frozen=True)
@@ -166,11 +168,12 @@ class Line:
     """Results of a variant in a setting, over its seeds; None where there are none.
 
     Accuracies are shares in [0, 1]. `..._sd`: sample standard deviation over seeds.
-    `accuracy_worst`: the least of any peer and seed. `below_local`: mean number of peers below
-    their own accuracy with `local`; `far_below_local`: largest number that are by more than
+    `accuracy_worst`: the least of any peer and seed. `below_local`: mean number of peers worse than
+    their own score with `local`; `far_below_local`: largest number that are by more than
     FAR_BELOW. `perplexity`: of text only. `bytes_moved`, `seconds`: of a run. With attackers, all
     are of honest peers; `backdoor`: its success; `chosen`: share of attackers among neighbours.
     `options`: the keys that were on (`Plan.options`), as KEY=VALUE with spaces between them.
+    `score_...` are of the `headline` metric; where that is accuracy, they repeat `accuracy_...`.
     """
 
     labels: Mapping[str, str]
@@ -194,11 +197,20 @@ class Line:
     recall_sd: float | None = None
     perplexity_sd: float | None = None
     options: str = ""
+    headline: Headline = ACCURACY
+    score_mean: float | None = None
+    score_sd: float | None = None
+    score_worst: float | None = None
+
+    def __post_init__(self) -> None:
+        if self.headline.is_accuracy:
+            for name in SCORES:
+                object.__setattr__(self, name, getattr(self, name.replace("score", "accuracy")))
 
     @property
     def figures(self) -> dict[str, float | int | None]:
-        """The figures by name, in the order of a table's columns."""
-        skipped = ("labels", "variant", "runs", "options")
+        """The figures by name, in the order of a table's columns; without `SCORES`."""
+        skipped = ("labels", "variant", "runs", "options", "headline", *SCORES)
         return {name: value for name, value in vars(self).items() if name not in skipped}
 
 
@@ -311,19 +323,22 @@ def line_of(
     `alone`: the runs of `local` with the same seeds in the same order, or none.
     """
     summaries = [read_json(run / SUMMARY) for run in runs]
-    accuracies = [_accuracies(run) for run in runs]
-    lost = [  # empty without a baseline
-        [local[i] - own[i] for i in own if i in local]
-        for own, local in zip(accuracies, map(_accuracies, alone), strict=False)
-    ]
+    headline = headline_in(summaries[0])
+    scores = [final_scores(run, headline) for run in runs]
+    below, far_below = [], []  # empty without a baseline
+    for own, run in zip(scores, alone, strict=False):
+        local = final_scores(run, headline)
+        lost = {i: headline.sign * (local[i] - own[i]) for i in own if i in local}
+        below.append(sum(loss > 0 for loss in lost.values()))
+        far_below.append(sum(lost[i] > headline.margin(FAR_BELOW, local[i]) for i in lost))
     return Line(
         labels=labels,
         variant=variant,
         seeds=len(runs),
         accuracy_mean=_mean(summaries, "accuracy_mean"),
         accuracy_sd=_sd(summaries, "accuracy_mean"),
-        accuracy_worst=min((value for own in accuracies for value in own.values()), default=None),
-        below_local=fmean(float(sum(loss > 0 for loss in own)) for own in lost) if lost else None,
+        accuracy_worst=ACCURACY.worst(_values(summaries, "accuracy_worst")),
+        below_local=fmean(below) if below else None,
         precision=_mean(summaries, "precision"),
         recall=_mean(summaries, "recall"),
         clusters_found=_mean(summaries, "clusters_found"),
@@ -331,20 +346,24 @@ def line_of(
         seconds=fmean(summary["wall_s"] for summary in summaries),
         runs=tuple(runs),
         perplexity=_mean(summaries, "perplexity"),
-        far_below_local=max((sum(loss > FAR_BELOW for loss in own) for own in lost), default=None),
+        far_below_local=max(far_below, default=None),
         backdoor=_mean(summaries, "backdoor"),
         chosen=_mean(summaries, "chosen"),
         precision_sd=_sd(summaries, "precision"),
         recall_sd=_sd(summaries, "recall"),
         perplexity_sd=_sd(summaries, "perplexity"),
         options=" ".join(f"{key}={on}" for key, on in summaries[0].get("options", {}).items()),
+        headline=headline,
+        score_mean=_mean(summaries, "score_mean"),
+        score_sd=_sd(summaries, "score_mean"),
+        score_worst=headline.worst(_values(summaries, "score_worst")),
     )
 
 
-def _accuracies(run: Path) -> dict[int, float]:
-    """Return every honest peer's accuracy after its last round, by index."""
-    rows = final_rows(read_metrics(run))
-    return {row.index: row.accuracy or 0.0 for row in rows if not row.attacker}
+def final_scores(run: Path, headline: Headline) -> dict[int, float]:
+    """Return the score of every honest peer that has one after its last round, by index."""
+    rows = [row for row in final_rows(read_metrics(run)) if not row.attacker]
+    return {row.index: score for row in rows if (score := headline.of(row)) is not None}
 
 
 def _mean(summaries: Sequence[Mapping[str, Any]], key: str) -> float | None:

@@ -8,12 +8,14 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from enum import StrEnum
 from pathlib import Path
-from statistics import fmean, median
+from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from peer.errors import UserError
 from peer.files.atomic import write_atomically
+from peer.headline import ACCURACY, headline_of
 from peer.metrics import MetricRow
+from peer.plan import Plan
 from peer.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
@@ -97,7 +99,7 @@ def run_scenario(
             "bytes_lost": federation.lost,
             "products": compute.precision,
             "virtual_s": round(max((row.time for row in last.values()), default=0.0), 3),
-            **_honest([*last.values()]),
+            **_honest(scenario.plan, [*last.values()]),
         }
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
 
@@ -158,7 +160,10 @@ def run_real(
             federation.play(lambda _, row: progress(row) if progress is not None else None)
     summary = federation.collect(out)
     rows = read_metrics(out)
-    extra = {"real_s": round(max(row.time for row in rows), 3), **_honest(final_rows(rows))}
+    extra = {
+        "real_s": round(max(row.time for row in rows), 3),
+        **_honest(scenario.plan, final_rows(rows)),
+    }
     write_json(out / SUMMARY, summary | extra)
     write_atomically(out / SCENARIO, scenario.to_toml())
     return summary | extra
@@ -190,12 +195,13 @@ def calibrate(scenario: Scenario, *, rounds: int = 6) -> Speeds:
     return Speeds(median(federation.speeds), min(federation.speeds))
 
 
-def _honest(rows: Sequence[MetricRow]) -> dict[str, Any]:
-    """Return the accuracies of those that do not lie, where others do."""
-    honest = [row.accuracy or 0.0 for row in rows if "attack" not in row.notes]
+def _honest(plan: Plan, rows: Sequence[MetricRow]) -> dict[str, Any]:
+    """Return the scores of those that do not lie, where others do."""
+    honest = [row for row in rows if "attack" not in row.notes]
     if len(honest) == len(rows):
         return {}
-    return {
-        "accuracy_honest_mean": fmean(honest) if honest else None,
-        "accuracy_honest_worst": min(honest, default=None),
-    }
+    found = {}
+    for key, metric in (("accuracy", ACCURACY), ("score", headline_of(plan))):
+        found[f"{key}_honest_mean"] = metric.mean(map(metric.of, honest))
+        found[f"{key}_honest_worst"] = metric.worst(map(metric.of, honest))
+    return found

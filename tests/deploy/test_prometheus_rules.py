@@ -21,7 +21,7 @@ FOLDER = Path(__file__).parents[2] / "deploy" / "prometheus"
 PROMTOOL, PROMETHEUS = shutil.which("promtool"), shutil.which("prometheus")
 SERVED = {
     "panmesh_live", "panmesh_ready", "panmesh_round", "panmesh_done", "panmesh_accuracy",
-    "panmesh_peers_known", "panmesh_peers_left_out", "panmesh_messages_total",
+    "panmesh_peers_known", "panmesh_peers_left_out", "panmesh_messages_total", "panmesh_score",
     "panmesh_wire_bytes_total", "panmesh_faults_total", "panmesh_loop_lag_seconds_bucket",
 }  # fmt: skip
 """tests/peer/runtime/test_prometheus.py and the real scrape below hold peers to these names."""

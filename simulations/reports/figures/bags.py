@@ -36,9 +36,11 @@ from simulations.reports.figures.single_run import (
     cluster_legend,
     cluster_marks,
     colour_of,
+    peer_order,
     single_figure,
     title,
 )
+from simulations.reports.figures.sites import name_ring, ring
 from simulations.reports.purity import share_pure
 from simulations.reports.purity_theory import Theory
 
@@ -64,12 +66,13 @@ Places = Mapping[int, Place]
 def topology_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
     """Return every peer's last bag as a graph."""
     with mpl.rc_context(STYLE):
-        figure, axes = single_figure(plan, "Final bags", (7.0, 6.2))
+        large = plan.partition.names and plan.n > MAX_LABELS
+        figure, axes = single_figure(plan, "Final bags", (11.0, 10.0) if large else (7.0, 6.2))
         last = {row.index: row for row in final_rows(topology)}
         places = layout(plan, topology)
         _draw_bags(axes, plan, last, places, labels=True)
         clusters = sorted({_cluster(plan, index, last) for index in places})
-        cluster_legend(axes, clusters, "upper left", _line_marks(), (1.0, 1.0))
+        cluster_legend(axes, clusters, "upper left", _line_marks(plan), (1.0, 1.0))
         return figure
 
 
@@ -96,7 +99,7 @@ def evolution_figure(
             _note(axes, told.get(t, ""))
         clusters = sorted({plan.cluster_of(index) for index in places})
         figure.legend(
-            handles=[*cluster_marks(clusters), *_line_marks()], loc="outside lower center",
+            handles=[*cluster_marks(clusters), *_line_marks(plan)], loc="outside lower center",
             ncols=min(len(clusters), 8) + 3, frameon=False, fontsize=9,
         )  # fmt: skip
         figure.suptitle(
@@ -202,8 +205,11 @@ def layout(plan: Plan, topology: Sequence[TopologyRow]) -> dict[int, tuple[float
     each a circle, or a disc if it is large.
 
     Not springs: those pull a peer with wrong neighbours away from its cluster and the members of a
-    tight cluster over each other; here the lines alone say what was found.
+    tight cluster over each other; here the lines alone say what was found. Named sites stand
+    on one ring, which leaves room for their names.
     """
+    if plan.partition.names:
+        return ring(peer_order(plan, topology))
     named = {row.index for row in topology} | {j for row in topology for j in row.bag}
     groups: dict[int, list[int]] = {}
     for index in sorted(named):
@@ -256,7 +262,9 @@ def _draw_bags(
     x, y = zip(*places.values(), strict=True)
     dots = [colour_of(_cluster(plan, i, rows)) if i in rows else FAINT for i in places]
     axes.scatter(x, y, s=size, c=dots, edgecolors="white", linewidths=1.0, zorder=3, clip_on=False)
-    if labels and n <= MAX_LABELS:
+    if labels and plan.partition.names:
+        name_ring(axes, plan, places, float(np.sqrt(size)) / 2 + 3)
+    elif labels and n <= MAX_LABELS:
         points = float(np.clip(np.sqrt(size) * 0.45, 5, 10))
         for i, spot in places.items():
             axes.text(*spot, str(i), ha="center", va="center", fontsize=points, color="white",
@@ -266,14 +274,15 @@ def _draw_bags(
     axes.margins(0.08)
 
 
-def _line_marks() -> list[Line2D]:
+def _line_marks(plan: Plan) -> list[Line2D]:
     """Return what explains the lines of bags in a legend."""
     arrow = r"$\rightarrow$"
-    return [
+    marks = [
         Line2D([], [], color=MUTED, lw=1.6, label="in each other's bag"),
         Line2D([], [], color=MUTED, lw=0, marker=arrow, ms=15, label="in one bag only"),
         Line2D([], [], color=INK, lw=1.6, label="across clusters"),
     ]
+    return marks[:-1] if plan.partition.kind == "sites" else marks
 
 
 def _draw_arrows(

@@ -21,9 +21,10 @@ from matplotlib.ticker import MaxNLocator
 
 from peer.catalog import model_of
 from peer.formatting import CLUSTER_COLOURS
+from peer.headline import ACCURACY, Headline, headline_of
 from peer.metrics import MetricRow
 from peer.plan import Plan
-from simulations.reports.figures.single_run import FAINT, INK, MUTED, STYLE, title
+from simulations.reports.figures.single_run import FAINT, INK, MUTED, STYLE, score_axis, title
 
 Attempt = dict[str, Any]
 """What a coordinator says of splitting one cluster in one round (`Attempt.to_json` of CFL)."""
@@ -60,7 +61,7 @@ def clustering_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
         figure = Figure(figsize=(7.6, 9.0), layout="constrained")
         FigureCanvasAgg(figure)
         accuracy, norms, cosines = figure.subplots(3, 1, sharex=True)
-        draw_accuracy(accuracy, rows, text=model_of(plan.model).text)
+        draw_accuracy(accuracy, rows, text=model_of(plan.model).text, headline=headline_of(plan))
         draw_norms(norms, attempts)
         draw_cosines(cosines, attempts)
         rounds = splits_of(attempts)
@@ -78,21 +79,26 @@ def clustering_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
         return figure
 
 
-def draw_accuracy(axes: Axes, rows: Sequence[MetricRow], *, text: bool = False) -> None:
-    """Draw the mean accuracy of each true cluster's peers, of `text` their perplexity."""
+def draw_accuracy(
+    axes: Axes, rows: Sequence[MetricRow], *, text: bool = False, headline: Headline = ACCURACY
+) -> None:
+    """Draw the mean score of each true cluster's peers, of `text` their perplexity."""
     measured: dict[int, dict[int, list[float]]] = {}
     for row in rows:
-        if (value := row.loss if text else row.accuracy) is not None:
+        if (value := row.loss if text else headline.of(row)) is not None:
             by_round = measured.setdefault(row.cluster or 0, {})
             by_round.setdefault(row.t, []).append(value)
     for cluster, by_round in sorted(measured.items()):
         means = [(t, fmean(values)) for t, values in sorted(by_round.items())]
-        points = [(t, math.exp(mean) if text else 100 * mean) for t, mean in means]
+        points = [(t, math.exp(mean) if text else headline.scale * mean) for t, mean in means]
         _draw(axes, points, cluster, label=f"cluster {cluster}")
-    axes.set_ylabel("perplexity" if text else "accuracy, %")
+    if text:
+        axes.set_ylabel("perplexity")
+    else:
+        score_axis(axes, headline)
     axes.grid(axis="y")
     if len(measured) > 1:
-        axes.legend(loc="upper right" if text else "lower right")
+        axes.legend(loc="upper right" if text or not headline.maximise else "lower right")
 
 
 def draw_norms(axes: Axes, attempts: dict[int, list[Attempt]]) -> None:

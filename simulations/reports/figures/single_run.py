@@ -1,4 +1,4 @@
-"""Figures of a run: accuracy over rounds, and who averaged with whom.
+"""Figures of a run: the headline metric over rounds, and who averaged with whom.
 
 Pure drawing: rows in, `Figure` out. One style for all of them; colours stand for true clusters and
 keep apart for colour-blind eyes.
@@ -23,9 +23,19 @@ from matplotlib.patches import Rectangle
 from matplotlib.ticker import MaxNLocator
 
 from peer.formatting import CLUSTER_COLOURS, human_bytes
+from peer.headline import Headline, headline_of
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import Plan
-from simulations.reports.curves import Curve, Measure, Values, has_time, over_rounds, over_time
+from simulations.reports.curves import (
+    Curve,
+    Measure,
+    Values,
+    has_time,
+    over_rounds,
+    over_time,
+    value_of,
+)
+from simulations.reports.figures.sites import alike_together, name_axes, side_of, site_label
 
 INK = "#1F2430"
 MUTED = "#6B7280"
@@ -79,30 +89,56 @@ Points = Sequence[tuple[float, float]]
 def accuracy_figure(
     plan: Plan, rows: Sequence[MetricRow], references: Mapping[str, Points] | None = None
 ) -> Figure:
-    """Return accuracy over rounds: each peer thin, the mean thick, other methods' means broken.
+    """Return scores over rounds: each peer thin, the mean thick, other methods' means broken.
 
-    `references` maps a method to its mean accuracy as (t, share) points.
+    `references` maps a method to its mean score as (t, score) points.
     """
+    headline = headline_of(plan)
+    text = f"{headline.capitalised} on each peer's own test set"
+    clusters = by_cluster(rows, headline)
+    named = bool(plan.partition.names) and plan.n <= MAX_NUMBERS
     with mpl.rc_context(STYLE):
-        figure, axes = single_figure(plan, "Accuracy on each peer's own test set", (7.6, 4.6))
-        for cluster, peers in by_cluster(rows).items():
-            for points in peers.values():
-                axes.plot(*zip(*points, strict=True), color=colour_of(cluster), lw=0.9, alpha=0.55)
-        ends = [_draw_mean(axes, plan.method, over_rounds(rows))]
+        figure, axes = single_figure(plan, text, (7.6, 4.6))
+        ends = []
+        for cluster, peers in clusters.items():
+            for index, points in peers.items():
+                colour = colour_of(index if named else cluster)
+                axes.plot(*zip(*points, strict=True), color=colour, lw=0.9, alpha=0.55)
+                if named:
+                    ends.append((points[-1][1], site_label(plan, index), colour))
+        ends.append(_draw_mean(axes, plan.method, over_rounds(rows, headline), headline))
         styles = [(0, (4, 2)), (0, (1, 1.5)), (0, (5, 1.5, 1, 1.5))]
         for (method, curve), dashes in zip((references or {}).items(), styles, strict=False):
+            if not curve:
+                continue
             line = axes.plot(*zip(*curve, strict=True), color=MUTED, lw=1.8, ls=dashes)
-            ends.append((curve[-1][1], f"{method} {100 * curve[-1][1]:.1f}", line[0].get_color()))
+            ends.append(
+                (curve[-1][1], f"{method} {headline.number(curve[-1][1])}", line[0].get_color())
+            )
         axes.set_xlabel("round")
-        axes.set_ylabel("accuracy, %")
-        axes.yaxis.set_major_formatter(lambda value, _: f"{100 * value:.0f}")
+        score_axis(axes, headline, scaled=False)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
         axes.grid(axis="y")
         axes.set_xlim(left=min(1, plan.rounds - 1), right=plan.rounds)
         _mark_stage_two(axes, plan)
         label_ends(axes, ends)
-        cluster_legend(axes, sorted(by_cluster(rows)), loc="lower right")
+        cluster_legend(
+            axes, sorted(clusters), "lower right" if headline.maximise else "upper right"
+        )
         return figure
+
+
+def score_axis(axes: Axes, headline: Headline, *, scaled: bool = True) -> None:
+    """Label the y axis of scores that are drawn already, times `headline.scale` if `scaled`."""
+    axes.set_ylabel(headline.heading + ("" if headline.maximise else " (lower is better)"))
+    if headline.name == "r2" and (low := axes.get_ylim()[0]) < -3:
+        # One site with nearly constant labels must not flatten all others.
+        axes.set_yscale("symlog", linthresh=1, linscale=2)
+        axes.set_ylim(low, 1)
+    if not headline.share:
+        axes.yaxis.set_major_formatter("{x:,.9g}")
+    elif not scaled:
+        axes.yaxis.set_major_formatter(lambda value, _: f"{100 * value:.0f}")
 
 
 def perplexity_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
@@ -135,10 +171,10 @@ def heatmap_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
     """
     with mpl.rc_context(STYLE):
         peers = _clusters(plan, topology)
-        side = float(np.clip(0.2 * len(peers), 4.6, 7))
+        side = side_of(plan, len(peers))
         figure, axes = single_figure(plan, "Who averaged with whom", (side + 1.4, side + 0.9))
         image, order, counts = draw_counts(axes, plan, topology)
-        _name_peers(axes, order)
+        _name_peers(axes, plan, order)
         if len(order) <= MAX_NUMBERS:
             _write_counts(axes, counts)
         gap = 4.0 if len(order) <= MAX_TICKS else 14.0
@@ -155,17 +191,19 @@ def heatmap_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
 def similarity_figure(plan: Plan, peers: Sequence[int], cosines: Values) -> Figure:
     """Return the cosines [m, m] between the models of `peers`, by true cluster and framed by it."""
     with mpl.rc_context(STYLE):
-        side = float(np.clip(0.2 * len(peers), 4.6, 7))
+        side = side_of(plan, len(peers))
         text = "How alike the final models are"
         figure, axes = single_figure(plan, text, (side + 1.4, side + 0.9))
         clusters = [plan.cluster_of(index) for index in peers]
         places = sorted(range(len(peers)), key=lambda place: (clusters[place], peers[place]))
+        if plan.partition.kind == "sites":
+            places = alike_together(cosines)
         shown = cosines[np.ix_(places, places)]
         image = axes.imshow(shown, cmap=COSINES, vmin=-1, vmax=1, interpolation="nearest")
-        _frame_clusters(axes, [clusters[place] for place in places])
+        _frame_clusters(axes, plan, [clusters[place] for place in places])
         axes.set_xticks([])
         axes.set_yticks([])
-        _name_peers(axes, [peers[place] for place in places])
+        _name_peers(axes, plan, [peers[place] for place in places])
         axes.set_xlabel("peer", labelpad=4.0 if len(peers) <= MAX_TICKS else 14.0)
         bar = figure.colorbar(image, ax=axes, shrink=0.82, pad=0.03, aspect=28)
         bar.set_label("cosine")
@@ -190,15 +228,24 @@ def draw_counts(
     Returns the image, the peers in the order of its rows, and the counts.
     """
     clusters = _clusters(plan, topology)
-    order = sorted(clusters, key=lambda index: (clusters[index], index))
+    order = peer_order(plan, topology)
     counts = aggregation_counts(topology, order)
     axes.set_facecolor("#ECEEF1")  # what a peer has with itself
     others = np.ma.masked_array(counts, mask=np.eye(len(order), dtype=bool))
     image = axes.imshow(others, cmap=COUNTS, vmin=0, interpolation="nearest")
     axes.set_xticks([])
     axes.set_yticks([])
-    _frame_clusters(axes, [clusters[index] for index in order])
+    _frame_clusters(axes, plan, [clusters[index] for index in order])
     return image, order, counts
+
+
+def peer_order(plan: Plan, topology: Sequence[TopologyRow]) -> list[int]:
+    """Return the peers by true cluster. Sites have none: those that averaged stand together."""
+    clusters = _clusters(plan, topology)
+    order = sorted(clusters, key=lambda index: (clusters[index], index))
+    if plan.partition.kind != "sites":
+        return order
+    return [order[place] for place in alike_together(aggregation_counts(topology, order))]
 
 
 def aggregation_counts(
@@ -255,33 +302,34 @@ def _clusters(plan: Plan, topology: Sequence[TopologyRow]) -> dict[int, int]:
 
 
 def by_cluster(
-    rows: Sequence[MetricRow], measure: Measure = "accuracy"
+    rows: Sequence[MetricRow], measure: Measure | Headline = "accuracy"
 ) -> dict[int, dict[int, list[tuple[float, float]]]]:
     """Return {cluster: {index: points (t, value)}} of the rows that have the measure."""
     groups: dict[int, dict[int, list[tuple[float, float]]]] = {}
     for row in rows:
-        if (value := getattr(row, measure)) is not None:
+        if (value := value_of(row, measure)) is not None:
             group = groups.setdefault(row.cluster or 0, {})
             group.setdefault(row.index, []).append((row.t, value))
     return groups
 
 
-def _draw_mean(axes: Axes, method: str, curve: Curve) -> tuple[float, str, Any]:
+def _draw_mean(axes: Axes, method: str, curve: Curve, headline: Headline) -> tuple[float, str, Any]:
     if not len(curve.x):
         return 0.0, method, INK
     axes.plot(curve.x, curve.y, color=INK, lw=2.8, solid_capstyle="round", zorder=4)
-    return float(curve.y[-1]), f"{method} {100 * curve.y[-1]:.1f}", INK
+    return float(curve.y[-1]), f"{method} {headline.number(curve.y[-1])}", INK
 
 
 def label_ends(axes: Axes, ends: Sequence[tuple[float, str, Any]]) -> None:
     """Write each mean's name at its right end, kept apart where they would overlap."""
-    low, high = axes.get_ylim()
-    gap = 0.05 * (high - low)
-    above = float("inf")
-    for height, text, colour in sorted(ends, reverse=True, key=lambda end: end[0]):
-        above = min(height, above - gap)
+    gap, above = 0.05, float("inf")
+    axes.get_ylim()  # settles the limits
+    to_axes = axes.transScale + axes.transLimits
+    for place, (height, text, colour) in enumerate(sorted(ends, key=lambda end: -end[0])):
+        room = gap * (len(ends) - 1 - place)  # for those below it
+        above = min(max(to_axes.transform((0, height))[1], room), above - gap)
         axes.annotate(
-            text, (1, above), xytext=(6, 0), xycoords=("axes fraction", "data"),
+            text, (1, above), xytext=(6, 0), xycoords="axes fraction", parse_math=False,
             textcoords="offset points", va="center", fontsize=9, color=colour,
             fontweight="bold" if colour == INK else "normal", annotation_clip=False,
         )  # fmt: skip
@@ -323,9 +371,9 @@ def cluster_marks(clusters: Sequence[int], *, lines: bool = False) -> list[Line2
     ]
 
 
-def _frame_clusters(axes: Axes, clusters: Sequence[int]) -> None:
+def _frame_clusters(axes: Axes, plan: Plan, clusters: Sequence[int]) -> None:
     """Frame each cluster's block on the diagonal and colour its stretch of both axes."""
-    for cluster in sorted(set(clusters)):
+    for cluster in () if plan.partition.kind == "sites" else sorted(set(clusters)):
         start, count = clusters.index(cluster), clusters.count(cluster)
         corner = start - 0.5
         axes.add_patch(
@@ -344,9 +392,11 @@ def _frame_clusters(axes: Axes, clusters: Sequence[int]) -> None:
         spine.set_visible(False)
 
 
-def _name_peers(axes: Axes, order: Sequence[int]) -> None:
+def _name_peers(axes: Axes, plan: Plan, order: Sequence[int]) -> None:
     axes.tick_params(length=0, pad=6, labelsize=8)
-    if len(order) <= MAX_TICKS:
+    if plan.partition.names:
+        name_axes(axes, plan, order)
+    elif len(order) <= MAX_TICKS:
         axes.set_xticks(range(len(order)), [str(index) for index in order])
         axes.set_yticks(range(len(order)), [str(index) for index in order])
 
@@ -362,25 +412,26 @@ def _write_counts(axes: Axes, counts: npt.NDArray[np.int64]) -> None:
 def cost_figure(
     plan: Plan, rows: Sequence[MetricRow], moments: Sequence[tuple[str, float]] = ()
 ) -> Figure:
-    """Return the mean accuracy, and the band from the worst to the best peer, against the payload
+    """Return the mean score, and the band from the worst to the best peer, against the payload
     that a peer has received on average, and against time where rounds took time of their own.
 
     `moments` are what happened, and at which second.
     """
-    times, accuracies, payload = over_time(plan.n, rows)
+    headline = headline_of(plan)
+    times, scores, payload = over_time(plan.n, rows, headline=headline)
     timed = has_time(rows)
     with mpl.rc_context(STYLE):
         figure = Figure(figsize=(11.0 if timed else 7.6, 4.6), layout="constrained")
         FigureCanvasAgg(figure)
         panels = figure.subplots(1, 1 + timed, sharey=True, squeeze=False)[0]
-        title(panels[0], plan, "Accuracy against bytes")
-        _draw_band(panels[0], payload, accuracies)
+        title(panels[0], plan, f"{headline.capitalised} against bytes")
+        _draw_band(panels[0], payload, scores)
         panels[0].set_xlabel("payload received by a peer")
         panels[0].xaxis.set_major_formatter(lambda value, _: human_bytes(value))
         panels[0].xaxis.set_major_locator(MaxNLocator(5))
         if timed:
             panels[1].set_title("and time", loc="left", fontsize=13, fontweight="bold", pad=24)
-            _draw_band(panels[1], times, accuracies)
+            _draw_band(panels[1], times, scores)
             panels[1].set_xlabel("seconds")
         for _, second in moments:
             panels[-1].axvline(second, color=MUTED, lw=0.9, ls=(0, (3, 2)), zorder=1)
@@ -389,8 +440,7 @@ def cost_figure(
                 event, (second, 1), xycoords=("data", "axes fraction"), xytext=(3, -10),
                 textcoords="offset points", fontsize=8, color=MUTED,
             )  # fmt: skip
-        panels[0].set_ylabel("accuracy, %")
-        panels[0].yaxis.set_major_formatter(lambda value, _: f"{100 * value:.0f}")
+        score_axis(panels[0], headline, scaled=False)
         for axes in panels:
             axes.grid(axis="y")
         return figure
@@ -405,7 +455,7 @@ def legible(labels: Sequence[tuple[str, float]], room: float) -> list[tuple[str,
     return shown
 
 
-def _draw_band(axes: Axes, x: Values, accuracies: Values) -> None:
-    low, mean, high = (pick(accuracies, axis=1) for pick in (np.nanmin, np.nanmean, np.nanmax))
+def _draw_band(axes: Axes, x: Values, scores: Values) -> None:
+    low, mean, high = (pick(scores, axis=1) for pick in (np.nanmin, np.nanmean, np.nanmax))
     axes.fill_between(x, low, high, step="post", color=CLUSTER_COLOURS[0], alpha=0.15, lw=0)
     axes.step(x, mean, where="post", color=INK, lw=2.4)

@@ -1,4 +1,4 @@
-"""Figures of many runs: accuracy over rounds, bytes and time.
+"""Figures of many runs: the headline metric over rounds, bytes and time.
 
 Pure drawing, in the style of `simulations.reports.figures.single_run`. A line is the mean of the
 runs that differ in their seed, its band one sample standard deviation to either side. A method has
@@ -18,17 +18,21 @@ from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from peer.formatting import CLUSTER_COLOURS, human_bytes
+from peer.headline import Headline
 from simulations.reports.collection import Collection, Group, Run, setting_name
 from simulations.reports.curves import Band, Curve, Measure, band, has_time, over_rounds
 from simulations.reports.figures.bags import draw_theory, theory_mark
 from simulations.reports.figures.single_run import (
     COUNTS,
+    MAX_NUMBERS,
     METHOD_COLOURS,
     MUTED,
     STYLE,
     draw_counts,
     label_ends,
+    score_axis,
 )
+from simulations.reports.figures.sites import name_axes
 from simulations.reports.purity_theory import stage_one
 
 BROKEN = {"local": (0, (1, 1.5)), "oracle": (0, (5, 2))}
@@ -41,9 +45,10 @@ Axis = Callable[[Run], Curve]
 
 
 def learning_figure(collection: Collection) -> Figure:
-    """Return accuracy over rounds, over payload, and over time where rounds took time of their own;
+    """Return scores over rounds, over payload, and over time where rounds took time of their own;
     a row for each setting."""
-    axes: dict[str, Axis] = {"round": lambda run: over_rounds(run.rows)}
+    headline = collection.headline
+    axes: dict[str, Axis] = {"round": lambda run: over_rounds(run.rows, run.headline)}
     if any(row.payload_received for run in collection.runs for row in run.rows):
         axes["payload received by a peer"] = over_payload
     if all(has_time(run.rows) for run in collection.runs):
@@ -53,20 +58,25 @@ def learning_figure(collection: Collection) -> Figure:
         width, height = 3.6 * len(axes) + 2.2, 3.3 * len(settings) + 0.7
         note = _over_seeds(collection)
         figure, panels = _grid(
-            collection, "Accuracy", note, settings, columns=len(axes), size=(width, height)
+            collection,
+            headline.capitalised,
+            note,
+            settings,
+            columns=len(axes),
+            size=(width, height),
         )
         for line, groups in zip(panels, settings.values(), strict=True):
             for panel, (name, curve_of) in zip(line, axes.items(), strict=True):
                 bands = {_name(g, groups): _band(g, curve_of) for g in groups}
-                ends = _draw(panel, groups, {k: own for k, own in bands.items() if own}, 100)
+                ends = _draw(panel, groups, {k: own for k, own in bands.items() if own}, headline)
                 if panel is line[-1]:
+                    score_axis(line[0], headline)
                     label_ends(panel, ends)
                 if name.startswith("payload"):
                     panel.xaxis.set_major_formatter(lambda value, _: human_bytes(value))
                     panel.xaxis.set_major_locator(MaxNLocator(4))
                 elif name == "round":
                     panel.xaxis.set_major_locator(MaxNLocator(integer=True))
-            line[0].set_ylabel("accuracy, %")
         for panel, name in zip(panels[-1], axes, strict=True):
             panel.set_xlabel(name)
         return figure
@@ -87,7 +97,7 @@ def bags_figure(collection: Collection) -> Figure:
                 bands = {_name(g, groups): _band(g, _measured(measure)) for g in groups}
                 own = {name: found for name, found in bands.items() if found}
                 drawn |= bool(own)
-                ends = _draw(panel, groups, own, 1)
+                ends = _draw(panel, groups, own, Headline(measure, measure, decimals=2))
                 _draw_theories(panel, groups, measure)
                 panel.set_ylabel(measure)
                 panel.set_ylim(-0.02, 1.04)
@@ -112,14 +122,21 @@ def averaging_figure(collection: Collection) -> Figure:
         raise ValueError("nobody averaged with anybody")
     columns = max(len(groups) for groups in settings.values())
     with mpl.rc_context(STYLE):
-        size = (2.5 * columns + 0.6, 2.75 * len(settings) + 0.9)
+        named = all(
+            run.plan.partition.names and run.plan.n <= MAX_NUMBERS for run in collection.runs
+        )
+        size = ((2.5 + named) * columns + 0.6, (2.75 + named) * len(settings) + 0.9)
         text, note = "Who averaged with whom", f"seed {collection.runs[0].plan.seed}"
-        figure, panels = _grid(collection, text, note, settings, columns=columns, size=size)
+        figure, panels = _grid(
+            collection, text, note, settings, columns=columns, size=size, shared=not named
+        )
         for line, groups in zip(panels, settings.values(), strict=True):
             for panel in line[len(groups) :]:
                 panel.set_axis_off()
             for panel, group in zip(line, groups, strict=False):
-                draw_counts(panel, group.runs[0].plan, group.runs[0].topology)
+                _, order, _ = draw_counts(panel, group.runs[0].plan, group.runs[0].topology)
+                if named:
+                    name_axes(panel, group.runs[0].plan, order)
                 panel.set_xlabel(_name(group, groups), fontsize=9)
         shades = mpl.cm.ScalarMappable(mpl.colors.Normalize(0, 1), COUNTS)
         bar = figure.colorbar(shades, ax=panels.ravel().tolist(), shrink=0.6, aspect=24)
@@ -130,15 +147,15 @@ def averaging_figure(collection: Collection) -> Figure:
 
 
 def over_payload(run: Run) -> Curve:
-    """Return a run's accuracy over the payload that a peer has received on average."""
+    """Return a run's score over the payload that a peer has received on average."""
     if has_time(run.rows):
         return run.timed[1]
-    accuracy = over_rounds(run.rows)
+    score = over_rounds(run.rows, run.headline)
     received: dict[int, list[int]] = {}
     for row in run.rows:
         received.setdefault(row.t, []).append(row.payload_received)
-    payload = [float(np.mean(received[int(t)])) for t in accuracy.x]
-    return Curve(np.array(payload), accuracy.y)
+    payload = [float(np.mean(received[int(t)])) for t in score.x]
+    return Curve(np.array(payload), score.y)
 
 
 def _measured(measure: Measure) -> Axis:
@@ -181,24 +198,24 @@ def _style(group: Group, groups: Sequence[Group]) -> dict[str, Any]:
 
 
 def _draw(
-    axes: Axes, groups: Sequence[Group], bands: Mapping[str, Band], scale: float
+    axes: Axes, groups: Sequence[Group], bands: Mapping[str, Band], metric: Headline
 ) -> list[tuple[float, str, Any]]:
-    """Draw the groups' bands, values times `scale`, and return the ends that can be labelled."""
+    """Draw the groups' bands, values times the metric's scale; return the ends to label."""
     ends = []
     for group in groups:
         own = bands.get(name := _name(group, groups))
         if own is None:
             continue
         style = _style(group, groups)
-        mean = scale * own.mean
+        mean = metric.scale * own.mean
         if own.x[-1] > 0:
             axes.plot(own.x, mean, lw=1.8, **style)
         else:  # who receives nothing has no way to go on this axis, but a height
             axes.axhline(mean[-1], lw=1.2, **style)
         if own.sd is not None and own.x[-1] > 0:
-            sd = scale * own.sd
+            sd = metric.scale * own.sd
             axes.fill_between(own.x, mean - sd, mean + sd, color=style["color"], alpha=0.16, lw=0)
-        value = f"{mean[-1]:.1f}" if scale > 1 else f"{mean[-1]:.2f}"
+        value = metric.number(own.mean[-1])
         ends.append((float(mean[-1]), f"{name} {value}", style["color"]))
     axes.grid(axis="y")
     return ends
@@ -225,11 +242,14 @@ def _grid(
     *,
     columns: int,
     size: tuple[float, float],
+    shared: bool = True,
 ) -> tuple[Figure, Any]:
     """Return a figure of a row of panels for each setting, and the panels [settings, columns]."""
     figure = Figure(figsize=size, layout="constrained")
     FigureCanvasAgg(figure)
-    panels = figure.subplots(len(settings), columns, squeeze=False, sharey="row")
+    panels = figure.subplots(
+        len(settings), columns, squeeze=False, sharey="row" if shared else "none"
+    )
     figure.suptitle(
         f"{text}: {collection.path.resolve().name}", x=0.01, ha="left", fontsize=13,
         fontweight="bold",

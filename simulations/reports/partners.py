@@ -1,0 +1,95 @@
+"""Who learned with whom, once a run has settled: in the last half of its rounds."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from peer.formatting import site_name
+from peer.headline import headline_of
+from peer.plan import Plan
+from peer.storage.run_directory import read_metrics, read_plan, read_topology
+from simulations.running.study import final_scores
+
+LISTED = 6
+"""Partners of a site that a table names."""
+_WIDTH = 60
+
+
+@dataclass(frozen=True)
+class PartnerTable:
+    """A run's partners as plain text; a line has a site, its score and its `named_partners`."""
+
+    title: str
+    metric: str
+    relation: str
+    lines: Sequence[tuple[str, str, Sequence[tuple[str, str]]]]
+
+
+def partners(run: Path) -> dict[int, list[tuple[int, float]]]:
+    """Return for every peer of a run directory its (partner, share), the most frequent first.
+
+    The share, in (0, 1], is that of the last half of the rounds run so far (3 of 5) in which the
+    peer averaged with the partner's model; with a central method, in which both had one model.
+    Raises UserError when the directory holds no run.
+    """
+    plan = read_plan(run)
+    choices = list(_choices(run, plan))
+    last = max((t for t, _, _ in choices), default=0)
+    counts: dict[int, Counter[int]] = {index: Counter() for index in range(plan.n)}
+    for t, index, others in choices:
+        if t > last // 2:
+            counts[index].update(set(others) - {index})
+    rounds = last - last // 2
+    return {
+        index: [
+            (j, count / rounds) for j, count in sorted(own.items(), key=lambda p: (-p[1], p[0]))
+        ]
+        for index, own in counts.items()
+    }
+
+
+def _choices(run: Path, plan: Plan) -> Iterator[tuple[int, int, Sequence[int]]]:
+    """Yield round, peer, and those it learned with then."""
+    if not plan.traits.is_central:
+        yield from ((row.t, row.index, row.neighbours) for row in read_topology(run))
+        return
+    # Large central runs list no bags, but every row names its model.
+    sharing: dict[tuple[int, int | None], list[int]] = {}
+    for row in read_metrics(run):
+        model = row.notes.get("node", row.notes.get("model"))
+        sharing.setdefault((row.t, model), []).append(row.index)
+    for (t, model), members in sharing.items():
+        yield from ((t, index, () if model is None else members) for index in members)
+
+
+def named_partners(plan: Plan, found: Sequence[tuple[int, float]]) -> list[tuple[str, str]]:
+    """Return one peer's `partners` as (name, share) texts: `LISTED`, and a count of the rest."""
+    if not found:
+        return [("nobody", "")]
+    shares = [f"{100 * share:.0f} %" for _, share in found[:LISTED]]
+    if len(found) == plan.n - 1 > LISTED and found[0][1] == found[-1][1]:
+        return [("all other sites", shares[0])]
+    named = [*zip((site_name(plan, j, _WIDTH) for j, _ in found[:LISTED]), shares, strict=True)]
+    return named + [(f"and {len(found) - LISTED} more", "")] * (len(found) > LISTED)
+
+
+def has_partners(plan: Plan) -> bool:
+    """Return whether a report has the table: the peers are sites, and do not learn alone."""
+    sites = plan.partition.kind == "sites" or bool(plan.partition.names)
+    return sites and not plan.traits.is_alone
+
+
+def partner_table(run: Path, title: str) -> PartnerTable:
+    """Return the table of a run directory. Raises UserError when it holds no run."""
+    plan = read_plan(run)
+    headline = headline_of(plan)
+    scores = final_scores(run, headline)
+    lines = [
+        (site_name(plan, i, _WIDTH), headline.number(scores.get(i)), named_partners(plan, found))
+        for i, found in partners(run).items()
+    ]
+    relation = "shared a model with" if plan.traits.is_central else "averaged with"
+    return PartnerTable(f"{title}, seed {plan.seed}", headline.heading, relation, lines)
