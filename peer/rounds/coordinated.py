@@ -25,7 +25,7 @@ from peer.errors import (
     UserError,
 )
 from peer.headline import headline_of
-from peer.learning.learner import Scores, Vector, local_state, restore
+from peer.learning.learner import UNTESTED, Scores, Vector, local_state, restore
 from peer.network.address import HostPort, key_of, parse_address, with_key
 from peer.network.counters import Fault
 from peer.network.messages import (
@@ -107,7 +107,7 @@ class Coordinated:
         size = self._initial.size * WIDTH[plan.network.precision]
         self._transport.allow(Allowance.of_snapshots(size, 1))
         self._model = self._initial
-        self._scores = Scores(0.0, math.inf)
+        self._scores = UNTESTED
         self._assignment = ClusterAssignment({})
         self._deed: _Deed | None = None
         self._models: dict[int, Vector] = {}

@@ -22,7 +22,15 @@ from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
 from peer.files.user_files import user_path
 from peer.headline import ACCURACY, Headline, headline_of
-from peer.learning.learner import Scores, Vector, columns_of, local_state, proximal, restore
+from peer.learning.learner import (
+    UNTESTED,
+    Scores,
+    Vector,
+    columns_of,
+    local_state,
+    proximal,
+    restore,
+)
 from peer.learning.trial import SCALE_HINT
 from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.local import Local
@@ -135,7 +143,7 @@ class GossipRounds:
         self._previous: Vector | None = None  # w^{t-2}, where outer momentum needs it
         self._personal: Vector | None = None
         self._restored: int | None = None
-        self._scores = Scores(0.0, float("inf"))
+        self._scores = UNTESTED
         self._notes: dict[str, Any] = {}
 
     @property

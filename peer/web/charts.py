@@ -69,7 +69,11 @@ def topology_options(
     frame: Options = {}
     if log.plan.partition.names:
         _name_on_ring(log, nodes, found)
-        frame = {"left": "center", "top": "middle", "height": "56%"}
+        frame = {
+            "left": "center",
+            "top": "middle",
+            "height": "56%" if log.plan.n <= EACH else "85%",
+        }
     edges = _bag_edges(choices) if bags else _averaging_edges(choices)
     return {
         "tooltip": {},
@@ -98,7 +102,7 @@ def _name_on_ring(
     """Move the nodes onto one ring, by found cluster, where their sites' names point outwards."""
     n = log.plan.n
     for place, index in enumerate(sorted(log.peers, key=lambda i: (found.get(i) or 0, i))):
-        # No two sites lie on a level or upright line alone: their frame would have no area.
+        # The ring starts on a diagonal, so that the frame of two sites has an area.
         degrees = 360 * place / n - 135
         x, y = math.cos(math.radians(degrees)), math.sin(math.radians(degrees))
         label = {

@@ -113,7 +113,10 @@ def latex(sheet: Sheet) -> str:
         written = [
             rf"\textbf{{{escape(text)}}}" if best else escape(text) for text, best in figures
         ]
-        lines.append(f"    {' & '.join([*map(escape, texts), *written])} \\\\")
+        line = " & ".join([*map(escape, texts), *written])
+        # A leading [ or * would be an argument of the command that ends the line before.
+        guard = "{}" if line.lstrip().startswith(("[", "*")) else ""
+        lines.append(f"    {guard}{line} \\\\")
     lines += [r"    \bottomrule", r"  \end{tabular}", r"\end{table}"]
     return "\n".join(lines) + "\n"
 
@@ -193,10 +196,11 @@ def _sites_sheet(plan: Plan, last: Sequence[MetricRow]) -> Sheet:
     names = dict.fromkeys(["accuracy", *(name for row in last for name in row.metrics)])
     metrics = [headline, *(headline_named(name) for name in names if name != headline.name)]
     groups = [*([row] for row in last), last]
-    columns = [_scores(metric, groups) for metric in metrics]
+    columns = [Column("peer", [*(Value(row.index) for row in last), Value(None)], str)]
+    columns += [_scores(metric, groups) for metric in metrics]
     received = [_over(group, "payload_received") for group in groups]
     columns.append(Column("received", received, human_bytes))
-    sites = [*(f"{row.index}: {site_name(plan, row.index, 60)}" for row in last), "all"]
+    sites = [*(site_name(plan, row.index, 60) for row in last), "all"]
     caption = f"{plan.name}, {plan.method}: each site, and the mean ± standard deviation of all."
     return Sheet(caption, {"site": sites}, _present(columns), [None] * len(groups))
 

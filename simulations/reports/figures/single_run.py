@@ -134,7 +134,7 @@ def score_axis(axes: Axes, headline: Headline, *, scaled: bool = True) -> None:
     if headline.name == "r2" and (low := axes.get_ylim()[0]) < -3:
         # One site with nearly constant labels must not flatten all others.
         axes.set_yscale("symlog", linthresh=1, linscale=2)
-        axes.set_ylim(low, 1)
+        axes.set_ylim(low, 1.05)
     if not headline.share:
         axes.yaxis.set_major_formatter("{x:,.9g}")
     elif not scaled:

@@ -30,7 +30,7 @@ def test_partners_are_those_of_the_last_half_the_most_frequent_first(tmp_path: P
 
 
 def test_long_lists_of_partners_are_cut() -> None:
-    plan, found = site_plan("abcdefghij"), [(j, 1.0) for j in range(1, 10)]
+    plan, found = site_plan([*"abcdefghij"]), [(j, 1.0) for j in range(1, 10)]
     assert named_partners(plan, found) == [("all other sites", "100 %")]
     assert named_partners(plan, found[:-1])[-2:] == [("g", "100 %"), ("and 2 more", "")]
 
@@ -45,11 +45,11 @@ def test_sites_that_are_alike_stand_together() -> None:
 def test_a_report_has_the_metric_and_names_as_text(tmp_path: Path) -> None:
     page = write_report(site_run(tmp_path, site_plan()))[0].read_text("utf-8")
     assert "<dt>RMSE, worst peer</dt><dd>28,000</dd>" in page
-    assert "<bdi>&lt;b&gt;R&amp;D&lt;/b&gt; {a}</bdi> <small>50 %" in page
+    assert "<bdi>&lt;b&gt;R&amp;D&lt;/b&gt; {a}</bdi> <small>(50 %)" in page
     assert "<b>R&" not in page
     table = (tmp_path / "report.tex").read_text("utf-8")
-    assert "site & RMSE & R2 & received" in table
-    assert r"\$x\textasciicircum{}\$ & 27,000 & -0.078" in table
+    assert "site & peer & RMSE & R2 & received" in table
+    assert r"{}[/red] \$x\textasciicircum{}\$ & 2 & 27,000 & -0.078" in table
     for picture in ("score", "heatmap", "topology"):
         assert NAMES[2] in (tmp_path / "plots" / f"{picture}.svg").read_text("utf-8")
     assert (tmp_path / "rounds.csv").read_text().splitlines()[-1].startswith("panm-grad,4,26500.0,")

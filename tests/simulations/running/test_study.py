@@ -219,7 +219,7 @@ def test_a_table_and_its_csv(tmp_path: Path) -> None:
     text = console.export_text().split("\n")
     first = next(row for row in text if "pens" in row)
     assert first.split() == [
-        "6", "pens", "81.2", "±", "0.4", "25.0", "2.5", "0.50", "-", "1.5", "kB", "2.0",
+        "6", "pens", "81.2", "±", "0.4", "25.0", "2.5", "0.50", "1.5", "kB", "2.0",
     ]  # fmt: skip
     with write_csv(lines, tmp_path / "table.csv").open() as file:
         rows = list(csv.DictReader(file))
