@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from peer.cli import table_options as table
 from peer.cli.display import PeerView, RoundLog
 from peer.cli.process import VERSION_HELP, Commands, end_on_signal, harmless, run_command
 from peer.errors import UserError
 from peer.files.environment import CONFIG
+from peer.files.spreadsheet import csv_text
 from peer.files.user_files import write_output
 from peer.learning.local_import import import_module
 from peer.logs import configure_logging
@@ -107,6 +109,9 @@ def run(
     ] = None,
     model: Annotated[
         str | None, typer.Option(help="Factory of the model.", metavar="MODULE:FUNCTION")
+    ] = None,
+    task: Annotated[
+        str | None, typer.Option(help="Loss and metrics of a custom task.", metavar="MODULE:NAME")
     ] = None,
     imports: Annotated[
         Strings,
@@ -298,33 +303,91 @@ def export(
 @app.command()
 def predict(
     context: typer.Context,
-    file: Annotated[
-        Path, typer.Argument(help="npz (key x), csv with a header, parquet, or an image.")
-    ],
+    file: Annotated[Path, typer.Argument(help="A table, npz (key x), or an image.")],
     *,
-    state: StateOption = None,
+    state: Annotated[
+        Path | None, typer.Option(help="A peer's state directory, or its safetensors export.")
+    ] = None,
     out: Annotated[Path | None, typer.Option(help="File to write; else printed.")] = None,
+    as_csv: Annotated[
+        bool,
+        typer.Option("--csv", "--probabilities", help="Write CSV with a header and probabilities."),
+    ] = False,
     label: Annotated[str | None, typer.Option(help="Column of a table that is the label.")] = None,
     omit: Annotated[
         list[str] | None, typer.Option(help="Column of a table to leave out; more than once.")
     ] = None,
-    separator: Annotated[
-        str | None, typer.Option(help="Of a csv: comma, semicolon, tab or pipe.")
-    ] = None,
+    separator: table.Separator = None,
+    decimal: table.Decimal = None,
+    dates: table.Dates = None,
+    encoding: table.TextEncoding = None,
+    header: table.Header = None,
+    sheet: table.Sheet = None,
 ) -> None:
-    """Apply the model of a state directory to the samples in FILE: a class a line."""
-    from peer.storage.export import predict_file
+    """Apply the model of a state directory to the samples in FILE: a prediction a line."""
+    from peer.learning.datasets.prediction import read_inputs
+    from peer.learning.datasets.tabular.new_rows import Given
+    from peer.learning.tables.table import Dialect
+    from peer.storage.export import load_model
 
-    lines = predict_file(
-        _state_of(context, state), file, label=label, omit=omit or (), separator=separator
-    )
-    text = "".join(f"{line}\n" for line in lines)
+    model = load_model(_state_of(context, state))
+    dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
+    with table.in_terms_of_flags():
+        inputs = read_inputs(file, model.card, Given(label, omit or (), dialect=dialect))
+    if as_csv:
+        text = csv_text(model.records(inputs))
+    else:
+        lines = model.labels(model.classes_of(inputs))
+        if out is not None and out.suffix.lower() == ".csv":
+            text = csv_text([line] for line in lines)
+        else:
+            text = "".join("\\n".join(line.splitlines()) + "\n" for line in lines)
     if out is None:
         # Programs get the names of classes exactly, a terminal what cannot command it.
         sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
     else:
         write_output(out, text)
-        print(f"wrote {len(lines)} predictions to {out}")
+        print(f"wrote {len(inputs)} predictions to {out}")
+
+
+@app.command()
+def inspect(
+    file: Annotated[Path, typer.Argument(help="A table: CSV, a workbook, ARFF or Parquet.")],
+    *,
+    label: table.Label,
+    task: table.TableTask = None,
+    omit: table.Omit = None,
+    keep: table.Keep = None,
+    categorical: table.Categorical = None,
+    positive: table.Positive = None,
+    split_column: table.SplitColumn = None,
+    split_by_time: table.SplitByTime = None,
+    test: table.TestShare = None,
+    toml: Annotated[
+        bool, typer.Option("--toml", help="Print task, columns and encoding for a plan.")
+    ] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print the summary as it is sent.")
+    ] = False,
+    separator: table.Separator = None,
+    decimal: table.Decimal = None,
+    dates: table.Dates = None,
+    encoding: table.TextEncoding = None,
+    header: table.Header = None,
+    sheet: table.Sheet = None,
+) -> None:
+    """Show what each column of FILE becomes, and what of it would leave the device."""
+    from peer.cli import inspection
+    from peer.learning.tables.table import Dialect
+
+    roles = table.roles_of(
+        label, task, omit=omit, keep=keep, categorical=categorical, positive=positive,
+        split_column=split_column, split_by_time=split_by_time, test=test,
+    )  # fmt: skip
+    dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
+    with table.in_terms_of_flags():
+        spec = table.table_spec([file], dialect, roles)
+        inspection.inspect(spec, roles, task, toml=toml, as_json=as_json)
 
 
 WatchedPaths = Annotated[

@@ -1,31 +1,35 @@
 """Use of a peer's model: export to a file, and predictions.
 
 Both need the state directory only: the newest checkpoint has the weights, `model.json` the
-structure. Training data are not needed.
+structure. A safetensors export holds both, too. Training data are not needed.
 """
 
 from __future__ import annotations
 
 import io
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import numpy.typing as npt
 from pydantic import TypeAdapter, ValidationError
+from safetensors import SafetensorError, safe_open
 from safetensors.numpy import save
 
 from peer.errors import UserError, install
-from peer.files.user_files import unwritable, write_output
+from peer.files.user_files import unwritable, user_path, write_output
 from peer.learning.datasets.prediction import model_inputs, read_inputs
-from peer.learning.datasets.tabular.new_rows import Given
+from peer.learning.datasets.tabular.new_rows import Given, read_cells
 from peer.learning.learner import Learner, LocalState, ModelCard, restore
 from peer.learning.partition import blank_inputs
+from peer.learning.training.tasks import Regression, task_of
+from peer.learning.user_code import user_code_errors
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD, Checkpoint, newest_checkpoint
+from peer.task_check import TASK_METRICS
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
 _CARD = TypeAdapter(ModelCard)
@@ -44,9 +48,11 @@ class LearnedModel:
         """The model's tensors by name: its weights, and integers if it has any."""
         return self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
 
-    def predict(self, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Return the class [m] of each input [m, *shape], given as the training's data were: bytes,
-        or numbers that are scaled already.
+    def predict(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the class number [m] of each input, or its value in the label's unit.
+
+        Inputs are a data frame of raw rows, or [m, *shape] as the training's data were: bytes, or
+        numbers that are scaled already.
 
         Raises UserError when the inputs have another shape or scale, or are not finite numbers.
         """
@@ -56,16 +62,53 @@ class LearnedModel:
         """Return the class [m] of each input [m, *shape] as the model takes it."""
         return self._learner.predict(self.checkpoint.exported, inputs)
 
-    def labels(self, classes: npt.NDArray[np.int64]) -> list[str]:
-        """Return the names of classes, their numbers where they have no names."""
-        names = self.card.schema.class_names
-        return [str(c) if names is None else names[c] for c in classes.tolist()]
+    def labels(self, classes: npt.NDArray[Any]) -> list[str]:
+        """Return predictions as text: the names of classes, else numbers."""
+        return [
+            " ".join(cells) for cells in prediction_cells(classes, self.card.schema.class_names)
+        ]
+
+    def scores(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the task's scores of inputs as in `predict`: probabilities [m, classes], or values
+        [m] in the label's unit. Raises UserError."""
+        return self._scores_of(model_inputs(inputs, self.card))
+
+    def _scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        outputs = cast(Any, self._learner).outputs(self.checkpoint.exported, inputs)
+        encoding = self.card.encoding
+        with user_code_errors("the task's scores failed"):
+            return task_of(self.card.task).scores(outputs, encoding.target if encoding else None)
+
+    def cells(self, rows: Any) -> npt.NDArray[np.float32]:
+        """Return a data frame, or the table at a path, as an exported module takes it: [m, columns
+        of `card.schema.features`]. Raises UserError."""
+        return read_cells(user_path(rows) if isinstance(rows, str) else rows, self.card)
+
+    def records(self, inputs: npt.NDArray[Any]) -> Iterator[list[str]]:
+        """Yield a header, then row number, prediction and probabilities (a custom task's scores)
+        of each input [m, *shape] as the model takes it."""
+        card, scores = self.card, self._scores_of(inputs)
+        predicted, names = self.classes_of(inputs), card.schema.class_names
+
+        def headings(word: str, width: int, known: Sequence[str]) -> list[str]:
+            return [f"{word}_{name}" for name in (known if len(known) == width else range(width))]
+
+        header = ["row", "prediction"]
+        if predicted.ndim > 1:
+            header[1:] = headings("prediction", predicted.shape[1], card.labels)
+        if scores.ndim != 2 or np.array_equal(scores, predicted):
+            scores = np.empty((len(inputs), 0))
+        word = "probability" if card.task == "classification" else "score"
+        yield header + headings(word, scores.shape[1], names or card.labels)
+        for row, cells in enumerate(prediction_cells(predicted, names)):
+            yield [str(row), *cells, *(f"{score:.7g}" for score in scores[row])]
 
     def export(self, out: Path, form: str) -> None:
         """Write the model as safetensors, torch (torch.export) or onnx. Raises UserError.
 
         Each holds the model's card, as JSON: what inputs and classes mean. A module takes inputs
-        that are scaled, but not standardised yet: it does that itself.
+        that are scaled, but not standardised yet: it does that itself. That of a table takes its
+        `cells`, and that of a regression answers in the label's unit.
         """
         writers: dict[str, Callable[[Path], None]] = {
             "safetensors": self._write_safetensors,
@@ -135,23 +178,42 @@ class LearnedModel:
 
         if not isinstance(self._learner, TorchLearner):
             raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
+        from peer.learning.encoding.module import Encoded, Unscaled
         from peer.learning.training.models import Standardised
 
         module = self._learner.module(self.checkpoint.exported)
-        schema = self.card.schema
-        if self.card.statistics is not None:
-            module = Standardised(module, self.card.statistics, schema.shape).eval()
-        example = torch.from_numpy(blank_inputs(2, schema.shape, text=schema.text))
+        schema, encoding = self.card.schema, self.card.encoding
+        shape = schema.shape
+        if encoding is not None and schema.features is not None:
+            module, shape = Encoded(module, encoding).eval(), (len(encoding.columns),)
+        elif self.card.statistics is not None:
+            module = Standardised(module, self.card.statistics, shape).eval()
+        if encoding and encoding.target and isinstance(task_of(self.card.task), Regression):
+            module = Unscaled(module, encoding.target).eval()
+        example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
         return module, example, ({0: torch.export.Dim("batch")},)
 
 
-def load_model(state: Path) -> LearnedModel:
-    """Return the model of a state directory's last finished round.
+def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -> list[list[str]]:
+    """Return predictions [m] or [m, labels] as text; class numbers become their `names`."""
+    rows = (predicted[:, None] if predicted.ndim == 1 else predicted).tolist()
+    if predicted.dtype.kind == "f":
+        return [[f"{value:.8g}" for value in row] for row in rows]
+    if predicted.dtype.kind not in "biu":
+        return [list(map(str, row)) for row in rows]
+    return [[str(int(c)) if names is None else names[c] for c in row] for row in rows]
+
+
+def load_model(state: Path | str) -> LearnedModel:
+    """Return the model of a state directory's last finished round, or of a safetensors export.
 
     Raises UserError when there is none, StateError when it is damaged.
     """
     from peer.learning.build import rebuild
 
+    state = user_path(state)
+    if state.is_file():
+        return _load_export(state)
     checkpoint = newest_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):
@@ -181,6 +243,30 @@ def load_model(state: Path) -> LearnedModel:
     return LearnedModel(learner, card, checkpoint)
 
 
+def _load_export(path: Path) -> LearnedModel:
+    from peer.learning.build import rebuild
+
+    try:
+        with safe_open(path, framework="numpy") as file:
+            metadata = file.metadata() or {}
+            arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        card = _CARD.validate_json(metadata["card"])
+        # An export may come from anybody, so it must not choose what is imported.
+        if card.factory is not None or card.task not in TASK_METRICS:
+            raise UserError(
+                f"{path} names code of its own, which a file may not run",
+                "use the state directory, or export to .pt2",
+            )
+        learner = rebuild(card)
+        model = learner.manifest.flatten(arrays)
+        checkpoint = Checkpoint(metadata["plan"], 0, int(metadata["round"]), model, model, {}, {})
+    except (OSError, SafetensorError, KeyError, TypeError, ValueError):
+        raise UserError(
+            f"{path} is not a safetensors file of peer export", "give one, or a state directory"
+        ) from None
+    return LearnedModel(learner, card, checkpoint)
+
+
 def export_model(state: Path, out: Path, form: str | None = None) -> str:
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
@@ -207,7 +293,7 @@ def predict_file(
     `peer.learning.datasets.prediction.read_inputs`.
 
     Of a table, `label` and `omit` are columns to leave out, beside those that the training left
-    out; `separator` is that of a CSV file, the comma if not given. Raises UserError.
+    out; `separator` is that of a CSV file, found out if not given. Raises UserError.
     """
     model = load_model(state)
     given = Given(label, omit, separator)

@@ -38,14 +38,19 @@ class Tables(NamedTuple):
     frames: bool = False
 
 
-def read_tables(request: Request) -> Tables:
-    """Read the files of a spec, in any format of `read_table`. Raises UserError."""
+def read_tables(request: Request, *, quiet: bool = False) -> Tables:
+    """Read the files of a spec, in any format of `read_table`.
+
+    Unless `quiet`, warns of what was skipped. Raises UserError.
+    """
     roles = _roles(request)
     expect = (*roles.labels, *filter(None, (roles.group, roles.split_column)))
     tables = [
         read_table(path, expect=expect, **_reading(request, roles))
         for path in named_files(request.parts)
     ]
+    if quiet:
+        tables = [replace(table, notes=()) for table in tables]
     return Tables(_checked(tables, request, roles), roles)
 
 

@@ -78,6 +78,8 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
         # [choice] A frequent "none" among names is a class, as in none, mild, severe.
         counted = zip(cells, np.bincount(places), strict=True)
         listed |= {c for c, count in counted if c.lower() == "none" and count >= len(table) / 10}
+    if "+" in cells:
+        listed.add("-")
     spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]
     names = tuple(sorted({name for name in spelled if name is not None}))
     number = {name: place for place, name in enumerate(names)}
@@ -89,7 +91,10 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
     if roles.positive:
         order = np.array([is_positive(name, roles.positive) for name in names], dtype=np.int64)
     else:
-        order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names))
+        # A plan with [table] or [task] takes a few numbers of any kind as names of classes.
+        few = plan.describes_data and plan.classes is None and len(names) <= MANY_CLASSES
+        own = names if few or any(map(is_missing, names)) else None
+        order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names or own))
         if plan.class_names is None and plan.classes is None:
             _check_names(table.source, names)
     return RowLabels(values, values >= 0, np.append(order, 0)[values], names)

@@ -1,0 +1,123 @@
+"""`peer inspect`: what each column of a table becomes, and what of it would leave the device."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+
+import numpy as np
+import tomli_w
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from peer.catalog import OWN
+from peer.data_plan import ColumnEncoding, Encoding, TablePlan
+from peer.learning.datasets.dataset import Array
+from peer.learning.datasets.loading import read_data
+from peer.learning.datasets.sources.tables import column_of
+from peer.learning.datasets.tabular.advice import why_left_out
+from peer.learning.datasets.tabular.inference import infer_task
+from peer.learning.datasets.tabular.table_data import TableData
+from peer.learning.encoding.inputs import UNSEEN, cells_of, width_of
+from peer.learning.encoding.merging import CLIP, merge
+from peer.learning.encoding.summary import LEAST_ROWS, ColumnSummary, Moments
+from peer.learning.schema import printable, shown
+from peer.learning.training.tasks import task_for
+from peer.plan import Plan
+from peer.task_check import task_kind
+
+MOST_SHOWN = 500
+"""Columns that are listed."""
+
+
+def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_json: bool) -> None:
+    """Print the columns of a table; or the plan's tables for it; or its summary as it is sent.
+
+    Raises UserError.
+    """
+    task, reason = (task, "as given") if task else infer_task(spec, roles)
+    keys = {"task": {"kind": task_kind(task)}, "table": roles.model_dump(exclude_defaults=True)}
+    plan = Plan.model_validate({"n": 2, "data": OWN, **keys})
+    data = read_data(spec, plan, task_for(plan, task).targets)
+    assert isinstance(data, TableData)
+    (summary,), (site,) = data.summaries, data.sites
+    if as_json:
+        print(summary.model_dump_json(exclude_defaults=True))
+        return
+    encoding = merge({0: summary}, plan)
+    if toml:
+        data.dataset(encoding)
+        print(
+            tomli_w.dumps(keys | {"encoding": encoding.model_dump(exclude_defaults=True)}), end=""
+        )
+        return
+    written = ", ".join(
+        f"{key} {value}" for key, value in vars(site.table.dialect).items() if value
+    )
+    print(printable(f"{site.table.source}: {len(site.table):,} rows; {written}".rstrip("; "), 400))
+    print(f"task: {task} ({reason})")
+    table = Table(box=None, pad_edge=False)
+    for heading in ("column", "becomes", "leaves the device"):
+        table.add_column(heading, overflow="fold")
+    for line in _lines(data, encoding):
+        table.add_row(*map(Text, line))
+    Console(width=None if sys.stdout.isatty() else 160).print(table)
+    if (more := len(site.table.header) - MOST_SHOWN) > 0:
+        print(f"and {more:,} more columns: --json lists all")
+    print(
+        f"{sum(map(width_of, encoding.columns)):,} inputs; {len(site.train):,} training rows, "
+        f"{len(site.test):,} test rows. In a federation, all sites' summaries decide together.\n"
+        f"A number or category that leaves stands for {LEAST_ROWS} rows or more, a class for 2. "
+        "Under [privacy] no summary leaves."
+    )
+
+
+def _lines(data: TableData, encoding: Encoding) -> Iterator[tuple[str, str, str]]:
+    (summary,), (site,) = data.summaries, data.sites
+    table = site.table
+    told = {column.name: column for column in summary.columns}
+    places = {column.name: place for place, column in enumerate(encoding.columns)}
+    cells = cells_of(table, np.concatenate([site.train, site.test]), encoding)
+    labels = {column_of(table, name).name for name in data.roles.labels}
+    for name in table.header[:MOST_SHOWN]:
+        if name in labels:
+            becomes = "the label"
+            leaves = _moments(summary.target) or shown(summary.classes, 100) or "nothing"
+        elif name not in told:
+            becomes = "left out: numbers the rows" if name in table.index else "left out: as told"
+            leaves = "nothing"
+        elif name in places:
+            becomes = _becomes(encoding.columns[places[name]], cells[:, places[name]])
+            leaves = _leaves(told[name])
+        else:
+            why = why_left_out(column_of(table, name), site).partition(" (")[0]
+            becomes, leaves = f"left out: {why}", _leaves(told[name])
+        yield printable(name), becomes, leaves
+
+
+def _becomes(column: ColumnEncoding, cells: Array) -> str:
+    missing = np.isnan(cells)
+    kinds = {"number": "number, scaled", "yes-no": "yes/no", "date": "date: trend, season, weekday"}
+    parts = [kinds.get(column.kind, f"{kinds['date']}, hour")]
+    if column.categories:
+        parts = [f"categories ({len(column.categories)})"]
+        if rare := int((cells == UNSEEN).sum()):
+            parts.append(f"{rare:,} rare cells")
+    elif outliers := int((np.abs(cells - column.centre) > CLIP * column.scale).sum()):
+        parts.append(f"{outliers:,} outliers clipped")
+    if np.ptp(cells[~missing]) == 0:
+        parts.append("constant here")
+    if missing.any():
+        how = "filled in, with an indicator" if column.indicator else "filled in"
+        parts.append(f"{int(missing.sum()):,} missing ({how})")
+    return "; ".join(parts)
+
+
+def _leaves(column: ColumnSummary) -> str:
+    parts = ["name, kind", "has gaps" * column.missing, _moments(column.moments)]
+    return "; ".join(filter(None, [*parts, shown(column.categories, len(column.categories))]))
+
+
+def _moments(moments: Moments | None) -> str:
+    return "" if moments is None else f"mean {moments.mean:g}, deviation {moments.deviation:g}"

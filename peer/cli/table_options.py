@@ -1,0 +1,119 @@
+"""The flags that describe a table, for `peer inspect`, `peer predict` and `simulate sites`."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+from pydantic import ValidationError
+
+from peer.cli.process import harmless
+from peer.data_plan import TablePlan
+from peer.errors import UserError
+from peer.plan import describe
+
+if TYPE_CHECKING:
+    from peer.learning.tables.table import Dialect
+
+_FILE = "How the file is written; found out if not given"
+_OPTION = re.compile(r"#([a-z_]+)=")
+_COMMA = re.compile(r"(?<!\\),")
+
+
+def _written(text: str) -> Any:
+    return typer.Option(help=text, rich_help_panel=_FILE)
+
+
+def _columns(text: str) -> Any:
+    return typer.Option(help=f"{text}; repeatable, or A,B.", metavar="COLUMNS")
+
+
+Separator = Annotated[str | None, _written("comma, semicolon, tab, pipe or space.")]
+Decimal = Annotated[str | None, _written("point or comma.")]
+Dates = Annotated[str | None, _written("Order within dates: dmy, mdy or ymd.")]
+TextEncoding = Annotated[str | None, _written("Of the text, such as cp1250.")]
+Header = Annotated[str | None, _written("yes, no, or the line of the header.")]
+Sheet = Annotated[str | None, _written("Name or number of a workbook's sheet.")]
+
+Label = Annotated[
+    str, typer.Option(help="Column to predict; its number without a header.", metavar="COLUMN")
+]
+Omit = Annotated[list[str] | None, _columns("No features")]
+Keep = Annotated[list[str] | None, _columns("Features that look like identifiers")]
+Categorical = Annotated[list[str] | None, _columns("Numbers that are codes of categories")]
+SplitByTime = Annotated[list[str] | None, _columns("Test on each site's last rows by these")]
+Positive = Annotated[
+    list[str] | None,
+    typer.Option(help="Make two classes: the positive labels, as A,B or '>0'.", metavar="LABELS"),
+]
+SplitColumn = Annotated[
+    str | None, typer.Option(help="Column that holds train or test.", metavar="COLUMN")
+]
+TestShare = Annotated[float | None, typer.Option(help="Share of test rows; 0.2 if not given.")]
+TableTask = Annotated[
+    str | None,
+    typer.Option(help="classification, regression or MODULE:NAME; inferred if not given."),
+]
+
+
+def roles_of(label: str, task: str | None, **flags: Any) -> TablePlan:
+    """Return the plan's [table] for the flags. A name with a comma is written a\\,b, and a custom
+    task's labels a|b. Raises UserError."""
+    keys = {
+        key: [name.replace("\\,", ",").strip() for text in value for name in _COMMA.split(text)]
+        if isinstance(value, list)
+        else value
+        for key, value in flags.items()
+        if value is not None
+    }
+    several = task is not None and ":" in task and "|" in label
+    try:
+        return TablePlan.model_validate({"label": label.split("|") if several else label, **keys})
+    except ValidationError as error:
+        raise UserError(describe(error).removeprefix("plan: ").replace("_", "-")) from None
+
+
+def table_spec(
+    files: Sequence[Path | str], dialect: Dialect, roles: TablePlan | None = None
+) -> str:
+    """Return the spec of some files. Columns that `roles` list must then be there."""
+    from peer.learning.datasets.spec import encoded
+
+    options = {key: encoded(value) for key, value in vars(dialect).items() if value}
+    for key in ("omit", "keep", "categorical"):
+        if names := getattr(roles, key, ()):
+            options[key] = "|".join(map(encoded, names))
+    tail = "&".join(f"{key}={value}" for key, value in options.items())
+    return f"table:{'|'.join(encoded(str(file)) for file in files)}{'#' if tail else ''}{tail}"
+
+
+def _as_flags(text: str) -> str:
+    return _OPTION.sub(lambda found: f"--{found[1].replace('_', '-')} ", text)
+
+
+class _Notes(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.notes: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.notes.append(harmless(_as_flags(record.getMessage())))
+        typer.echo(f"note: {self.notes[-1]}", err=True)
+
+
+@contextmanager
+def in_terms_of_flags() -> Iterator[list[str]]:
+    """Let errors and warnings name flags, not a spec's options. Yields the warnings so far."""
+    handler, logger = _Notes(), logging.getLogger("peer")
+    logger.addHandler(handler)
+    try:
+        yield handler.notes
+    except UserError as error:
+        raise UserError(_as_flags(error.message), _as_flags(error.hint)) from None
+    finally:
+        logger.removeHandler(handler)
