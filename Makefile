@@ -1,6 +1,7 @@
 # Everything a checkout needs, given Python 3.11 or later, make and git.
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
 #   make test     the default tests        make check   ruff, mypy, the reference
+#   make system   the whole-system tests
 #   make slow     the long tests           make docker  the image and the tests in containers
 #   make docs     the documentation as a site, in site/
 #   make dist     wheel and source archive
@@ -19,18 +20,26 @@ RUNTIME := $(VENV)/.runtime
 DEV := $(VENV)/.dev
 # One thread a process: the tests start many processes, and threads that compete slow all of them.
 export OMP_NUM_THREADS ?= 1
+# Without bytecode, each of those processes would compile panmesh again.
+unexport PYTHONDONTWRITEBYTECODE
+# One worker runs a whole file: its tests share fixtures. WORKERS=0 runs all in one process.
+WORKERS ?= 2
+PARALLEL := --numprocesses $(WORKERS) --dist loadfile
 
-.PHONY: demo test check slow docker docs dist clean
+.PHONY: demo test system check slow docker docs dist clean
 .DEFAULT_GOAL := demo
 
 demo: $(RUNTIME)
 	@$(BIN)/simulate demo --out runs/demo
 
 test: $(DEV)
-	$(BIN)/python -m pytest
+	$(BIN)/python -m pytest $(PARALLEL)
+
+system: $(DEV)
+	$(BIN)/python -m pytest $(PARALLEL) -m system --timeout 600
 
 slow: $(DEV)
-	$(BIN)/python -m pytest -m slow --timeout 1800
+	$(BIN)/python -m pytest -m 'slow and not system' --timeout 1800
 
 check: $(DEV)
 	$(BIN)/ruff check .

@@ -44,6 +44,7 @@ def test_a_method_is_one_short_file() -> None:
     assert FILES["remember.py"].count("\n") < 60
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     done = subprocess.run(
@@ -63,6 +64,7 @@ def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     assert all(float(row["accuracy_mean"]) > 0.2 for row in rows.values())
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("backend", ["laboratory", "one-process", "processes"])
 def test_a_metric_is_in_every_row_and_its_mean_in_the_summary(backend: str, folder: Path) -> None:
     (command,) = (

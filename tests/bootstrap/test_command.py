@@ -111,6 +111,7 @@ def test_environment_sets_what_flags_do_not(plan: Path) -> None:
         assert address(process).startswith("tcp://127.0.0.1:")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("flags", "message"),
     [

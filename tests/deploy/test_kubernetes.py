@@ -115,6 +115,7 @@ def test_containers_may_do_no_more_than_they_must() -> None:
                 assert each["resources"]["limits"]["memory"]
 
 
+@pytest.mark.system
 def test_a_federation_runs_with_the_arguments_and_probes_of_the_manifests(tmp_path: Path) -> None:
     """Two peers of real processes; a finished one stays, and its probes still succeed."""
     manifests, port = read(BASE), free_port()

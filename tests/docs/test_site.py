@@ -67,6 +67,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return out
 
 
+@pytest.mark.system
 def test_every_page_is_built(site: Path) -> None:
     for page in DOCS.rglob("*.md"):
         built = site / page.relative_to(DOCS).with_suffix(".html")
@@ -75,6 +76,7 @@ def test_every_page_is_built(site: Path) -> None:
     assert not list(site.rglob("*.py"))
 
 
+@pytest.mark.system
 def test_pages_fetch_nothing_from_other_hosts(site: Path) -> None:
     for page in site.rglob("*.html"):
         text = page.read_text(encoding="utf-8")
@@ -90,6 +92,7 @@ def test_pages_fetch_nothing_from_other_hosts(site: Path) -> None:
         assert "url(http" not in text and "url(//" not in text and "@import" not in text, sheet
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "wrong", ["[gone](gone.md)", "[no such heading](plans.md#gone)", "::: peer.plan.Gone"]
 )

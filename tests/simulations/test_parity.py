@@ -122,6 +122,7 @@ def check_choices(state: Path, rows: list[Row]) -> None:
     assert received == list(accumulate(row["payload_received"] for row in rows))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("method", ["panm-grad", "random", "kith"])
 def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: str) -> None:
     pytest.importorskip("opacus", reason="Opacus is not installed")
@@ -137,6 +138,7 @@ def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: 
     check_virtual(plan, results)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "pens", "random"])
 def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method: str) -> None:
     """The laboratory has no such peer; live and virtual peers choose among the same others."""
@@ -167,6 +169,7 @@ def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: s
     check(eight(method), tmp_path)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("method", "changes"),
     [
@@ -174,8 +177,8 @@ def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: s
         ("ditto", {}),
         ("panm-grad", {"matching.evidence": "exact", "network.quantisation": 2}),
         ("kith", {"network.quantisation": 0, "rounds": 10}),
-        pytest.param("dpfl", {}, marks=pytest.mark.slow),
-        pytest.param("panm-loss", {"network.quantisation": 2}, marks=pytest.mark.slow),
+        ("dpfl", {}),
+        ("panm-loss", {"network.quantisation": 2}),
     ],
 )
 def test_weighed_personal_and_quantised_models_are_the_same_everywhere(
@@ -184,6 +187,7 @@ def test_weighed_personal_and_quantised_models_are_the_same_everywhere(
     check(changed(eight(method), {"rounds": 4, **changes}), tmp_path)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
 def test_models_that_are_set_aside_and_decoded_in_threads_are_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, precision: str
@@ -216,6 +220,7 @@ def test_exact_evidence_and_half_precision_are_the_same_everywhere(
     check(plan.model_copy(update={"network": network}), tmp_path)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "defence",
     [{"gate": True, "clip": 0.5}, {"gate": True, "rule": "centred-clipping", "steps": 2}],

@@ -56,6 +56,7 @@ def mistake(*arguments: str) -> str:
 PLAN_FLAGS = ("--plan", "PLAN", "--index", "1", "--state", "STATE")
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
@@ -107,6 +108,7 @@ def test_files_that_are_not_there_are_mistakes(tmp_path: Path, flags: list[str])
     assert "Traceback" not in ended.stderr
 
 
+@pytest.mark.system
 def test_a_state_directory_serves_one_process_and_one_plan(
     waiting: ManagedProcess, done: Path, tmp_path: Path
 ) -> None:
@@ -134,6 +136,7 @@ def test_a_damaged_state_directory_is_no_fresh_start(done: Path, tmp_path: Path)
     assert "identity.json is damaged" in mistake(*flags)
 
 
+@pytest.mark.system
 def test_a_service_tells_that_it_trains_and_that_it_has_finished(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     quick = small(n=2, rounds=2, method="random", matching={}, partition={})
@@ -159,6 +162,7 @@ def joining(
     return ("--plan", str(file), "--index", str(index), *state, *where, *flags)
 
 
+@pytest.mark.system
 def test_an_index_that_another_holds_is_refused(waiting: ManagedProcess, tmp_path: Path) -> None:
     begun = time.monotonic()
     message = mistake(*joining(waiting, PLAN, tmp_path, 0))
@@ -166,6 +170,7 @@ def test_an_index_that_another_holds_is_refused(waiting: ManagedProcess, tmp_pat
     assert time.monotonic() - begun < 20
 
 
+@pytest.mark.system
 def test_another_plan_or_model_is_refused(waiting: ManagedProcess, tmp_path: Path) -> None:
     other = PLAN.model_copy(update={"seed": 7})
     assert "another plan" in mistake(*joining(waiting, other, tmp_path, 1))
@@ -206,6 +211,7 @@ def test_a_flag_beats_the_environment_which_beats_the_file(tmp_path: Path) -> No
     assert shown(PANMESH_CONFIG=str(file))["bootstrap"] == ["a:1", "b:2"]
 
 
+@pytest.mark.system
 def test_health_is_that_of_the_event_loop(waiting: ManagedProcess, tmp_path: Path) -> None:
     wait_for((waiting.directory / "health.json").exists, 10)
     alive = command("health", "--state", str(waiting.directory))

@@ -155,6 +155,7 @@ def make_plan(method: str, **matching: Any) -> Plan:
     )  # fmt: skip
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     "plan",
     [

@@ -327,6 +327,7 @@ GARBAGE: dict[str, tuple[Callable[[str], None], float]] = {
 }
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage(siege: Siege, name: str) -> None:
     attack, bound = GARBAGE[name]
@@ -361,6 +362,7 @@ def refusal(answer: Message | None) -> Reason:
     return answer.reason
 
 
+@pytest.mark.system
 def test_what_no_peer_answers(siege: Siege) -> None:
     victim, other, _ = siege.records
     own = forged(other)
@@ -391,6 +393,7 @@ def test_what_no_peer_answers(siege: Siege) -> None:
     siege.check_calm()
 
 
+@pytest.mark.system
 def test_rumours_about_honest_peers_change_nothing(siege: Siege) -> None:
     victim, other, third = siege.records
     elsewhere = {"control": "tcp://127.0.0.1:9", "data": "tcp://127.0.0.1:9"}
@@ -437,6 +440,7 @@ def test_rumours_about_honest_peers_change_nothing(siege: Siege) -> None:
         time.sleep(0.2)
 
 
+@pytest.mark.system
 def test_replayed_and_reordered_messages_change_nothing(siege: Siege) -> None:
     """What an honest peer said in the past, by whoever recorded it, any number of times."""
     _, other, third = siege.records
@@ -476,6 +480,7 @@ def test_replayed_and_reordered_messages_change_nothing(siege: Siege) -> None:
         time.sleep(0.2)
 
 
+@pytest.mark.system
 def test_floods_leave_room_for_others(siege: Siege) -> None:
     with siege.watched("floods of requests", bound=80), ExitStack() as stack:
         for number in range(20):
@@ -573,6 +578,7 @@ def try_sequences(siege: Siege, examples: int) -> None:
         survives()
 
 
+@pytest.mark.system
 def test_any_sequence_of_messages_is_survived(siege: Siege) -> None:
     try_sequences(siege, 200)
 
@@ -618,6 +624,7 @@ def aftermath(siege: Siege) -> Battle:
     return siege.fight
 
 
+@pytest.mark.system
 def test_no_reply_stops_a_peer_or_enters_a_model(aftermath: Battle) -> None:
     for enemy, rows in aftermath.rows_against(0):
         for number, (kind, name, _) in enumerate(LIES, start=FIRST_LIE - 1):
@@ -630,6 +637,7 @@ def test_no_reply_stops_a_peer_or_enters_a_model(aftermath: Battle) -> None:
     aftermath.check_models()
 
 
+@pytest.mark.system
 def test_all_of_it_was_counted_and_logged_once_a_sender(aftermath: Battle) -> None:
     besieged = max(aftermath.faults(), key=len)
     assert besieged["undecodable"] > 2000

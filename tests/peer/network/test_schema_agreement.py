@@ -120,6 +120,7 @@ async def test_who_means_something_else_is_refused_by_the_peer_that_it_was_given
     assert told.message == LINE.format(0, "one, three, two", "four, three, two")
 
 
+@pytest.mark.system
 @needs_mosquitto
 async def test_who_means_something_else_is_refused_where_they_meet_at_a_broker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -167,6 +167,7 @@ def update_of(made: Node) -> Update:
     return made.swarm.own
 
 
+@pytest.mark.system
 async def test_twenty_meet_notice_a_death_and_a_departure(context: zmq.asyncio.Context) -> None:
     plan = Plan(n=20)
     async with (
@@ -405,6 +406,7 @@ async def test_a_life_before_elsewhere_is_outlived() -> None:
         await eventually(lambda: update_of(peer).record.incarnation == 51, 30)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("greeting", "what"),
     [(b"", "answers, but it is no bootstrap node of panmesh"), (None, "nobody listens at ")],
@@ -436,6 +438,7 @@ async def test_a_peer_is_no_bootstrap_node() -> None:
             await enrol(transport, [peer.transport.control], index=None, peer_id="a" * 32)
 
 
+@pytest.mark.system
 async def test_bootstrap_may_go_and_come_back(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     plan = Plan(n=3)
@@ -714,6 +717,7 @@ async def test_enrolment() -> None:
             await enrol(transport, addresses[1:], index=2, peer_id="c" * 32)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("reclaim_after", [1.0, 60.0])
 async def test_enrolment_waits_for_a_place(
     monkeypatch: pytest.MonkeyPatch, reclaim_after: float
@@ -797,6 +801,7 @@ async def test_who_answers_at_anothers_address_is_told_apart(
         assert first.swarm.met(1) == []
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("where", ["nowhere", "at another's", "at its asker's", "data alone"])
 async def test_who_is_not_where_it_says_is_told_at_both_ends_and_left_out(
     where: str, caplog: pytest.LogCaptureFixture

@@ -263,6 +263,7 @@ async def test_a_cluster_whose_members_are_gone_keeps_its_model(tmp_path: Path) 
     assert len({result.model.tobytes() for result in results}) == 1
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("method", ["fedavg", "panm-grad"])
 async def test_the_bootstrap_node_tells_what_came_out_and_ends(tmp_path: Path, method: str) -> None:
     """It listens on all interfaces, as it does in a container: 0.0.0.0 is nobody's address."""

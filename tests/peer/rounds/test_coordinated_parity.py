@@ -109,6 +109,7 @@ async def test_cfl(tmp_path: Path, secret: str | None) -> None:
     assert len(splits(rows)) == 1
 
 
+@pytest.mark.system
 async def test_cfl_with_sampled_participation_and_weights(tmp_path: Path) -> None:
     plan = small("cfl", rounds=9, central={"fraction": 0.75}, matching={"weighting": "samples"})
     rows = await check(plan, tmp_path)
@@ -139,6 +140,7 @@ async def test_fedavg(tmp_path: Path, fraction: float) -> None:
     await check(plan, tmp_path)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("method", "defence"),
     [
@@ -157,6 +159,7 @@ async def test_defended(tmp_path: Path, method: str, defence: dict[str, Any]) ->
     assert [row["loss"] for row in last] != [row["loss"] for row in rows[-plan.n :]]
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 async def test_half_precision(tmp_path: Path, method: str) -> None:
     plan = small(method, rounds=4, network={"precision": "bfloat16", "probe_interval": 30.0})

@@ -71,6 +71,7 @@ def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     assert all(finished(other) == plan.rounds for other in others)
 
 
+@pytest.mark.system
 def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
     plan = small(n=3, rounds=60)
     run = federation(plan)
@@ -83,6 +84,7 @@ def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
     assert not list(victim.directory.rglob("*.new"))
 
 
+@pytest.mark.system
 def test_sigterm_ends_a_peer_that_trains_and_the_others_know_at_once(tmp_path: Path) -> None:
     plan = small(n=2, model="cnn", training={"epochs": 1000}, rounds=2, matching={})
     file = tmp_path / "plan.toml"
@@ -214,6 +216,7 @@ def test_a_lockstep_federation_repeats_exactly(federation: Start) -> None:
     assert len(first) == plan.n * plan.rounds
 
 
+@pytest.mark.system
 def test_replicas_log_json_and_settings_come_from_everywhere(
     federation: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +262,7 @@ def other(shape, classes):
 """
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("model", ["custom", "sklearn-sgd"])
 def test_own_data_and_own_models(
     federation: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, model: str

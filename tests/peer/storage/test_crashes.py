@@ -106,6 +106,7 @@ def life(directory: Path) -> None:
             rows.write_summary(wall_s=1.0)
 
 
+@pytest.mark.system
 def test_killed_before_any_file_operation_a_peer_goes_on(tmp_path: Path) -> None:
     lives = 0
     for operation in count():
@@ -309,6 +310,7 @@ def says_one_line(ended: subprocess.CompletedProcess[str], reason: str) -> None:
     assert not [line for line in lines if "ignored" in line]
 
 
+@pytest.mark.system
 def test_a_disk_that_takes_no_more_ends_a_peer_and_loses_nothing(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
 

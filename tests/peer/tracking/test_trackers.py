@@ -277,6 +277,7 @@ def test_a_tracker_that_is_not_installed_names_its_extra(monkeypatch: pytest.Mon
     assert "panmesh[wandb]" in raised.value.hint
 
 
+@pytest.mark.system
 def test_a_run_is_tracked_while_it_runs_and_exported_after(tmp_path: Path) -> None:
     pytest.importorskip("tensorboard")
     plan = tmp_path / "plan.toml"

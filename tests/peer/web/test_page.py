@@ -176,6 +176,7 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
         assert problems == []
 
 
+@pytest.mark.system
 @needs_browser
 def test_no_serious_fault_of_accessibility(tmp_path: Path, browser: Any) -> None:
     axe = pytest.importorskip("axe_playwright_python.sync_playwright")
@@ -215,6 +216,7 @@ async def opens(url: str, origin: str) -> bool:
         return False
 
 
+@pytest.mark.system
 def test_a_bootstrap_node_shows_its_own_page(tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     plan.write_text(small().to_toml(), encoding="utf-8")
@@ -231,6 +233,7 @@ def status(*arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
+@pytest.mark.system
 def test_status_says_what_is_wrong_by_its_exit_code(tmp_path: Path) -> None:
     plan = small(n=4, rounds=8)
     done = status(str(record(tmp_path / "whole", plan)))
@@ -264,6 +267,7 @@ def test_beyond_loopback_it_asks_for_a_token(tmp_path: Path) -> None:
         assert asyncio.run(opens(f"{socket}&token={token}", here.rstrip("/"))) is True
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

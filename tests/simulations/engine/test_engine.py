@@ -143,6 +143,7 @@ def test_a_round_of_mixed_precision_is_one_of_float32_within_rounding(model: str
     assert (error < 0.1).all()
 
 
+@pytest.mark.system
 def test_mixed_precision_learns_as_much(pair: Engine) -> None:
     plan = pair.plan
     (full,) = deque(StackedPopulation(plan, "panm-grad", engine=pair).run(), maxlen=1)
@@ -327,6 +328,7 @@ def test_the_laboratory_on_a_gpu_is_the_population(
         check_against_population(laboratory, plan, method)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("method", "changes"), [("panm-grad", {}), ("panm-loss", {"network": {"precision": "float16"}})]
 )
@@ -424,6 +426,7 @@ def test_mistakes() -> None:
         Engine(make_plan(model="sklearn-sgd"), precision="bfloat16")
 
 
+@pytest.mark.system
 def test_an_exception_in_a_worker_is_one_error() -> None:
     before = psutil.Process().children()
     engine = Engine(make_plan(n=4), workers=2)
@@ -451,6 +454,7 @@ def test_a_worker_that_dies_is_one_error() -> None:
         assert not any(worker.is_running() for worker in workers)
 
 
+@pytest.mark.system
 def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
     script = textwrap.dedent(
         """

@@ -163,6 +163,7 @@ def test_learners_and_the_engine_agree(precision: str) -> None:
     assert len(reference.method.server.tree.leaves) == 2
 
 
+@pytest.mark.system
 def test_a_run_leaves_its_tree_its_attempts_and_a_picture_of_them(tmp_path: Path) -> None:
     small = Plan.model_validate(
         {

@@ -47,6 +47,7 @@ def stand_ins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]
     """Put packages named peer and bootstrap where `python -m` looks first; no process may stay."""
     for package, program in (("peer", PEER), ("bootstrap", BOOTSTRAP)):
         (tmp_path / package).mkdir()
+        (tmp_path / package / "__init__.py").touch()  # or a package on PYTHONPATH would win
         (tmp_path / package / "__main__.py").write_text(program)
     monkeypatch.chdir(tmp_path)
     yield

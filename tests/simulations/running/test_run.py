@@ -158,6 +158,7 @@ def test_only_runs_are_cleared_away(tmp_path: Path) -> None:
             clear_run(wrong)
 
 
+@pytest.mark.system
 def test_a_table_that_cannot_be_written_is_told_before_the_measuring(tmp_path: Path) -> None:
     file = tmp_path / "nowhere" / "rows.json"
     done = simulate("bench", "--json", str(file))
@@ -175,6 +176,7 @@ def test_every_shipped_plan_is_valid() -> None:
     assert demo_plan() == plans["demo.toml"]
 
 
+@pytest.mark.system
 def test_the_command_runs_a_plan_in_one_process_and_draws_it(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(PLAN.to_toml())
     out = tmp_path / "run"
@@ -199,6 +201,7 @@ def test_processes_run_a_central_method(tmp_path: Path) -> None:
     assert out / "plots" / "clustering.png" in write_report(out)
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("command", [["run"], ["compare"], ["run", "--backend", "laboratory"]])
 def test_nothing_starts_for_a_name_that_there_is_not(command: list[str], tmp_path: Path) -> None:
     plan, out = tmp_path / "plan.toml", tmp_path / "run"
@@ -231,12 +234,13 @@ def test_what_repeats_live_peers_has_no_other_precision(
 
 
 def test_the_summary_tells_the_precision_of_products(tmp_path: Path) -> None:
-    with PopulationMaker(ComputeOptions(precision="bfloat16")) as maker:
+    with PopulationMaker(ComputeOptions(precision="bfloat16"), workers=0) as maker:
         summary = run_population(changed(PLAN, {"rounds": 1}), tmp_path, maker=maker)
     assert summary["products"] == "bfloat16"
     assert read_plan(tmp_path) == changed(PLAN, {"rounds": 1})
 
 
+@pytest.mark.system
 def test_live_peers_have_one_precision(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(PLAN.to_toml())
     done = simulate(
@@ -273,7 +277,7 @@ def test_a_coordinator_s_bytes_go_down_and_up(tmp_path: Path) -> None:
 
 
 def test_plans_that_differ_in_their_method_alone_share_an_engine(tmp_path: Path) -> None:
-    with PopulationMaker() as maker:
+    with PopulationMaker(workers=0) as maker:
         made = [
             maker.make(changed(PLAN, changes))
             for changes in (

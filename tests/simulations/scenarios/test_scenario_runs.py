@@ -143,6 +143,7 @@ def test_a_run_directory_of_virtual_time(tmp_path: Path) -> None:
     assert len(read_topology(tmp_path / "run")) == 48
 
 
+@pytest.mark.system
 def test_a_sweep_runs_what_is_not_finished(tmp_path: Path) -> None:
     scenario = make_scenario(rounds=2)
     grid = parse_grid(["plan.method=random", "links.latency=0.1,0.2"])
@@ -180,6 +181,7 @@ def test_what_cannot_be_swept(tmp_path: Path, grid: list[str], message: str) -> 
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.system
 def test_a_failing_run_ends_a_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SweepCell, "rows", property(lambda self: 1))
     scenario = make_scenario()
@@ -191,6 +193,7 @@ def test_a_failing_run_ends_a_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert (cell.folder / "thesis.tex").exists()
 
 
+@pytest.mark.system
 def test_the_command_lists_shows_and_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     assert [line.split()[0] for line in simulate("list").splitlines()] == [

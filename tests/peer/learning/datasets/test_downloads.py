@@ -70,7 +70,7 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def server() -> Iterator[Server]:
     made = Server()
-    thread = threading.Thread(target=made.serve_forever, name="mirror")
+    thread = threading.Thread(target=made.serve_forever, args=[0.01], name="mirror")
     thread.start()
     yield made
     made.shutdown()
@@ -116,7 +116,7 @@ def test_nothing_wrong_is_kept_and_the_next_mirror_is_tried(
         assert str(tmp_path) in raised.value.hint
         assert not (tmp_path / "data.bin").exists()
     good = Server()
-    thread = threading.Thread(target=good.serve_forever, name="good-mirror")
+    thread = threading.Thread(target=good.serve_forever, args=[0.01], name="good-mirror")
     thread.start()
     try:
         offer(monkeypatch, server.url, good.url)

@@ -467,6 +467,7 @@ async def overwrite(members: MqttFederation, topic: str) -> None:
         await members.until(lambda: len(members.heard[topic]) > 100)
 
 
+@pytest.mark.system
 async def test_peers_meet_and_agree_whatever_strangers_publish(
     server: Mosquitto, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -77,6 +77,7 @@ async def test_fresh_peers_learn_what_they_would_without_keys(
     assert token.get_secret_value() not in said
 
 
+@pytest.mark.system
 async def test_signed_entries_spread_by_gossip_and_change_no_bit(
     tmp_path: Path, file: Path
 ) -> None:
@@ -93,6 +94,7 @@ async def test_signed_entries_spread_by_gossip_and_change_no_bit(
     )
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("informed", [True, False])
 async def test_one_that_is_revoked_ends_or_says_so(
     tmp_path: Path, file: Path, informed: bool, caplog: pytest.LogCaptureFixture

@@ -69,6 +69,7 @@ def check_equal(real: Path, virtual: Path) -> None:
         assert row.notes.get("attack") == other.notes.get("attack")
 
 
+@pytest.mark.system
 def test_lockstep_with_a_script_is_the_virtual_network(tmp_path: Path) -> None:
     """On a ring, whose peers never hear of the one across."""
     script = [
