@@ -92,6 +92,15 @@ class Registry:
         if record.schema_digest not in ("", self.schema):
             self.schema = record.schema_digest
             self.changed = True
+        self.hold(record, now)
+        self._holders[record.peer].announced = True
+
+    def withdraw(self, peer: str) -> None:
+        """Note that a holder has no model any more: it binds nobody to the one it announced."""
+        self._holders[peer].announced = False
+
+    def hold(self, record: PeerRecord, now: float) -> None:
+        """Keep a present peer's index for it. Raises RefusedError INDEX_CLASH."""
         holder = self._holders.get(record.peer)
         if holder is None or holder.index != record.index:
             if record.index >= self._n:
@@ -103,7 +112,6 @@ class Registry:
                     del self._holders[peer]
             self._assign(record.peer, record.index, now)
         self._holders[record.peer].seen = now
-        self._holders[record.peer].announced = True
 
     def _others_seen(self, record: PeerRecord, now: float) -> bool:
         return any(

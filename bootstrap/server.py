@@ -22,12 +22,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import zmq.asyncio
 
+from bootstrap.encoding_store import EncodingStore
 from bootstrap.index_registry import Registry
 from bootstrap.reachability import Reachability
 from bootstrap.results import Results
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
 from peer.files.atomic import hold_directory
 from peer.formatting import percent
+from peer.network.agreement.requests import Roster, is_greeting
 from peer.network.counters import Counters
 from peer.network.messages import (
     CHUNK,
@@ -41,15 +43,19 @@ from peer.network.messages import (
     Fetch,
     Known,
     Leave,
+    Meet,
     Members,
+    Met,
     Ping,
     Pong,
     Reason,
     Reply,
     Report,
     Request,
+    Share,
     ShownPlan,
     ShowPlan,
+    Stage,
     State,
     Update,
     fitting,
@@ -178,6 +184,8 @@ class BootstrapNode:
             observable=observable,
         )
         self._reachability = Reachability(self._transport, clock)
+        self._roster = Roster(plan.n, clock)
+        self._encoding = EncodingStore(self._transport, state)
         self._credentials = credentials
         self._description: _Description | None = None
         self._describing = asyncio.Lock()
@@ -187,6 +195,7 @@ class BootstrapNode:
         self._handlers: dict[type[Request], Callable[[Any], Reply]] = {
             Enrol: self._enrol,
             Announce: self._announce,
+            Meet: self._meet,
             Members: self._members,
             Ping: self._ping,
             Leave: self._leave,
@@ -210,6 +219,7 @@ class BootstrapNode:
                     raise UserError(f"cannot write to {self._state}: {error.strerror}") from None
             if self.plan.traits.is_central:
                 self._coordinator = self._coordinate()
+                self._encoding.load()
             await entered.enter_async_context(self._transport)
             self._entered = entered.pop_all()
         own = "" if self._credentials is None else self._credentials.key.peer
@@ -314,6 +324,7 @@ class BootstrapNode:
         reached = min((status.finished for status in running), default=0)
         begun = any(entry.update.status.reached for entry in self.registered.values())
         if not begun and len(here) < self.plan.quorum:
+            here = list({*here, *(update.record.index for update in self._roster.present())})
             if now >= self._noted + WAITING:
                 self._noted = now
                 log.info("waiting for peers: %d of %d are here", len(here), self.plan.quorum)
@@ -437,11 +448,17 @@ class BootstrapNode:
             raise RefusedError(Reason.PLAN_MISMATCH, f"the plan here is {self._digest}")
         if isinstance(request, Describe):
             return await self._describe()
+        if is_greeting(request):
+            return Pong(updates=()), ()
+        if isinstance(request, Share):
+            return self._encoding.share(request)
         if self._coordinator is not None and isinstance(request, Fetch):
             return await self._coordinator.fetch(request)
         if self._coordinator is not None and isinstance(request, Report):
             self._note(request.sender, request.update)
             self._save()
+            if self._coordinator.finished:  # until then the peers may agree anew
+                await self._encoding.learn(request.update.record)
             return await self._coordinator.report(request)
         handler = self._handlers.get(type(request))
         if handler is None:
@@ -516,6 +533,21 @@ class BootstrapNode:
         self.results.note(index, update.record.peer, update.status)
         if self.results.has_finished(index) and not before:
             self._tell("finished", index)
+
+    def _meet(self, request: Meet) -> Reply:
+        """Tell a peer that has no model yet where the others are."""
+        members = [entry.update for entry in self.registered.values() if entry.present]
+        others = fitting([*self._roster.present(), *members])
+        if request.update is not None:
+            record = request.update.record
+            self._check_own(request.sender, request.update)
+            self._registry.hold(record, self._clock())
+            self._roster.note(request.update)
+            if request.standing.stage is Stage.WAITING:
+                self._registry.withdraw(record.peer)
+                if record.index in self.registered:
+                    self._lose(record.index)
+        return Met(standing=self._encoding.standing, updates=others)
 
     def _members(self, request: Members) -> Reply:
         return self._known(to=request.sender)

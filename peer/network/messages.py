@@ -46,6 +46,9 @@ MAX_UPDATES = 128
 MAX_DESCRIPTION = 8 * 1024 * 1024
 """Bytes of the description of a schema: a vocabulary may have 100,000 words."""
 
+MAX_SHARED = 16 * 1024 * 1024
+"""Bytes of a table's summary or of an encoding: 20,000 columns take about 2 MB."""
+
 CHUNK = 1024 * 1024
 """Bytes of a chunk at most, so that no single frame is large."""
 
@@ -180,6 +183,35 @@ class Task(_Part):
     version: Round
     model: ModelNumber | None = None
     draw: Annotated[int, Field(ge=0, le=10_000)] = 0
+
+
+class Stage(StrEnum):
+    """Where a node is in the agreement on the encoding.
+
+    no-table: it has nothing to agree on. waiting: it has a summary. fixed: it has the encoding.
+    as-before: it reads tables without a shared encoding, as earlier releases do.
+    """
+
+    NO_TABLE = "no-table"
+    WAITING = "waiting"
+    FIXED = "fixed"
+    AS_BEFORE = "as-before"
+
+
+class Standing(_Part):
+    """A node's part in the agreement on the encoding.
+
+    `summary`: digest of its summary. `leader`: id of the peer that it follows. `encoding`: digest
+    of the encoding that it proposes, accepts or has fixed. `joined`: whether it has its model and
+    is in the swarm. `begun`: whether it has trained.
+    """
+
+    stage: Annotated[Stage, Field(strict=False)] = Stage.NO_TABLE
+    summary: Digest = ""
+    leader: Digest = ""
+    encoding: Digest = ""
+    joined: bool = False
+    begun: bool = False
 
 
 class _Message(_Part):
@@ -406,6 +438,38 @@ class Description(_Message):
     size: Annotated[int, Field(ge=1, le=MAX_DESCRIPTION)]
 
 
+class Meet(_Message):
+    """Exchange standings; `update` is the sender's, without a model (None from a coordinator).
+
+    Earlier releases do not know this kind: see `peer.network.agreement.requests.GREETING`.
+    """
+
+    kind: Literal["meet"] = "meet"
+    update: Update | None = None
+    standing: Standing = Standing()
+
+
+class Met(_Message):
+    """Reply to `Meet`; `updates`: the peers that the sender knows, a peer's own first."""
+
+    kind: Literal["met"] = "met"
+    standing: Standing
+    updates: Updates
+
+
+class Share(_Message):
+    """Send the summary or the encoding that your standing names by `digest`."""
+
+    kind: Literal["share"] = "share"
+    digest: Digest
+
+
+class Shared(_Message):
+    """Reply to `Share`: chunks that hold the JSON text."""
+
+    kind: Literal["shared"] = "shared"
+
+
 class ShowPlan(_Message):
     """An observer asks a bootstrap node for the plan, and takes no index."""
 
@@ -466,6 +530,8 @@ Request = (
     | Report
     | Fetch
     | Describe
+    | Meet
+    | Share
     | ShowPlan
     | Observe
 )
@@ -480,6 +546,8 @@ Reply = (
     | Assignment
     | Parcel
     | Description
+    | Met
+    | Shared
     | ShownPlan
     | Observed
     | Done
@@ -501,6 +569,8 @@ REPLIES: Final[dict[type[Request], type[Reply]]] = {
     Report: Assignment,
     Fetch: Parcel,
     Describe: Description,
+    Meet: Met,
+    Share: Shared,
     ShowPlan: ShownPlan,
     Observe: Observed,
 }

@@ -101,13 +101,14 @@ _BREAKS = (
     Change.UNREACHABLE,
 )
 """Changes after which nothing comes any more by the connections there are."""
-_MISFITS = {
+MISFITS = {
     Reason.PLAN_MISMATCH: "follows another plan",
     Reason.SCHEMA_MISMATCH: "means something else by inputs or classes",
     Reason.MODEL_MISMATCH: "has another model, or the same with other initial weights",
     Reason.INDEX_CLASH: "knows another peer by this peer's index",
     Reason.INDEX_HELD: "has this peer's index itself",
 }
+MISFIT_HINT = "plan, model and index must fit those of the federation"
 
 
 _SCHEMA_HINT = (
@@ -706,9 +707,9 @@ class Swarm:
 
         It is `fatal` only from a node that a person named: others may be odd, or hostile.
         """
-        if refusal.reason not in _MISFITS:
+        if refusal.reason not in MISFITS:
             return
-        complaint = f"{who} {_MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
+        complaint = f"{who} {MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
         if self._joined or not fatal:
             self._transport.blame(Fault.CONTENT, ("misfit", who), complaint)
             return
@@ -721,7 +722,7 @@ class Swarm:
                 log.warning("%s; waiting to see whether it goes away", complaint)
             if self._clock() - self._clash_since < CLASH_PATIENCE:
                 return
-        raise UserError(complaint, "plan, model and index must fit those of the federation")
+        raise UserError(complaint, MISFIT_HINT)
 
     async def _look_for_double(self, address: str, update: Update | None, *, named: bool) -> None:
         """Look whether another process of this peer is at an address; take in `update` if none is.

@@ -1,25 +1,27 @@
 """The life of one peer: the only place where learning, matching, aggregation and network meet.
 
-A peer opens its sockets, gets a plan and an index, builds its learner, finds the others, and runs
-the rounds of the plan. After every round its model is on disk.
+A peer opens its sockets, gets a plan and an index, agrees with the others on the encoding of
+their tables, builds its learner, joins the swarm, and runs the rounds of the plan.
+After every round its model is on disk.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from dataclasses import asdict
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import zmq.asyncio
 
+from peer.data_plan import Encoding
 from peer.errors import PanmeshError, RefusedError, StateError, UserError, first_failure
 from peer.learning.budget import Budget
+from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Learner, ModelCard, digest, local_state
 from peer.learning.schema import Schema, difference
 from peer.learning.trial import try_learner
@@ -33,9 +35,22 @@ from peer.network.address import (
     parse_address,
     with_key,
 )
+from peer.network.agreement.contacts import Contacts
+from peer.network.agreement.protocol import Agreement
 from peer.network.counters import Counters, Fault
 from peer.network.enrolment import enrol
-from peer.network.messages import MAX_UPDATES, Observe, Observed, PeerRecord, Reason, Reply, Request
+from peer.network.messages import (
+    MAX_UPDATES,
+    Observe,
+    Observed,
+    PeerRecord,
+    Reason,
+    Reply,
+    Request,
+    Stage,
+    Status,
+    Update,
+)
 from peer.network.swarm import Swarm
 from peer.network.transport import Buffer, Transport
 from peer.plan import Plan
@@ -46,6 +61,7 @@ from peer.rounds.coordinated import Coordinated
 from peer.rounds.gossip import GossipRounds, Result
 from peer.rounds.hooks import Hooks
 from peer.rounds.permutation import Permutation
+from peer.runtime.data_source import DataSource
 from peer.runtime.file_limit import warn_of_few_files
 from peer.runtime.health import Health, report_health
 from peer.runtime.lean_torch import torch_without_tracing
@@ -53,7 +69,7 @@ from peer.runtime.settings import PeerSettings
 from peer.storage.journal import Journal
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import PLAN
-from peer.storage.state import MODEL_CARD, Checkpoint, Identity, StateDirectory
+from peer.storage.state import Checkpoint, Identity, StateDirectory
 
 if TYPE_CHECKING:
     from peer.network.mqtt.discovery import Discovery
@@ -66,6 +82,7 @@ REMEMBER_INTERVAL = 0.5
 """Seconds between two looks for new peers to remember, at least."""
 
 LearnerFactory = Callable[[Plan, int], Learner]
+Start = Callable[[Coroutine[Any, Any, None], str], None]
 Item = TypeVar("Item")
 
 
@@ -105,6 +122,8 @@ class Peer:
         self._shaper = None if hooks is None else hooks.shaper
         self._counters = Counters()
         self._rounds: GossipRounds | Coordinated | None = None
+        self._agreement: Agreement | None = None
+        self._reports_health = False
         self._row: MetricRow | None = None
         self._journal: Journal | None = None
 
@@ -140,35 +159,51 @@ class Peer:
             async with (
                 transport,
                 self._discovery(key, credentials, identity, transport) as discovery,
+                _background() as start,
             ):
                 if self._on_listening is not None:
                     self._on_listening(transport.control)
                 plan, index = await self._enrol(transport, discovery, identity, checkpoint)
                 self._check(plan, index, checkpoint)
                 budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None
-                learner, card = await self._in_worker(self._learner, plan, index, budget)
-                schema = None if card is None else card.schema
-                if checkpoint is not None:
-                    _check_learner(checkpoint, learner, schema, self._settings.state)
                 before = identity
                 identity = identity.model_copy(update={"index": index, "ports": transport.ports})
-                state.keep_identity(identity)
-                if card is not None:
-                    state.write_json(MODEL_CARD, asdict(card))
                 record = PeerRecord(
                     peer=identity.peer,
                     index=index,
                     control=transport.control,
                     data=transport.data,
                     incarnation=identity.incarnation,
-                    first_round=1,
-                    model=await self._in_worker(digest, learner),
-                    schema_digest="" if schema is None else schema.digest,
+                    first_round=0,
+                    model="",
+                )
+                contacts = Contacts(
+                    transport,
+                    plan,
+                    record,
+                    bootstrap=settings.bootstrap,
+                    peers=settings.peer,
+                    credentials=credentials,
+                )
+                if checkpoint is None:  # a restart while it waits keeps index and ports
+                    state.keep_identity(identity)
+                learner, card = await self._prepare(
+                    contacts, state, checkpoint, budget=budget, discovery=discovery, start=start
+                )
+                schema = None if card is None else card.schema
+                state.keep_identity(identity)
+                record = record.model_copy(
+                    update={
+                        "first_round": 1,
+                        "model": await self._in_worker(digest, learner),
+                        "schema_digest": "" if schema is None else schema.digest,
+                    }
                 )
                 former = self._former(before, transport)
                 swarm = self._swarm(
-                    transport, plan, record, state, credentials, schema=schema, formerly=former
-                )
+                    transport, plan, record, state, credentials, schema=schema, formerly=former,
+                    met=contacts.roster.present(),
+                )  # fmt: skip
                 if discovery is not None:
                     discovery.join(swarm)
                 rounds = await self._in_worker(
@@ -190,15 +225,93 @@ class Peer:
                     rounds.restore(checkpoint)
                     del checkpoint  # its model is large, and will soon be an old one
                 self._rounds = rounds
+                contacts.join(swarm)
+                self._report_health(state, contacts, start)
                 try:
                     return await self._live(swarm, rounds, state)
                 finally:
                     if swarm.is_double:  # the copy tells where the peer is that it is a copy of
                         state.keep_identity(before)
 
+    async def _prepare(
+        self,
+        contacts: Contacts,
+        state: StateDirectory,
+        checkpoint: Checkpoint | None,
+        *,
+        budget: Budget | None,
+        discovery: Discovery | None,
+        start: Start,
+    ) -> tuple[Learner, ModelCard | None]:
+        """Read the data, agree on their encoding, and return the learner and its stored card."""
+        plan, index = contacts.plan, contacts.own.record.index
+        source = DataSource(plan, self._settings, state)
+        summary = None
+        if self._make_learner is None:
+            summary = await self._in_worker(source.read, index, checkpoint)
+        agreement = Agreement(contacts)
+        if summary is not None:
+            agreement.offer(summary)
+        elif source.dataset is not None and checkpoint is not None:
+            agreement.fix(source.dataset.encoding)
+        planned = plan.privacy.enabled or plan.encoding != Encoding()
+        meets = source.is_own and self._make_learner is None and not planned
+        if meets:
+            self._meet(agreement, state, discovery, start)
+        if meets and checkpoint is None:  # it may wait for long
+            self._report_health(state, contacts, start)
+        if summary is not None:
+            encode = partial(self._in_worker, source.encode)
+            await encode(await agreement.reach(encode))
+        dataset, sides = await self._in_worker(source.take)
+        learner, card = await self._in_worker(self._learner, plan, index, budget, dataset)
+        if checkpoint is not None:
+            _check_learner(checkpoint, learner, card.schema if card else None, state.path)
+        if card is not None:
+            state.keep_card(card)
+        if sides is not None:
+            state.keep_sides(sides)
+        if contacts.standing.stage is Stage.NO_TABLE:
+            if card is not None and card.encoding is not None:
+                agreement.fix(card.encoding)
+            elif meets:
+                await agreement.give_way()
+        self._agreement = agreement
+        return learner, card
+
+    def _meet(
+        self, agreement: Agreement, state: StateDirectory, discovery: Discovery | None, start: Start
+    ) -> None:
+        """Look for the other peers, and answer them, before there is a swarm."""
+        contacts = agreement.contacts
+        contacts.transport.introduce(sender=contacts.own.record.peer, plan=contacts.plan.digest)
+        self._agreement = agreement
+        for record in state.remembered():
+            contacts.hear(record)
+        if discovery is not None:
+            discovery.meet(contacts)
+        start(contacts.run(), "contacts")
+
+    def _report_health(self, state: StateDirectory, contacts: Contacts, start: Start) -> None:
+        if not self._reports_health:  # two writers would take each other's temporary file
+            self._reports_health = True
+            start(report_health(state, partial(self._health_so_far, contacts)), "health")
+
     def health(self) -> Health | None:
-        """Return this peer's health, None before it has a plan and an index."""
-        return None if self._rounds is None else self._health(self._rounds)
+        """Return this peer's health, None before it has a plan, an index and its data."""
+        return None if self._agreement is None else self._health_so_far(self._agreement.contacts)
+
+    def _health_so_far(self, contacts: Contacts) -> Health:
+        if self._rounds is not None:
+            return self._health(self._rounds)
+        return Health(
+            index=contacts.own.record.index,
+            known=contacts.present(),
+            left_out=[],
+            status=Status(),
+            row=None,
+            traffic=self._counters.snapshot(),
+        )
 
     def _health(self, rounds: GossipRounds | Coordinated) -> Health:
         row = self._row
@@ -296,6 +409,7 @@ class Peer:
         state: StateDirectory,
         credentials: Credentials | None,
         *,
+        met: Sequence[Update],
         formerly: str | None,
         schema: Schema | None,
     ) -> Swarm:
@@ -314,7 +428,7 @@ class Peer:
             settings=plan.network,
             bootstrap=self._settings.bootstrap,
             peers=self._settings.peer,
-            remembered=state.remembered(),
+            remembered=[*state.remembered(), *(update.record for update in met)],
             formerly=formerly,
             schema=schema,
             credentials=credentials,
@@ -362,26 +476,16 @@ class Peer:
         self, swarm: Swarm, rounds: GossipRounds | Coordinated, state: StateDirectory
     ) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
-        try:
-            async with asyncio.TaskGroup() as group:
-                background = [
-                    group.create_task(swarm.run(), name="swarm"),
-                    group.create_task(
-                        report_health(state, lambda: self._health(rounds)), name="health"
-                    ),
-                    group.create_task(_remember(state, swarm), name="remember"),
-                ]
-                try:
-                    return await rounds.run()
-                finally:
-                    # Tell the others while the sockets are still there, but not for long.
-                    with suppress(TimeoutError, PanmeshError):
-                        async with asyncio.timeout(2):
-                            await swarm.leave()
-                    for task in background:
-                        task.cancel()
-        except BaseExceptionGroup as failures:
-            raise first_failure(failures) from None
+        async with _background() as start:
+            start(swarm.run(), "swarm")
+            start(_remember(state, swarm), "remember")
+            try:
+                return await rounds.run()
+            finally:
+                # Tell the others while the sockets are still there, but not for long.
+                with suppress(TimeoutError, PanmeshError):
+                    async with asyncio.timeout(2):
+                        await swarm.leave()
 
     def _advertised(self) -> str | None:
         """Return the address that others dial; `auto` takes the interface that faces the others."""
@@ -481,7 +585,7 @@ class Peer:
         return remembered, index
 
     def _learner(
-        self, plan: Plan, index: int, budget: Budget | None
+        self, plan: Plan, index: int, budget: Budget | None, dataset: Dataset | None
     ) -> tuple[Learner, ModelCard | None]:
         """Return the learner and, unless it is a person's own, how to build its model again."""
         if self._make_learner is not None:
@@ -496,8 +600,8 @@ class Peer:
         from peer.learning.build import prepare
 
         settings = self._settings
-        # A person's own model may use anything of torch's.
-        lean = not self._traces and settings.model is None
+        # A person's own model or task may use anything of torch's.
+        lean = not self._traces and settings.model is None and plan.task.kind != "custom"
         with torch_without_tracing() if lean else nullcontext():
             return prepare(
                 plan,
@@ -507,6 +611,8 @@ class Peer:
                 model=settings.model,
                 device=settings.device,
                 threads=settings.threads,
+                task=settings.task,
+                dataset=dataset,
                 budget=budget,
             )
 
@@ -516,6 +622,8 @@ class Peer:
 
     async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
         """Answer one request. Raises RefusedError."""
+        if self._agreement is not None and (answer := self._agreement.handle(request)):
+            return answer
         if self._rounds is None or self._journal is None:
             raise RefusedError(Reason.NOT_YET, "starting")
         if isinstance(request, Observe):
@@ -526,6 +634,19 @@ class Peer:
             told = Observed(index=self._rounds.index, size=len(lines), left_out=left_out)
             return told, [lines] if lines else []
         return await self._rounds.handle(request)
+
+
+@asynccontextmanager
+async def _background() -> AsyncIterator[Start]:
+    """Yield a function that starts a named task. The tasks end with the block, or end it."""
+    tasks: list[asyncio.Task[None]] = []
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield lambda work, name: tasks.append(group.create_task(work, name=name))
+            for task in tasks:
+                task.cancel()
+    except BaseExceptionGroup as failures:
+        raise first_failure(failures) from None
 
 
 def _check_learner(

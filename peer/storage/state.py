@@ -18,6 +18,7 @@ import logging
 import secrets
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Self
@@ -31,7 +32,8 @@ from peer.files.atomic import Part, hold_directory, remove_unfinished, write_ato
 from peer.files.checksummed import Checksummed
 from peer.files.tensor_file import raw, tensor_file
 from peer.learning.budget import Spent
-from peer.learning.learner import LocalState, Vector
+from peer.learning.datasets.sides import Sides
+from peer.learning.learner import LocalState, ModelCard, Vector
 from peer.learning.schema import Schema
 from peer.network.membership import STRIDE
 from peer.network.messages import Index, PeerId, PeerRecord, Round
@@ -52,6 +54,9 @@ GENERATIONS = 2
 RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another --state"
 MODEL_CARD = "model.json"
 """How to build the model again without its data: a `peer.learning.learner.ModelCard`."""
+CARD_COPY = "model-copy.json"
+"""The card again, with a checksum: the peer's data alone do not give its scale back."""
+SIDES = "split.safetensors"
 
 
 class Identity(Checksummed):
@@ -114,6 +119,10 @@ class _Ledger(Checksummed):
     """What was spent of the epsilon of this peer's samples."""
 
     spent: tuple[Spent, ...]
+
+
+class _CardCopy(Checksummed):
+    card: ModelCard
 
 
 class StateDirectory:
@@ -240,6 +249,51 @@ class StateDirectory:
                 ) from None
             return []
 
+    def keep_card(self, card: ModelCard) -> None:
+        """Write the model's card, and a copy of one that holds a scale."""
+        path = self.path / CARD_COPY
+        try:
+            if card.encoding is None and card.statistics is None:
+                path.unlink(missing_ok=True)
+            else:
+                _CardCopy(card=card).write(path)
+        except OSError as error:
+            raise StateError(f"cannot write {path}: {error.strerror}") from None
+        self.write_json(MODEL_CARD, _CARD.dump_python(card, mode="json"))
+
+    def card(self) -> ModelCard | None:
+        """Return the last of `keep_card`; None where neither file is whole."""
+        try:
+            return _CardCopy.load(self.path / CARD_COPY).card
+        except FileNotFoundError:
+            pass
+        except StateError as error:
+            log.warning("%s", error)
+        try:
+            return _CARD.validate_json((self.path / MODEL_CARD).read_bytes())
+        except (OSError, ValidationError):
+            return None
+
+    def keep_sides(self, sides: Sides) -> None:
+        """Write which rows are for training and which for testing."""
+        tensors = sides._asdict()
+        self._write(SIDES, tensor_file(tensors, {"sha256": _checksum("", tensors)}))
+
+    def sides(self) -> Sides | None:
+        """Return the last of `keep_sides`; None without it, or when it is damaged."""
+        path = self.path / SIDES
+        if not path.exists():
+            return None
+        with (
+            suppress(OSError, SafetensorError, TypeError, ValueError),
+            safe_open(path, framework="numpy") as file,
+        ):
+            tensors = {name: file.get_tensor(name) for name in Sides._fields}
+            if file.metadata() == {"sha256": _checksum("", tensors)}:
+                return Sides(**tensors)
+        log.warning("%s is damaged; if the data have changed, rows may change sides", path)
+        return None
+
     def remember(self, records: Sequence[PeerRecord]) -> None:
         """Write the peers to look for after a restart."""
         self._write(PEERS, _RECORDS.dump_json(list(records)))
@@ -259,6 +313,7 @@ class StateDirectory:
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
 
 
+_CARD = TypeAdapter(ModelCard)
 _RECORDS = TypeAdapter(list[PeerRecord])
 
 

@@ -42,6 +42,7 @@ from peer.plan import Plan
 if TYPE_CHECKING:
     import numpy as np
 
+    from peer.network.agreement.contacts import Contacts
     from peer.network.swarm import Swarm
 
 log = logging.getLogger(__name__)
@@ -215,6 +216,9 @@ class Discovery:
         self._plan_heard = asyncio.Event()
         self._claims: IndexElection | None = None
         self._swarm: Swarm | None = None
+        self._contacts: Contacts | None = None
+        self._early: dict[str, bytes] = {}
+        """Presences that came before there was a swarm, by peer id."""
         self._handlers: dict[str, Callable[[str, bytes], None]] = {
             "plan": self._hear_plan,
             "claims": self._hear_claim,
@@ -307,10 +311,20 @@ class Discovery:
         log.info("this peer has index %d", claims.held)
         return claims.held
 
+    def meet(self, contacts: Contacts) -> None:
+        """Be present without a model until `join`, and tell the contacts who else is."""
+        self._contacts = contacts
+        self._broker.follow(self._topics.of("peers"))
+        self._say_presence()
+
     def join(self, swarm: Swarm) -> None:
         """Be present from now on, and tell the swarm who else is."""
         self._swarm = swarm
-        self._broker.follow(self._topics.of("peers"))
+        if self._contacts is None:
+            self._broker.follow(self._topics.of("peers"))
+        while self._early:
+            peer, message = self._early.popitem()
+            self._hear(self._topics.of("peers", peer), message)
         self._say_presence()
 
     def report(self, plan: Plan, row: MetricRow) -> None:
@@ -332,7 +346,7 @@ class Discovery:
             await asyncio.sleep(RENEW)
             if self._claims is not None:
                 self._say_claim()
-            if self._swarm is not None:
+            if self._swarm or self._contacts:
                 self._say_presence()
 
     def _say_claim(self) -> None:
@@ -350,11 +364,10 @@ class Discovery:
         self._broker.hold(topic, self._seal(SignedPurpose.CLAIM, register))
 
     def _say_presence(self) -> None:
-        assert self._swarm is not None
+        source = self._swarm or self._contacts
+        assert source is not None
         assert self._plan is not None
-        presence = Presence(
-            plan=self._plan.digest, update=self._swarm.own, time=time.time(), ttl=TTL
-        )
+        presence = Presence(plan=self._plan.digest, update=source.own, time=time.time(), ttl=TTL)
         topic = self._topics.of("peers", self._key.peer)
         self._broker.hold(topic, self._seal(SignedPurpose.PRESENCE, presence))
 
@@ -362,9 +375,9 @@ class Discovery:
         """Clear what is no longer so: after an orderly disconnection the last will is not used."""
         for task in self._running[1:]:
             task.cancel()
-        if self._swarm is not None:
+        if source := self._swarm or self._contacts:
             self._broker.hold(self._topics.of("peers", self._key.peer), b"")
-            if self._swarm.own.status.done:
+            if source.own.status.done:
                 # It never comes back, and its index is free for whoever runs the plan again.
                 self._broker.hold(self._topics.of("claims", self._key.peer), b"")
         with suppress(TimeoutError):
@@ -426,9 +439,9 @@ class Discovery:
         self._claims.hear(peer, Claim(said.index, said.held), stamp, now)
 
     def _hear_presence(self, peer: str, message: bytes) -> None:
-        assert self._swarm is not None
         if not message:
-            if (index := self._swarm.index_of(peer)) is not None:
+            self._early.pop(peer, None)
+            if self._swarm and (index := self._swarm.index_of(peer)) is not None:
                 self._swarm.doubt(index)
             return
         said = self._open(peer, message, SignedPurpose.PRESENCE, Presence)
@@ -437,7 +450,14 @@ class Discovery:
         age = time.time() - said.time
         if not -MAX_SKEW <= age <= said.ttl + MAX_SKEW:
             raise ProtocolError(f"said {age:.0f} s ago by its writer's clock")
-        if peer != self._key.peer:
+        if self._swarm is None:
+            assert self._contacts is not None
+            self._contacts.hear(said.update.record)
+            if peer in self._early or len(self._early) < self._contacts.limit:
+                self._early[peer] = message
+        elif not said.update.record.first_round:
+            return  # it has no model yet, and asks for the encoding itself
+        elif peer != self._key.peer:
             self._swarm.introduce(said.update)
         elif said.update.record.control != self._swarm.own.record.control:
             # Whoever says it holds this peer's key.
