@@ -15,6 +15,7 @@ restarted peer simply starts again.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -66,6 +67,7 @@ class Agreement:
         self._summaries: dict[str, Summary | None] = {}
         """The leader's downloads by digest; None for an invalid one."""
         self._merged: dict[int, str] = {}
+        self._attempts = itertools.count()
         self._present: set[int] = set()
         self._started = self._last_arrival = time.monotonic()
 
@@ -138,16 +140,17 @@ class Agreement:
         return (Pong(updates=()), ()) if is_greeting(request) else None
 
     async def _step(self, check: Check) -> None:
-        stages = {contact.stage: contact for contact in reversed(self.contacts.all())}
-        if (member := stages.get(Stage.FIXED)) is not None:
+        contacts = self.contacts.all()
+        if fixed := [c for c in contacts if c.stage is Stage.FIXED]:
+            member = fixed[next(self._attempts) % len(fixed)]  # one of them may never deliver
             if (encoding := await self._encoding_of(member)) is not None:
                 self.fix(encoding)
                 log.info("got the federation's encoding from %s", _name(member))
-        elif (member := stages.get(Stage.AS_BEFORE)) is not None:
+        elif earlier := [c for c in contacts if c.stage is Stage.AS_BEFORE]:
             self.fix(None)
             log.warning(
                 "%s runs without a shared encoding, as earlier releases do; so does this peer",
-                _name(member),
+                _name(earlier[0]),
             )
         elif (leader := self.contacts.leader()) is not None:
             await self._follow(leader, check)

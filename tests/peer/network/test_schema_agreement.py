@@ -1,5 +1,7 @@
 """Peers whose inputs or classes mean something else are refused in one line that names both sides,
-before the first round, wherever they meet."""
+before the first round, wherever they meet.
+
+The tables here are dealt, so each peer encodes its table by itself and agrees on nothing."""
 
 from __future__ import annotations
 
@@ -68,7 +70,11 @@ async def test_who_means_something_else_is_refused_at_a_bootstrap_node(
         first, second = (
             Peer(
                 PeerSettings(
-                    bootstrap=[node.address], state=tmp_path / name, data=data, listen="127.0.0.1:0"
+                    bootstrap=[node.address],
+                    state=tmp_path / name,
+                    data=data,
+                    dealt=True,
+                    listen="127.0.0.1:0",
                 )
             )
             for name, data in (
@@ -105,6 +111,7 @@ async def test_who_means_something_else_is_refused_by_the_peer_that_it_was_given
                 peer=[f"127.0.0.1:{port}"] if index else [],
                 state=tmp_path / str(index),
                 data=table(tmp_path / f"{index}.csv", names),
+                dealt=True,
                 listen="127.0.0.1:0" if index else f"127.0.0.1:{port}",
                 bootstrap=[],
             ),
@@ -136,6 +143,7 @@ async def test_who_means_something_else_is_refused_where_they_meet_at_a_broker(
                     index=index,
                     state=tmp_path / str(index),
                     data=table(tmp_path / f"{index}.csv", names),
+                    dealt=True,
                     listen="127.0.0.1:0",
                 ),
                 plan=plan(),
