@@ -71,9 +71,10 @@ class LearnedModel:
     def scores(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the task's scores of inputs as in `predict`: probabilities [m, classes], or values
         [m] in the label's unit. Raises UserError."""
-        return self._scores_of(model_inputs(inputs, self.card))
+        return self.scores_of(model_inputs(inputs, self.card))
 
-    def _scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+    def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the `scores` of inputs [m, *shape] as the model takes them."""
         outputs = cast(Any, self._learner).outputs(self.checkpoint.exported, inputs)
         encoding = self.card.encoding
         with user_code_errors("the task's scores failed"):
@@ -87,7 +88,7 @@ class LearnedModel:
     def records(self, inputs: npt.NDArray[Any]) -> Iterator[list[str]]:
         """Yield a header, then row number, prediction and probabilities (a custom task's scores)
         of each input [m, *shape] as the model takes it."""
-        card, scores = self.card, self._scores_of(inputs)
+        card, scores = self.card, self.scores_of(inputs)
         predicted, names = self.classes_of(inputs), card.schema.class_names
 
         def headings(word: str, width: int, known: Sequence[str]) -> list[str]:

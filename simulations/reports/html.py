@@ -59,6 +59,7 @@ class Page:
     files: Sequence[tuple[str, str]]
     collection: bool = False
     partners: Sequence[PartnerTable] = ()
+    by_site: Sheet | None = None
 
 
 def write_page(page: Page, path: Path) -> Path:

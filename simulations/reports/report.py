@@ -89,7 +89,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     plan, rows, topology = read_plan(run), read_metrics(run), read_topology(run)
     if not rows:
         raise UserError(f"no round was finished in {run}")
-    files, pictures = _save(run, pictures_of_run(run, plan, rows, topology))
+    files, pictures = save_pictures(run, pictures_of_run(run, plan, rows, topology))
     if animate and any(row.bag for row in topology):
         gif = animate_bags(plan, *shown(plan, rows, topology), run / PLOTS / "bags.gif")
         caption = "The bags over the rounds, as in the pictures of the rounds."
@@ -128,7 +128,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
 
 def _report_collection(path: Path) -> list[Path]:
     collection = read_collection(path)
-    files, pictures = _save(path, pictures_of_collection(collection))
+    files, pictures = save_pictures(path, pictures_of_collection(collection))
     sheet = study_sheet(collection)
     notes = []
     if collection.unfinished:
@@ -175,7 +175,7 @@ def _report_collection(path: Path) -> list[Path]:
     ]
 
 
-def _save(path: Path, drawn: Iterator[Drawn]) -> tuple[list[Path], list[Picture]]:
+def save_pictures(path: Path, drawn: Iterator[Drawn]) -> tuple[list[Path], list[Picture]]:
     """Write pictures, and return all files and what a page shows of them."""
     files: list[Path] = []
     pictures = []

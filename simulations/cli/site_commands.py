@@ -1,0 +1,74 @@
+"""The command that runs a peer for each site of the user's tables."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from peer.cli import table_options as table
+from simulations.cli.options import Modules, Overrides, Overwrite, Seeds, app, import_methods
+
+
+@app.command()
+def sites(
+    files: Annotated[
+        list[Path], typer.Argument(help="Tables; each is a site, unless --site is given.")
+    ],
+    *,
+    label: table.Label,
+    out: Annotated[Path, typer.Option(help="Directory of report, plan and predictions.")],
+    site: Annotated[
+        str | None, typer.Option(help="Column that names the site of a row.", metavar="COLUMN")
+    ] = None,
+    omit: table.Omit = None,
+    keep: table.Keep = None,
+    categorical: table.Categorical = None,
+    task: table.TableTask = None,
+    positive: table.Positive = None,
+    metric: Annotated[
+        str | None,
+        typer.Option(help="Headline: accuracy, balanced_accuracy, auc, f1, rmse, mae or r2."),
+    ] = None,
+    split_column: table.SplitColumn = None,
+    split_by_time: table.SplitByTime = None,
+    test: table.TestShare = None,
+    methods: Annotated[
+        str, typer.Option(help="Methods, separated by commas; the plan gets the first.")
+    ] = "panm-loss,panm-grad,cfl,fedavg",
+    seeds: Seeds = "0",
+    rounds: Annotated[int | None, typer.Option(help="Rounds; 30 if not given.")] = None,
+    overrides: Overrides = None,
+    modules: Modules = None,
+    overwrite: Overwrite = False,
+    separator: table.Separator = None,
+    decimal: table.Decimal = None,
+    dates: table.Dates = None,
+    encoding: table.TextEncoding = None,
+    header: table.Header = None,
+    sheet: table.Sheet = None,
+) -> None:
+    """Run one peer per site of your tables, and compare with training alone and with pooling."""
+    from peer.learning.tables.table import Dialect
+    from simulations.experiments.compare import parse_seeds, parse_single
+    from simulations.experiments.sites.experiment import check_out, run_sites
+    from simulations.experiments.sites.planning import plan_sites
+    from simulations.running.study import check_methods
+
+    import_methods(modules)
+    names = [name.strip() for name in methods.split(",") if name.strip()]
+    check_methods(names)
+    numbers = list(dict.fromkeys(parse_seeds(seeds)))
+    changes = {"seed": numbers[0], "rounds": rounds, "task.metric": metric}
+    changes |= dict(map(parse_single, overrides or []))
+    check_out(out, overwrite=overwrite)
+    roles = table.roles_of(
+        label, task, group=site, omit=omit, keep=keep, categorical=categorical, positive=positive,
+        split_column=split_column, split_by_time=split_by_time, test=test,
+    )  # fmt: skip
+    dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
+    spec = table.table_spec(files, dialect, roles)
+    with table.in_terms_of_flags() as notes:
+        planned = plan_sites(spec, roles, task, names, changes)
+        run_sites(spec, planned, names, numbers, out, modules=modules or (), notes=notes)

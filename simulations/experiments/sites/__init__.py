@@ -1,0 +1,1 @@
+"""`simulate sites`: one peer per site of the user's tables, beside what sites reach alone."""

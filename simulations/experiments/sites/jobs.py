@@ -1,0 +1,154 @@
+"""Runs the methods and the baselines of one seed, a job on each core."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from joblib import Parallel, cpu_count, delayed, parallel_config
+from safetensors.numpy import load_file
+
+from peer.learning.build import prepare, provide
+from peer.learning.datasets.dataset import Array, Dataset
+from peer.learning.datasets.loading import data_key
+from peer.learning.local_import import import_module
+from peer.learning.training.tasks import task_for
+from peer.methods import ALONE
+from peer.plan import Plan
+from peer.storage.export import LearnedModel
+from peer.storage.run_directory import MODELS
+from peer.storage.state import Checkpoint
+from simulations.experiments.sites import baselines
+from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
+from simulations.running.study import CELLS
+
+BEST, POOLED = "best-alone", "pooled-boosting"
+OWN_MODELS = {
+    baselines.NETWORK: ALONE, baselines.LINEAR: "local-linear", baselines.TREES: "local-trees",
+}  # fmt: skip
+"""The name, among the methods, of each kind of model that a site trains alone."""
+_EVALUATIONS = 10
+_PARTS = 4
+"""Jobs among which the sites' own models are shared."""
+_MOST_WORKERS = 8
+"""Each holds torch and a copy of the data."""
+
+
+@dataclass
+class Trial:
+    """One seed: its plan and data, and then the `scores` of all test rows by method, and the kind
+    of each site's best own model. With `exports`, every site's model is written by name."""
+
+    plan: Plan
+    dataset: Dataset
+    compute: ComputeOptions
+    out: Path
+    modules: Sequence[str] = ()
+    exports: bool = False
+    scores: dict[str, Array] = field(default_factory=dict)
+    chosen: list[str] = field(default_factory=list)
+
+    def plan_of(self, method: str) -> Plan:
+        """Return the plan of a method."""
+        return changed(self.plan, {"method": method})
+
+    def folder(self, method: str) -> Path:
+        """Return the run directory of a method."""
+        return self.out / CELLS / f"{method}-{self.plan_of(method).digest[:12]}"
+
+    def asked_of(self, index: int) -> Array:
+        """Return the test rows that a peer predicts: its own, and those of sites without a peer."""
+        group = np.asarray(self.dataset.test_group)
+        return np.flatnonzero((group == index) | (group >= self.plan.n))
+
+    def joined(self, parts: Sequence[Array]) -> Array:
+        """Return the scores of all test rows, of each peer's scores of `asked_of`."""
+        total = np.zeros((len(self.dataset.test_y), *parts[0].shape[1:]))
+        for index, part in enumerate(parts):
+            total[self.asked_of(index)] += part
+        total[np.asarray(self.dataset.test_group) >= self.plan.n] /= self.plan.n
+        return total
+
+
+def run_trial(trial: Trial, methods: Sequence[str], done: Callable[[str, int], None]) -> None:
+    """Fill a trial's results. `done` is told each finished job and the number of all jobs.
+
+    A custom task has no baselines from scikit-learn. Raises UserError.
+    """
+    n = trial.plan.n
+    jobs: dict[str, Callable[[], Any]] = {name: partial(_method, trial, name) for name in methods}
+    parts = {}
+    if trial.compute.task is None:
+        shares = np.array_split(np.arange(n), min(n, _PARTS))
+        parts = {f"own models, part {at}": own.tolist() for at, own in enumerate(shares, 1)}
+        jobs |= {name: partial(_alone, trial, indices) for name, indices in parts.items()}
+        jobs[POOLED] = partial(baselines.pooled, trial.plan, trial.dataset)
+    found = {}
+    with parallel_config("loky", inner_max_num_threads=1, max_nbytes=None):
+        workers = min(cpu_count(), len(jobs), _MOST_WORKERS)
+        parallel = Parallel(workers, return_as="generator_unordered", batch_size=1)
+        for name, result in parallel(delayed(_work)(*job, trial.modules) for job in jobs.items()):
+            found[name] = result
+            done(name, len(jobs))
+    by_peer = {name: found[name] for name in methods}
+    if own := [site for name in parts for site in found[name]]:
+        for kind in (baselines.LINEAR, baselines.TREES):
+            by_peer[OWN_MODELS[kind]] = [scores[kind] for scores, _ in own]
+        trial.chosen = [kind for _, kind in own]
+        by_peer[BEST] = [by_peer[OWN_MODELS[kind]][i] for i, kind in enumerate(trial.chosen)]
+    trial.scores = {name: trial.joined(scores) for name, scores in by_peer.items()}
+    if POOLED in found:
+        trial.scores[POOLED] = found[POOLED]
+
+
+def _work(name: str, job: Callable[[], Any], modules: Sequence[str]) -> tuple[str, Any]:
+    for module in modules:
+        import_module(module, "--import")
+    # The command has given all warnings about plan and data already.
+    logging.disable(logging.WARNING)
+    try:
+        return name, job()
+    finally:
+        logging.disable(logging.NOTSET)
+
+
+def _method(trial: Trial, method: str) -> list[Array]:
+    """Run a method as live peers would, bit by bit; return each peer's scores."""
+    plan, dataset, compute = trial.plan_of(method), trial.dataset, trial.compute
+    task, folder = task_for(plan, compute.task), trial.folder(method)
+    provide(data_key(str(compute.data), plan, task.targets), dataset)
+    with PopulationMaker(compute) as maker:
+        every = max(1, plan.rounds // _EVALUATIONS)
+        run_population(plan, folder, maker=maker, evaluate_every=every, models=True)
+    learner, card = prepare(plan, 0, dealt=True, dataset=dataset, task=compute.task)
+    scores = []
+    for index, name in enumerate(_file_names(plan)):
+        vector = learner.manifest.flatten(
+            load_file(folder / MODELS / f"peer-{index:03}.safetensors")
+        )
+        last = Checkpoint(plan.digest, index, plan.rounds, vector, vector, {}, {})
+        model = LearnedModel(learner, card, last)
+        scores.append(model.scores_of(dataset.test_x[trial.asked_of(index)]))
+        if trial.exports:
+            (trial.out / MODELS / method).mkdir(parents=True, exist_ok=True)
+            model.export(trial.out / MODELS / method / f"{name}.safetensors", "safetensors")
+    return scores
+
+
+def _file_names(plan: Plan) -> list[str]:
+    """Return a harmless name of a file for each site."""
+    names = [re.sub(r"[^\w.-]|^[.-]", "_", plan.name_of(i))[:50] for i in range(plan.n)]
+    if len({name.casefold() for name in names}) == plan.n:
+        return names
+    return [f"{index}-{name}" for index, name in enumerate(names)]
+
+
+def _alone(trial: Trial, indices: Sequence[int]) -> list[tuple[dict[str, Array], str]]:
+    plan, data = trial.plan_of(ALONE), trial.dataset
+    return [baselines.alone(plan, data, i, data.test_x[trial.asked_of(i)]) for i in indices]

@@ -1,0 +1,124 @@
+"""Makes a plan for the sites in some tables. No test row enters a choice."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from peer.catalog import OWN
+from peer.data_plan import TablePlan
+from peer.errors import UserError
+from peer.learning.datasets.advice import IMBALANCED
+from peer.learning.datasets.classes import one_class
+from peer.learning.datasets.loading import read_data
+from peer.learning.datasets.tabular.inference import infer_task
+from peer.learning.datasets.tabular.labels import Classes
+from peer.learning.datasets.tabular.sites import Site
+from peer.learning.datasets.tabular.table_data import TableData
+from peer.learning.schema import printable, shown
+from peer.learning.training.tasks import task_for
+from peer.logs import warn_once
+from peer.methods import ALONE, traits_of
+from peer.plan import Plan
+from peer.task_check import task_kind
+from simulations.running.run import changed
+
+ROUNDS = 30
+BATCH = 32
+STEPS = range(12, 101)
+"""[choice] Every site takes as many steps in a round as the median site needs for an epoch."""
+TRAINING = {"optimiser": "adamw", "batch": BATCH, "lr": 0.01, "lr_decay": 0.9, "weight_decay": 0.1}
+MOST_CLASSES = 1000
+
+
+class Planned(NamedTuple):
+    """A plan, its task as --task names it, and why it is that task."""
+
+    plan: Plan
+    task: str
+    reason: str
+
+
+def read_sites(spec: str, plan: Plan, task: str) -> TableData:
+    """Return the sites of a spec, split by the plan's seed. Raises UserError."""
+    data = read_data(spec, plan, task_for(plan, task).targets, dealt=True)
+    assert isinstance(data, TableData)
+    return data
+
+
+def plan_sites(
+    spec: str,
+    roles: TablePlan,
+    task: str | None,
+    methods: Sequence[str],
+    changes: Mapping[str, Any],
+) -> Planned:
+    """Return the plan of the first method that exchanges models. The user's `changes` of dotted
+    keys come last. Raises UserError."""
+    task, reason = (task, "as given") if task else infer_task(spec, roles)
+    plan = Plan.model_validate(
+        {
+            "name": "sites", "n": 2, "rounds": ROUNDS, "data": OWN, "table": roles,
+            "method": next((name for name in methods if name != ALONE), ALONE),
+            "task": {"kind": task_kind(task)}, "partition": {"kind": "sites"}, "training": TRAINING,
+        }
+    )  # fmt: skip
+    early = ("seed", "class_names", "table.")
+    plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(early)})
+    data = read_sites(spec, plan, task)
+    peers = [site for site in data.sites if len(site.train)]
+    if len(peers) < 2:
+        raise UserError(
+            f"there is one site only: {printable(peers[0].name)}",
+            "give a file for each site, or name the column of the sites: --site COLUMN",
+        )
+    if not any(len(site.test) for site in peers):
+        raise UserError("no site has both training and test rows", "split the rows of every site")
+    if others := [site.name for site in data.sites[len(peers) :]]:
+        warn_once(
+            f"no training row, so no peer and no score: {shown(others)}; the mean of all sites' "
+            "models predicts these rows"
+        )
+    steps = round(median(len(site.train) for site in peers) / BATCH)
+    keys: dict[str, Any] = {
+        "n": len(peers),
+        "partition.names": [site.name for site in peers],
+        # At most half of the others, so that there is something to choose.
+        "matching.k": min(plan.matching.k, max(1, (len(peers) - 1) // 2)),
+    }
+    if "training.epochs" not in changes:
+        keys["training.steps"] = min(max(steps, STEPS[0]), STEPS[-1])
+    if any(traits_of(name).several_models for name in methods):
+        keys["central.clusters"] = 2
+    if data.targets == "classes":
+        keys |= _class_keys(data.sites, plan)
+    return Planned(changed(changed(plan, keys), changes), task, reason)
+
+
+def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
+    """Return the names of the classes, and a headline metric that rare classes cannot fool."""
+    rows: Counter[str] = Counter()
+    trained: Counter[str] = Counter()
+    for site in sites:
+        for counter, part in ((trained, site.train), (rows, site.train), (rows, site.test)):
+            places, counts = np.unique(site.labels.values[part], return_counts=True)
+            counter.update({site.labels.names[at]: n for at, n in zip(places, counts, strict=True)})
+    classes = Classes.of(sorted(rows), plan.table.positive, plan)
+    if classes.size < 2:
+        raise UserError(one_class("the label").message, "name another column with --label")
+    if classes.size > MOST_CLASSES:
+        raise UserError(
+            f"the label has {classes.size:,} classes, over {MOST_CLASSES:,}",
+            "name another column with --label, or give --task regression",
+        )
+    if not classes.positive and (single := [name for name, count in rows.items() if count == 1]):
+        warn_once(f"classes of a single row, which may be mistakes: {shown(single)}")
+    keys: dict[str, Any] = {"class_names": classes.names}
+    shares = np.bincount(classes.numbers(list(trained)) + 1, list(trained.values()))
+    if plan.task.kind == "classification" and shares.max() >= IMBALANCED * shares.sum():
+        keys["task.metric"] = "auc" if classes.size == 2 else "balanced_accuracy"
+    return keys

@@ -1,0 +1,139 @@
+"""Scores by method and site, as tables, and the prediction of every test row."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from statistics import fmean, stdev
+from typing import Literal
+
+import numpy as np
+
+from peer.headline import headline_named, headline_of
+from peer.learning.datasets.tabular.sites import Site
+from peer.learning.datasets.tabular.table_data import TableData
+from peer.learning.schema import printable
+from peer.learning.training.tasks import Metrics, task_for, unscaled
+from peer.methods import ALONE
+from peer.storage.export import prediction_cells
+from simulations.experiments.sites.jobs import BEST, POOLED, Trial
+from simulations.reports.latex import Column, Sheet, Value
+from simulations.running.study import final_scores
+
+
+class Results:
+    """What the seeds come to. `metrics[method][seed][site]` are a site's metrics by name."""
+
+    def __init__(self, first: Trial, methods: Sequence[str]) -> None:
+        self.first, self.methods = first, methods
+        self.headline = headline_of(first.plan)
+        self.metrics: dict[str, dict[int, list[Metrics]]] = {}
+        self.chosen: dict[int, list[str]] = {}
+        self.predictions: list[tuple[object, ...]] = [
+            ("method", "seed", "site", "row", "prediction")
+        ]
+        groups = (first.dataset.train_group, first.dataset.test_group)
+        self._sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
+
+    def add(self, trial: Trial, data: TableData) -> None:
+        """Take in a finished trial of the sites of `data`."""
+        plan, dataset = trial.plan, trial.dataset
+        task, y = task_for(plan, trial.compute.task), unscaled(dataset.test_y, dataset.target)
+        tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
+        places = [(site.name, row) for site in data.sites for row in _file_rows(site)]
+        self.chosen[plan.seed] = trial.chosen
+        for method, scores in trial.scores.items():
+            found = [dict(task.metrics(y[own], scores[own])) if len(own) else {} for own in tests]
+            if method in self.methods:  # only the rows have the loss, and metrics of one's own
+                for index, score in final_scores(trial.folder(method), self.headline).items():
+                    found[index].setdefault(self.headline.name, score)
+            self.metrics.setdefault(method, {})[plan.seed] = found
+            cells = prediction_cells(task.predict(scores), dataset.class_names)
+            self.predictions += [
+                (method, plan.seed, *place, " ".join(own))
+                for place, own in zip(places, cells, strict=True)
+            ]
+
+    @property
+    def _names(self) -> list[str]:
+        """The metrics, the headline first."""
+        sites = self.metrics[ALONE][self.first.plan.seed]
+        return list(dict.fromkeys([self.headline.name, *(name for own in sites for name in own)]))
+
+    def by_method(self) -> Sheet:
+        """Return a line for each method: means over sites, with their deviation over seeds."""
+        columns, headline = [], self.headline
+        for name in self._names:
+            own = headline if name == headline.name else headline_named(name)
+            values = [
+                _value(_value(site.get(name) for site in sites).mean for sites in seeds.values())
+                for seeds in self.metrics.values()
+            ]
+            best: Literal["most", "least"] = "most" if own.maximise else "least"
+            columns.append(Column(own.heading, values, own.number, best))
+        rival = BEST if BEST in self.metrics else ALONE
+        base = [value.mean for value in self._of_sites(rival)]
+        wins = []
+        for method in self.metrics:
+            pairs = zip((value.mean for value in self._of_sites(method)), base, strict=True)
+            gains = [headline.sign * (a - b) for a, b in pairs if a is not None and b is not None]
+            wins.append(Value(None if method == rival else sum(gain > 0 for gain in gains)))
+        scored = sum(value is not None for value in base)
+        columns.append(Column(f"beats {rival} at", wins, lambda count: f"{count:.0f} of {scored}"))
+        caption = "Means over the sites, each on its own test rows."
+        if len(self.chosen) > 1:
+            caption += f" ± is the deviation over {len(self.chosen)} seeds."
+        if rival == BEST:
+            caption += (
+                f" {ALONE} is the network alone. {BEST} is each site's best local model, chosen on "
+                f"its training rows. {POOLED} needs all rows in one place."
+            )
+        contests = [None if method == POOLED else 0 for method in self.metrics]
+        return Sheet(caption, {"method": list(self.metrics)}, columns, contests)
+
+    def by_site(self, methods: Iterable[str]) -> Sheet:
+        """Return a line for each site: its size, its best own model, and the headline metric."""
+        plan, headline = self.first.plan, self.headline
+        labels = {"site": [printable(plan.name_of(index), 40) for index in range(plan.n)]}
+        if BEST in self.metrics:
+            kinds = zip(*self.chosen.values(), strict=True)
+            labels["own model"] = [Counter(own).most_common(1)[0][0] for own in kinds]
+        columns = [
+            Column(heading, [Value(size) for size in sizes[: plan.n]], "{:,.0f}".format)
+            for heading, sizes in zip(("train", "test"), self._sizes, strict=True)
+        ]
+        columns += [
+            Column(name, [Value(own.mean) for own in self._of_sites(name)], headline.number)
+            for name in methods
+            if name in self.metrics
+        ]
+        caption = f"Rows of each site, and {headline.title} on its test rows."
+        return Sheet(caption, labels, columns, [None] * plan.n)
+
+    def records(self) -> Iterator[Sequence[object]]:
+        """Yield a header, and all metrics of every method, seed and site."""
+        names = self._names
+        yield ("method", "seed", "site", "train", "test", "chosen", *names)
+        for method, seeds in self.metrics.items():
+            for seed, sites in seeds.items():
+                for i, site in enumerate(sites):
+                    chosen = self.chosen[seed][i] if method == BEST else ""
+                    sizes = (own[i] for own in self._sizes)
+                    name = self.first.plan.name_of(i)
+                    yield (method, seed, name, *sizes, chosen, *map(site.get, names))
+
+    def _of_sites(self, method: str) -> list[Value]:
+        sites = zip(*self.metrics[method].values(), strict=True)
+        return [_value(own.get(self.headline.name) for own in seeds) for seeds in sites]
+
+
+def _file_rows(site: Site) -> list[int]:
+    """Return the number of each test row among the data rows of its file."""
+    owners = getattr(site.table, "owners", None)
+    starts = 0 if owners is None else np.searchsorted(owners, owners[site.test])
+    return [int(row) for row in site.test - starts]
+
+
+def _value(values: Iterable[float | None]) -> Value:
+    known = [float(value) for value in values if value is not None and np.isfinite(value)]
+    return Value(fmean(known) if known else None, stdev(known) if len(known) > 1 else None)
