@@ -95,6 +95,15 @@ class Headline:
         """Return a score as it stands under `heading`: without the percent sign."""
         return self.format(value).removesuffix(" %")
 
+    def spread(self, mean: float | None, sd: float | None) -> str:
+        """Return a mean as a `number`, and its deviation to the same decimal: 43.03 ± 0.90."""
+        text = self.number(mean)
+        if sd is None:
+            return text
+        if self.unitless or "e" in text:
+            return f"{text} ± {self.number(sd)}"
+        return f"{text} ± {sd:,.{len(text.partition('.')[2])}f}"
+
     def text(self, value: float | None) -> str:
         """Return title and score: "accuracy 97.5 %", "RMSE 25,310"."""
         return f"{self.title} {self.format(value)}"

@@ -85,9 +85,11 @@ class Result:
             MetricRow(t=self.rounds, index=self.index, **columns_of(self.scores))
         )
 
-    def predict(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
-        """Return the prediction [m] for each input [m, *shape], scaled as the training inputs were:
-        the number of its class, or in regression a number in the label's unit."""
+    def predict(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the class number [m] of each input, or in regression a value in the label's unit.
+
+        Inputs are a data frame of raw rows, or [m, *shape], scaled as the training inputs were.
+        """
         from peer.storage.export import load_model
 
         return load_model(self.state).predict(inputs)

@@ -46,6 +46,8 @@ class Column:
     values: Sequence[Value]
     write: Callable[[float], str]
     best: Literal["most", "least"] | None = None
+    spread: Callable[[float, float | None], str] | None = None
+    """Writes a mean with its deviation, where the decimals depend on the mean."""
 
 
 @dataclass(frozen=True)
@@ -143,7 +145,7 @@ def study_sheet(collection: Collection) -> Sheet:
         Column("perplexity", [Value(own.perplexity, own.perplexity_sd) for own in lines], _one,
                "least"),
         Column(headline.heading, [Value(own.score_mean, own.score_sd) for own in lines],
-               headline.number, best),
+               headline.number, best, headline.spread),
         Column(_worst(headline), [Value(own.score_worst) for own in lines], headline.number, best),
         Column(f"peers {worse} local", [Value(own.below_local) for own in lines], "{:.3g}".format),
         Column("precision", [Value(own.precision, own.precision_sd) for own in lines], _two,
@@ -206,7 +208,12 @@ def _sites_sheet(plan: Plan, last: Sequence[MetricRow]) -> Sheet:
 
 
 def _scores(metric: Headline, groups: Sequence[Sequence[MetricRow]]) -> Column:
-    return Column(metric.heading, [_over(group, metric) for group in groups], metric.number)
+    return Column(
+        metric.heading,
+        [_over(group, metric) for group in groups],
+        metric.number,
+        spread=metric.spread,
+    )
 
 
 def _worst(headline: Headline) -> str:
@@ -242,6 +249,8 @@ def _written(column: Column) -> list[str]:
     for mean, sd in column.values:
         if mean is None or not math.isfinite(mean):
             texts.append(DASH)
+        elif column.spread is not None:
+            texts.append(column.spread(mean, sd))
         else:
             texts.append(column.write(mean) + ("" if sd is None else f" ± {column.write(sd)}"))
     return texts

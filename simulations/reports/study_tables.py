@@ -18,7 +18,7 @@ from rich.text import Text
 
 from peer.files.atomic import write_atomically
 from peer.formatting import CLUSTER_COLOURS, filled, human_bytes, ratio
-from peer.headline import Headline, common_headline
+from peer.headline import common_headline
 from simulations.reports.figures.single_run import METHOD_COLOURS, MUTED, STYLE, score_axis
 from simulations.running.study import SCORES, Line
 
@@ -50,7 +50,7 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
     figures = [
         {
             "perplexity": "-" if line.perplexity is None else f"{line.perplexity:.1f}",
-            "score": _score(line, headline),
+            "score": headline.spread(line.score_mean, line.score_sd),
             "worst": headline.number(line.score_worst),
             worse: "-" if line.below_local is None else f"{line.below_local:.3g}",
             "prec.": ratio(line.precision),
@@ -68,11 +68,6 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
     options = dict.fromkeys(f"{line.variant}: {line.options}" for line in lines if line.options)
     table.caption, table.caption_justify = "\n".join(options) or None, "left"
     return table
-
-
-def _score(line: Line, headline: Headline) -> str:
-    mean = headline.number(line.score_mean)
-    return mean if line.score_sd is None else f"{mean} ± {headline.number(line.score_sd)}"
 
 
 def write_csv(lines: Sequence[Line], path: Path) -> Path:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgpack
 import pytest
@@ -15,7 +16,9 @@ from bootstrap.view import result_lines
 from peer.cli.display import FederationView, round_line
 from peer.errors import ProtocolError
 from peer.headline import headline_of, mean_reported, score_fields
+from peer.learning.learner import UNTESTED, Scores
 from peer.metrics import MetricRow, precision, recall
+from peer.network.counters import Counters
 from peer.network.messages import (
     MAX_HEADER,
     PeerRecord,
@@ -32,6 +35,7 @@ from peer.observing.federation_log import FederationLog
 from peer.rounds.assignment import ClusterAssignment
 from peer.runtime.health import Health
 from peer.runtime.prometheus import _scores
+from peer.storage.recorder import Recorder
 from peer.storage.run_directory import read_metrics
 from peer.tracking.tracker import figures_of_round
 from peer.web import charts
@@ -166,3 +170,26 @@ def test_charts_follow_unit_and_direction_and_escape_names() -> None:
 def test_nothing_is_right_or_wrong_where_no_cluster_has_two_peers() -> None:
     assert (precision([1], 0, [0, 1, 2]), recall([1], 0, [0, 1, 2])) == (None, None)
     assert precision([1], 0, [0, 1, 1]) == 0
+
+
+def test_a_deviation_has_the_decimals_of_its_mean() -> None:
+    assert headline_of(PLAN).spread(43.031, 0.9002) == "43.03 ± 0.90"
+    assert headline_of(PLAN).spread(25_310.2, 412.3) == "25,310 ± 412"
+
+
+@pytest.mark.parametrize(
+    ("metric", "private", "told"),
+    [("accuracy", False, (0.9, None)), ("auc", False, (0.9, 0.7)), ("auc", True, (None, None))],
+)
+def test_a_status_has_the_score_unless_samples_are_private(
+    tmp_path: Path, metric: str, private: bool, told: tuple[float | None, ...]
+) -> None:
+    plan = site_plan(task={"metric": metric}, privacy={"epsilon": 3.0} if private else {})
+    recorder = Recorder(
+        plan=plan, index=0, manifest=Mock(), state=Mock(path=tmp_path), counters=Counters(),
+        budget=None, on_round=None,
+    )  # fmt: skip
+    recorder._writer.close()
+    status = recorder.status(4, Scores(0.9, 0.3, named={"auc": 0.7}))
+    assert (status.accuracy, status.score) == told
+    assert recorder.status(4, UNTESTED) == Status(published=4, finished=4, done=True)

@@ -99,7 +99,7 @@ def accuracy_figure(
     named = bool(plan.partition.names) and plan.n <= MAX_NUMBERS
     with mpl.rc_context(STYLE):
         figure, axes = single_figure(plan, text, (7.6, 4.6))
-        ends = []
+        ends: list[tuple[float, str, Any]] = []
         for cluster, peers in clusters.items():
             for index, points in peers.items():
                 colour = colour_of(index if named else cluster)
