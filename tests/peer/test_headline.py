@@ -184,7 +184,7 @@ def test_a_deviation_has_the_decimals_of_its_mean() -> None:
 def test_a_status_has_the_score_unless_samples_are_private(
     tmp_path: Path, metric: str, private: bool, told: tuple[float | None, ...]
 ) -> None:
-    plan = site_plan(task={"metric": metric}, privacy={"epsilon": 3.0} if private else {})
+    plan = site_plan(task={"metric": metric}, privacy={"enabled": private})
     recorder = Recorder(
         plan=plan, index=0, manifest=Mock(), state=Mock(path=tmp_path), counters=Counters(),
         budget=None, on_round=None,

@@ -131,7 +131,11 @@ def animate_bags(
                 0.04, 1 - 0.3 / height, f"{plan.method}, round {t}", fontsize=13, fontweight="bold"
             )
             figure.text(
-                0.04, 1 - 0.52 / height, _stage(plan, t) + told.get(t, ""), fontsize=9, color=MUTED
+                0.04,
+                1 - 0.52 / height,
+                (_stage(plan, t) + told.get(t, "")).removesuffix(" · "),
+                fontsize=9,
+                color=MUTED,
             )
             shown = io.BytesIO()
             figure.savefig(shown, format="png", dpi=96)

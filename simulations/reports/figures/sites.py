@@ -55,8 +55,9 @@ def name_axes(axes: Axes, plan: Plan, order: Sequence[int]) -> None:
 
 
 def ring(order: Sequence[int]) -> dict[int, tuple[float, float]]:
-    """Return the places of peers on the unit circle, clockwise from the left."""
-    angles = {index: math.pi * (1 - 2 * place / len(order)) for place, index in enumerate(order)}
+    """Return the places of peers on the unit circle, clockwise from the upper left."""
+    # On a level line, two sites would leave their axes no height.
+    angles = {index: math.pi * (0.75 - 2 * place / len(order)) for place, index in enumerate(order)}
     return {index: (math.cos(angle), math.sin(angle)) for index, angle in angles.items()}
 
 
