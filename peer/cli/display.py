@@ -140,7 +140,8 @@ class PeerView(_LiveView):
 
         # Nothing until then: what the peer waits for is in the log.
         line = round_line(*self._latest) if self._latest else ""
-        return Text(line, no_wrap=True, overflow="ellipsis")
+        # A last line with balanced accuracy is long, and must show all of it.
+        return Text(line, no_wrap=BALANCED_ACCURACY.title not in line, overflow="ellipsis")
 
 
 class FederationView(_LiveView):
@@ -204,11 +205,14 @@ class FederationView(_LiveView):
         )
         rows = [self._cells(index) for index in range(self._plan.n)]
         keys = filled(rows, ("site", "cluster", "balanced", "precision"))
+        if "balanced" in keys:
+            table.padding = (0, 0, 0, 0)  # to fit 80 columns
         for key in keys:
             table.add_column(
                 self._headline.title if key == "score" else key,
                 total.get(key, ""),
                 justify="left" if key in ("site", "cluster", "state") else "right",
+                overflow="fold" if key == "site" else "ellipsis",
             )
         for row in rows:
             table.add_row(*(row[key] for key in keys))

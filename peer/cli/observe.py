@@ -150,6 +150,7 @@ def _print_status(log: FederationLog, told: dict[str, Any]) -> None:
         table.add_column(
             log.headline.title if key == "score" else key,
             justify="left" if key in ("site", "state", "what is wrong") else "right",
+            overflow="fold" if key == "site" else "ellipsis",
         )
     for row in rows:
         table.add_row(*(row[key] for key in keys))

@@ -8,12 +8,12 @@ from unittest.mock import Mock
 
 import msgpack
 import pytest
-from rich.console import Console
+from rich.console import Console, Group
 
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.results import RESULTS, Results
 from bootstrap.view import result_lines
-from peer.cli.display import FederationView, round_line
+from peer.cli.display import FederationView, PeerView, round_line
 from peer.errors import ProtocolError
 from peer.headline import headline_of, mean_reported, score_fields
 from peer.learning.learner import UNTESTED, Scores
@@ -184,7 +184,7 @@ def test_a_deviation_has_the_decimals_of_its_mean() -> None:
 def test_a_status_has_the_score_unless_samples_are_private(
     tmp_path: Path, metric: str, private: bool, told: tuple[float | None, ...]
 ) -> None:
-    plan = site_plan(task={"metric": metric}, privacy={"enabled": private})
+    plan = site_plan(task={"metric": metric}, privacy={"noise": 1.0} if private else {})
     recorder = Recorder(
         plan=plan, index=0, manifest=Mock(), state=Mock(path=tmp_path), counters=Counters(),
         budget=None, on_round=None,
@@ -193,3 +193,18 @@ def test_a_status_has_the_score_unless_samples_are_private(
     status = recorder.status(4, Scores(0.9, 0.3, named={"auc": 0.7}))
     assert (status.accuracy, status.score) == told
     assert recorder.status(4, UNTESTED) == Status(published=4, finished=4, done=True)
+
+
+def test_balanced_accuracy_is_not_cut_off_in_80_columns() -> None:
+    plan, console = site_plan(task={}, partition={}), Console(width=80)
+    row = MetricRow(
+        t=4, index=0, cluster=0, precision=1, accuracy=0.98, metrics={"balanced_accuracy": 0.51}
+    )
+    table, line = FederationView(plan), PeerView()
+    table.update(row)
+    line.update(plan, row)
+    for view in (table, line):
+        with console.capture() as captured:
+            console.print(Group(view._render()))
+        assert "51.0" in captured.get()
+        assert "…" not in captured.get()
