@@ -7,6 +7,8 @@ import signal
 import pytest
 from hypothesis import settings
 
+from peer.logs import warn_once
+
 # How long an example takes depends on what else the machine does.
 settings.register_profile("panmesh", deadline=None)
 settings.load_profile("panmesh")
@@ -22,3 +24,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("system"):
             item.add_marker(pytest.mark.slow)
+
+
+@pytest.fixture(autouse=True)
+def _no_warning_was_given():
+    warn_once.cache_clear()

@@ -38,13 +38,14 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     known, gone = np.isin(copies, earlier), ~np.isin(earlier, copies)
     if gone.any() or not known.all():
         log.warning(
-            "the data have changed since the last start: %d samples are new, %d are gone; the "
+            "the data have changed: %d samples are new, %d are gone; the "
             "model keeps its scale%s",
             (~known).sum(), gone.sum(),
             ", and known samples their side of the split" if dataset.drawn else "",
         )  # fmt: skip
     held = np.arange(len(keys)) >= len(fresh.train)
     held &= ~np.isin(keys, stored.train)  # a new copy of a training sample is no test
+    held |= np.isin(keys, stored.test) & ~np.isin(keys, stored.train)
     held[known] = np.isin(copies[known], earlier[len(stored.train) :])
     if not dataset.drawn or held.all():
         return dataset, fresh
@@ -58,9 +59,10 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
         if (first := getattr(dataset, f"train_{name}")) is not None:
             both = np.concatenate([first, getattr(dataset, f"test_{name}")])
             parts |= {f"train_{name}": both[train], f"test_{name}": both[test]}
-    # A training sample that is gone may come back.
+    # A sample that is gone may come back.
     trained = np.concatenate([keys[train], stored.train[gone[: len(stored.train)]]])
-    return replace(dataset, **parts), Sides(trained, keys[test])
+    tested = np.concatenate([keys[test], stored.test[gone[len(stored.train) :]]])
+    return replace(dataset, **parts), Sides(trained, tested)
 
 
 def _hashes(x: Array) -> Keys:

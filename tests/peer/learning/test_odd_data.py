@@ -65,27 +65,30 @@ BYTES = np.random.default_rng(1).integers(0, 256, (ROWS, 6, 5, 3), dtype=np.uint
     "label",
     ["\u200b", "\ufeff ", "#NV", "#WERT!", "#DIV/0!", "n.a", "N/D", "...", "\u2026", "k.A."],
 )
-def test_a_label_that_says_nothing_is_refused_with_its_line(tmp_path: Path, label: str) -> None:
+def test_a_label_that_says_nothing_is_left_out_with_its_line(
+    tmp_path: Path, label: str, caplog
+) -> None:
     spec = table(tmp_path / "t.csv", "a,y", ["1,cat", "2,dog", f"3,{label}"] * 4)
-    assert "t.csv, line 4: no label" in refusal(spec)
+    assert load(spec).class_names == ("cat", "dog")
+    assert "t.csv, line 4: no label; left out 4 rows" in caplog.text
 
 
 def test_the_number_of_a_row_that_pandas_wrote_is_no_feature(tmp_path: Path) -> None:
     rows = [f"{row},{row % 7},{int(row > 15)}" for row in range(ROWS)]
     spec = table(tmp_path / "t.csv", "Unnamed: 0,b,y", rows)
-    assert "#omit=Unnamed: 0" in refusal(spec)
+    assert load(spec).features == ("b",)
     assert load(f"{spec}&omit=Unnamed: 0").features == ("b",)
 
 
 @pytest.mark.parametrize("start", [0, 1])
-def test_a_column_that_counts_the_rows_of_each_file_is_warned_of(
+def test_a_column_that_counts_the_rows_of_each_file_is_left_out(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, start: int
 ) -> None:
     for site in "pq":
         rows = [f"{row + start},{row % 7},{row * row % 2}" for row in range(ROWS)]
         table(tmp_path / f"{site}.csv", "id,b,y", rows)
-    load(f"csv:{tmp_path}/*.csv#label=y")
-    assert "the number of the row: id; #omit=COLUMN leaves a column out" in caplog.text
+    assert load(f"csv:{tmp_path}/*.csv#label=y").features == ("b",)
+    assert "left out id: an identifier" in caplog.text
 
 
 def test_a_column_that_codes_the_label_is_warned_of(
@@ -93,16 +96,16 @@ def test_a_column_that_codes_the_label_is_warned_of(
 ) -> None:
     rows = [f"{row % 7},{row % 3 + 1},{'uvw'[row % 3]}" for row in range(ROWS)]
     load(table(tmp_path / "t.csv", "a,code,y", rows))
-    assert "one number for each label in every row: code;" in caplog.text
+    assert "one value for each label in every row: code;" in caplog.text
 
 
-def test_true_among_numbers_is_refused_in_parquet_as_in_csv(tmp_path: Path) -> None:
+def test_true_among_numbers_is_1_in_parquet_as_in_csv(tmp_path: Path) -> None:
     cells = ["True", "1", "0"] * 10
     pq.write_table(pa.table({"a": cells, "y": Y}), tmp_path / "t.parquet")
     table(tmp_path / "t.csv", "a,y", [f"{a},{y}" for a, y in zip(cells, Y, strict=True)])
     for kind in ("csv", "parquet"):
-        message = refusal(f"{kind}:{tmp_path}/t.{kind}#label=y")
-        assert "true or false in column 'a', where other lines have numbers" in message
+        data = load(f"{kind}:{tmp_path}/t.{kind}#label=y")
+        assert data.train_x[:, 0].tolist() == (data.train_y < 2).tolist()
 
 
 def test_text_columns_of_every_arrow_type_are_read(tmp_path: Path) -> None:

@@ -64,8 +64,6 @@ class TableData(LocalData):
         rows = np.flatnonzero(labels.present)
         if not len(rows):
             raise UserError(f"{table.source} has no samples with a label")
-        if len(rows) == 1 and self.reading.dealt and not self._apart:
-            raise UserError(f"{table.source} has one sample only: none is left to test on")
         used = _names(table, (*roles.labels, roles.group, roles.split_column, *roles.omit))
         keep = _names(table, (*roles.keep, *roles.categorical))
         used |= table.index - keep
@@ -73,6 +71,8 @@ class TableData(LocalData):
         if not features:
             what = "label" if roles.group is None else "two"
             raise UserError(f"{table.source} has no column beside the {what}")
+        if len(rows) == 1 and self.reading.dealt and not self._apart:
+            raise UserError(f"{table.source} has one sample only: none is left to test on")
         identifiers = frozenset(c.name for c in features if is_identifier(c)) - keep
         if len(identifiers) == len(features):
             identifiers = frozenset()

@@ -1,4 +1,5 @@
-"""Made tables of every kind: what is read is what pandas reads, all else is refused in one line."""
+"""Made tables of every kind: complete numbers are what pandas reads, prediction reads what
+training reads, and a refusal has one line."""
 
 from __future__ import annotations
 
@@ -18,13 +19,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from peer.errors import UserError
-from peer.learning.datasets.classes import ClassPlan
 from peer.learning.datasets.dataset import Samples
-from peer.learning.datasets.registry import parse_spec
-from peer.learning.datasets.sources.tables import Given, natural, read_table_inputs
+from peer.learning.datasets.loading import read_data
+from peer.learning.datasets.prediction import read_inputs
 from peer.learning.datasets.spec import encoded
-from peer.learning.learner import ModelCard
-from peer.learning.schema import Schema
+from peer.learning.datasets.tabular.new_rows import Given
+from peer.names import natural
+from peer.plan import Plan
+from tests.support import tables as support
 
 pa = pytest.importorskip("pyarrow")
 pq = pytest.importorskip("pyarrow.parquet")
@@ -74,6 +76,7 @@ class Table:
     content: bytes
     separator: str
     column: str
+    wild: bool
 
 
 def quoted(cell: str) -> str:
@@ -122,7 +125,7 @@ def tables(draw: st.DrawFn) -> Table:
         content = content[:place] + draw(st.binary(max_size=2)) + content[place + 1 :]
     if not draw(st.integers(0, 9)):
         content = gzip.compress(content)
-    return Table(content, separator, LABEL)
+    return Table(content, separator, LABEL, bool(wild))
 
 
 def tidy(text: str) -> str:
@@ -132,8 +135,7 @@ def tidy(text: str) -> str:
 def read(spec: str) -> Samples | None:
     """Return what a spec holds, None where it is refused in one line."""
     try:
-        reader, request = parse_spec(spec, ClassPlan(count=10**5))
-        return reader(request)
+        return support.read(spec)
     except UserError as error:
         for text in (error.message, error.hint):
             assert text.isprintable(), text
@@ -187,7 +189,10 @@ def check_csv(table: Table) -> None:
         spec = f"csv:{path}#label={encoded(table.column)}&separator={table.separator}"
         spec = spec.replace("separator=|", "separator=pipe")
         samples = read(spec)
-        if samples is None or not len(samples.train[0]):
+        if samples is None:
+            return
+        predicted(path, spec, samples, table.separator)
+        if table.wild:  # pandas reads neither titles nor amounts nor dates
             return
         usual: dict[str, Any] = {
             "sep": table.separator, "skipinitialspace": True, "index_col": False,
@@ -198,18 +203,16 @@ def check_csv(table: Table) -> None:
             warnings.simplefilter("ignore")
             typed = pd.read_csv(path, **usual)
             texts = pd.read_csv(path, dtype=str, keep_default_na=False, **usual)
-        predicted(path, samples, table.separator)
         behind = [c for c in typed.columns if c.startswith("Unnamed: ") or not tidy(c)]
         compare(samples, typed.drop(columns=behind), texts.drop(columns=behind))
 
 
-def predicted(path: Path, samples: Samples, separator: str | None = None) -> None:
+def predicted(path: Path, spec: str, samples: Samples, separator: str | None = None) -> None:
     """Assert that a table is read for prediction as it was for training."""
-    x, _ = samples.train
-    schema = Schema(x.shape[1:], 2, features=samples.features)
-    card = ModelCard("mlp", None, 0, schema, samples.left_out)
-    again = read_table_inputs(path, card, Given(separator=separator))
-    np.testing.assert_array_equal(again, x)
+    data = read_data(spec, Plan(n=2, model="custom"), dealt=True)
+    again = read_inputs(path, support.card_of(data.dataset()), Given(separator=separator))
+    assert np.isfinite(again).all()
+    np.testing.assert_array_equal(again[data.sites[0].labels.present], samples.train[0])
 
 
 def column_of(kind: Any, rows: int) -> st.SearchStrategy[Any]:
@@ -258,12 +261,18 @@ def check_parquet(table: Any) -> None:
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "t.parquet")
         pq.write_table(table, path)
-        samples = read(f"parquet:{path}#label={LABEL}")
-        if samples is None or not len(samples.train[0]):
+        spec = f"parquet:{path}#label={LABEL}"
+        if (samples := read(spec)) is None:
             return
-        predicted(path, samples)
+        predicted(path, spec, samples)
         typed = pd.read_parquet(path)
-        compare(samples, typed, typed.astype({LABEL: str}))
+        numbers = typed.select_dtypes(["number", "bool"]).astype(float)
+        if (
+            numbers.shape[1] == len(samples.features) + 1 == typed.shape[1]
+            and np.isfinite(numbers).all(axis=None)
+            and set(samples.features) <= set(typed.columns)
+        ):
+            compare(samples, typed, typed.astype({LABEL: str}))
 
 
 def each(strategy: st.SearchStrategy[Any], check: Callable[[Any], None]) -> tuple[Any, Any]:

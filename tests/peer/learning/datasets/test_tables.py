@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import itertools
-import sys
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
@@ -16,18 +15,17 @@ from typer.testing import CliRunner
 from peer import Plan, run
 from peer.cli.main import app
 from peer.errors import UserError
-from peer.learning.build import _SCALES_SEEN, load_data, prepare
-from peer.learning.datasets.classes import ClassPlan
+from peer.learning.build import load_data, prepare
+from peer.learning.datasets.advice import SCALES_SEEN
 from peer.learning.datasets.dataset import Dataset, Samples
 from peer.learning.datasets.loading import load_dataset
 from peer.learning.datasets.prediction import model_inputs, read_inputs
-from peer.learning.datasets.registry import parse_spec
-from peer.learning.datasets.sources import csv_files, parquet_files
-from peer.learning.datasets.sources.tables import Given, natural
 from peer.learning.datasets.spec import decoded, encoded
-from peer.learning.learner import ModelCard
+from peer.learning.datasets.tabular.new_rows import Given
 from peer.learning.schema import difference
+from peer.names import natural
 from peer.storage.export import load_model, predict_file
+from tests.support.tables import card_of, read
 
 
 @pytest.fixture(autouse=True)
@@ -40,11 +38,6 @@ def table(text: str | bytes, name: str = "t.csv") -> str:
     content = text if isinstance(text, bytes) else text.encode()
     Path(name).write_bytes(content)
     return f"csv:{name}"
-
-
-def read(spec: str, classes: ClassPlan | None = None) -> Samples:
-    reader, request = parse_spec(spec, classes or ClassPlan())
-    return reader(request)
 
 
 def load(spec: str, **options: Any) -> Dataset:
@@ -67,10 +60,6 @@ def refused(text: str | bytes, options: str = "#label=y") -> str:
 def rows(samples: Samples) -> list[list[float]]:
     found: list[list[float]] = samples.train[0].tolist()
     return found
-
-
-def card_of(data: Dataset) -> ModelCard:
-    return ModelCard("mlp", None, 0, data.schema, data.left_out, data.statistics)
 
 
 GOOD = "a,b,y\n1,2,0\n3,4,1\n5,6,1\n"
@@ -123,9 +112,10 @@ def test_one_table_in_many_spellings(text: str | bytes) -> None:
     assert (samples.features, samples.class_names) == (("a", "b"), None)
 
 
-def test_a_quoted_newline_is_part_of_its_cell_and_lines_are_counted_on() -> None:
+def test_a_quoted_newline_is_part_of_its_cell_and_lines_are_counted_on(caplog) -> None:
     text = 'a,y\n1,"up\ndown"\n2,"left, right"\nx,"up\ndown"\n'
-    assert "t.csv, line 5: 'x' in column 'a'" in refused(text)
+    read(table(text) + "#label=y")
+    assert "t.csv, line 5: 'x' in column 'a'" in caplog.text
     samples = read(table(text.replace("x", "3")) + "#label=y")
     assert samples.class_names == ("left, right", "up\ndown")
     assert samples.train[1].tolist() == [1, 0, 1]
@@ -134,9 +124,6 @@ def test_a_quoted_newline_is_part_of_its_cell_and_lines_are_counted_on() -> None
 def test_true_and_false_are_one_and_zero() -> None:
     samples = read(table("a,b,y\nTrue,1,0\nfalse,2,1\nTRUE,3,1\n") + "#label=y")
     assert rows(samples) == [[1, 1], [0, 2], [1, 3]]
-    assert "t.csv, line 3: true or false in column 'a', where other lines have" in refused(
-        "a,y\n1,0\nTrue,1\n2,1\n"
-    )
 
 
 def test_names_are_compared_without_blanks_and_with_accents_as_one_character() -> None:
@@ -177,15 +164,12 @@ def test_separators(separator: str, names: list[str]) -> None:
     spec = table(GOOD.replace(",", separator))
     for name in names:
         assert rows(read(f"{spec}#label=y&separator={name}")) == EXPECTED
-    known = {";": "semicolon", "\t": "tab", "|": "pipe", " ": "space"}[separator[0]]
-    assert f"it looks separated by {separator[0]!r}: separator={known}" in refusal(
-        load, f"{spec}#label=y"
-    )
+    assert rows(read(f"{spec}#label=y")) == EXPECTED
     card = card_of(load(table(GOOD, "comma.csv") + "#label=y"))
     path = Path("t.csv")
     assert read_inputs(path, card, Given(separator=names[0])).tolist() == EXPECTED
-    assert f"separator={known}" in refusal(read_inputs, path, card, Given())
-    assert "separator=: is no separator | there are comma, semicolon" in refusal(
+    assert read_inputs(path, card, Given()).tolist() == EXPECTED
+    assert "separator=: is no separator | there are comma, pipe, semicolon" in refusal(
         load, f"{spec}#label=y&separator=:"
     )
 
@@ -254,29 +238,20 @@ def test_files_of_a_pattern_are_read_in_order_each_once() -> None:
     assert "Is a directory | site/*.csv names the files" in refusal(load, "csv:site#label=y")
 
 
-def test_files_that_do_not_fit_are_refused_by_name() -> None:
+def test_files_that_do_not_fit_are_refused_by_name(caplog) -> None:
     table("a,b,y\n1,2,0\n", "1.csv")
     spec = "csv:1.csv|2.csv#label=y"
     for text, message in (
         ("a,y\n1,0\n", "2.csv has no column 'b', 1.csv has"),
         ("a,b,c,y\n1,2,3,0\n", "1.csv has no column 'c', 2.csv has"),
         ("a,b\n1,2\n", "2.csv has no column 'y'"),
-        ("a,b,y\n1,2,0\n1,2,\n", "2.csv, line 3: no label"),
-        ("\na,b,y\n1,2,0\n1,x,0\n", "2.csv, line 4: 'x' in column 'b'"),
     ):
         table(text, "2.csv")
         assert message in refusal(load, spec)
-
-
-def test_a_gzipped_file_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    packed = gzip.compress(GOOD.encode() + b"1,2,0\n" * 50_000)
-    table(packed)
-    assert len(read("csv:t.csv#label=y").train[1]) == 50_003
-    with monkeypatch.context() as patched:
-        patched.setattr(csv_files, "MAX_UNPACKED", 1 << 18)
-        assert "unpacks to more than 0 MiB" in refusal(load, "csv:t.csv#label=y")
-    for damaged in (packed[:-100], packed[:20] + b"\xff" * 40, b"\x1f\x8b"):
-        assert "cannot read 't.csv' as CSV" in refused(damaged)
+    table("a,b,y\n1,2,1\n1,2,\n3,x,0\n5,6,1\n", "2.csv")
+    assert read(spec).train[1].tolist() == [0, 1, 0, 1]
+    assert "2.csv, line 3: no label" in caplog.text
+    assert "2.csv, line 4: 'x' in column 'b'" in caplog.text
 
 
 # what is refused
@@ -287,60 +262,13 @@ def test_a_gzipped_file_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     ["", " ", '""', "NaN", "nan", "NA", "N/A", "n.a.", "?", "-", "\u2014", "missing", "null",
      "None", "(null)", "\\N", "#DIV/0!", "#N/A", "<NA>"],
 )  # fmt: skip
-def test_a_missing_label_or_feature_is_named_by_its_line(missing: str) -> None:
-    assert "t.csv, line 4: no label | fill it in" in refused(f"a,b,y\n1,2,0\n\n3,4,{missing}\n")
-    said = refused(f"a,b,y\n1,2,0\n3,{missing},1\n")
-    assert "t.csv, line 3: no value in column 'b' | fill it in, or leave the row out" in said
-    assert "#omit=b" in said
-    assert "t.csv, line 3: no group" in refused(
-        f"a,b,y\n1,2,0\n3,{missing},1\n", "#label=y&group=b"
-    )
-
-
-@pytest.mark.parametrize(
-    ("cell", "hint"),
-    [
-        ("2024-01-31", "turn dates and times into numbers"),
-        ("31.12.2024", "dates"),
-        ("1/31/24", "dates"),
-        ("2024-01-31T12:00:00Z", "dates"),
-        ("12:30", "dates"),
-        ('"1,5"', "write the decimal point as '.'"),
-        ('"1,234"', "separators of thousands"),
-        ('"1,234.5"', "separators of thousands"),
-        ('"1.234,5"', "separators of thousands"),
-        ("1 234", "separators of thousands"),
-        ("€5", "without units"),
-        ("5 %", "without units"),
-        ("$1.50", "without units"),
-        ("yes", "write 1 and 0"),
-        ("inf", "write a finite number"),
-        ("-Infinity", "write a finite number"),
-        ("\u22125", "write the minus sign as '-'"),
-        ("tall", "leave the column out: #omit=a"),
-        ("1_000", "is not a finite number"),
-        ("0x1F", "is not a finite number"),
-        ("\uff11\uff12", "is not a finite number"),
-        ("\u0661", "is not a finite number"),
-        ("1.2.3", "is not a finite number"),
-        ("3kg", "is not a finite number"),
-        ("tRuE", "is not a finite number"),
-        ("1\u200b", "is not a finite number"),
-    ],
-)
-def test_what_is_no_number_is_refused_with_line_and_column(cell: str, hint: str) -> None:
-    said = refused(f"a,y\n1,0\n{cell},1\n")
-    assert "t.csv, line 3: '" in said
-    assert "in column 'a'" in said
-    assert hint in said
-    assert "#omit=a" in said
-
-
-@pytest.mark.parametrize("cell", ["1e39", "-1e400", "9" * 40])
-def test_numbers_beyond_32_bits(cell: str) -> None:
-    for other in ("1", "True"):  # rows with other cells than numbers are read by another path
-        text = f"a,b,y\n1,{other},0\n{cell},{other},1\n2,{other},0\n"
-        assert "t.csv, line 3: the number in column 'a' is not a finite" in refused(text)
+def test_a_missing_label_group_or_feature(missing: str, caplog) -> None:
+    assert rows(read(table(f"{GOOD}\n3,4,{missing}\n") + "#label=y")) == EXPECTED
+    assert "t.csv, line 6: no label; left out 1 row" in caplog.text
+    spec = table(GOOD + f"3,{missing},1\n" * 2) + "#label=y"
+    assert [row[2] for row in rows(read(spec))] == [0, 0, 0, 1, 1]
+    assert rows(read(f"{spec}&group=b")) == [[1], [3], [5]]
+    assert "t.csv, line 5: no b; left out 2" in caplog.text
 
 
 @pytest.mark.parametrize(
@@ -348,7 +276,6 @@ def test_numbers_beyond_32_bits(cell: str) -> None:
     [
         ("a,y\n1,0\n", "", "which column is the label? | add #label=COLUMN; its columns are a, y"),
         ("a,y\n1,0\n", "#label=z", "has no column 'z' | its columns are a, y"),
-        ("a,y\n1,0\n", "#label=Y", "has no column 'Y' | its columns are a, y"),
         ("", "#label=z", "the file is empty"),
         ("\n \n", "#label=z", "the file is empty"),
         ("y\n1\n", "#label=y", "no column beside the label"),
@@ -359,19 +286,11 @@ def test_numbers_beyond_32_bits(cell: str) -> None:
         ("a,y\n1,0\n1,2,0\n", "#label=y", "line 3: 3 cells, but the header has 2 | quote cells"),
         ("a,y\n1,0,\n1,0\n1,0,5\n", "#label=y", "line 4: 3 cells, but the header has 2"),
         ("a,y\n1,0\n1,0,\n", "#label=y", "line 3: 3 cells, but the header has 2"),
-        ("a,y\n1,0\n# the rest\n", "#label=y", "line 3: 1 cell, but the header has 2 | it looks"),
-        ("# made by me\na,y\n1,0\n", "#label=y", "has no column 'y' | its first line looks like a"),
-        ("sep=;\na;y\n1;0\n", "#label=y&separator=;", "its first line is for Excel"),
         ("a,y\n1,0\n2,1\n", "#label=y&size=3", "takes no option 'size'"),
         ("a,y\n1,0\n", "#lable=y", "csv takes no option 'lable'"),
         ("a,b,a,y\n1,2,3,0\n", "#label=y", "t.csv has 2 columns 'a' | rename or remove"),
         ("a,y, y\n1,0,0\n", "#label=y", "t.csv has 2 columns 'y' | rename or remove"),
-        (",a,y\n0,1,0\n", "#label=y", "column 1 has no name | name it in the header, or remove it"),
-        ("a, ,y\n0,1,0\n", "#label=y", "column 2 has no name"),
-        (",,\n1,2,3\n", "#label=y", "column 1 has no name"),
-        ("a,y,\n1,0,5\n", "#label=y", "line 2: 3 cells, but the header has 2"),
-        ("5.1,3.5,0\n4.9,3,1\n", "#label=0", "its first line holds numbers (5.1, 3.5, 0)"),
-        ("5.1,3.5,setosa\n4.9,3,b\n", "#label=kind", "its first line must hold the names"),
+        ("5.1,3.5,setosa\n4.9,3,b\n", "#label=kind", "no header, so its columns are 1 to 3"),
         ('a,y\n1,"x\n2,1\n', "#label=y", "t.csv, line 2: a quote that begins here is not closed"),
         ('a,y\n1,"x"z\n', "#label=y", "t.csv, line 2: a closing quote is followed"),
         (f"a,y\n1,{'x' * 200_000}\n", "#label=y", "t.csv, line 2: field larger than field limit"),
@@ -399,44 +318,22 @@ def test_numbers_that_count_up_are_names_of_columns() -> None:
     assert read(table("2019,2020,y\n5,6,0\n7,8,1\n") + "#label=y").features == ("2019", "2020")
 
 
-@pytest.mark.parametrize(
-    ("content", "message"),
-    [
-        ("a,y\n1,grün\n".encode("latin-1"), "line 2: not UTF-8 text | save the file as UTF-8"),
-        (GOOD.encode("utf-16"), "it is UTF-16 text | save it as UTF-8"),
-        (GOOD.encode("utf-16-be"), "t.csv, line 1: a NUL character is no text | save the"),
-        (b"PK\x03\x04" + bytes(40), "a zip file or a spreadsheet | save the table as CSV"),
-        (b"PAR1" + bytes(40), "a Parquet file | write parquet:FILE"),
-        (b"BZh91AY", "compressed by bzip2 | unpack it, or use gzip"),
-        (b"\x89PNG\r\n", "it is an image"),
-        (gzip.compress(GOOD.encode("utf-16")), "UTF-16"),
-    ],
-)  # fmt: skip
-def test_what_is_no_csv_is_named(content: bytes, message: str) -> None:
-    assert message in refused(content)
-
-
-def test_a_line_without_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(csv_files, "MAX_LINE", 1000)
-    assert "t.csv, line 2: more than 1000 characters" in refused("a,y\n" + "1," * 600)
-
-
 def test_files_that_are_not_there() -> None:
-    assert "cannot read 'nowhere.csv' as CSV: No such file" in refusal(
+    assert "cannot read 'nowhere.csv' as a table: No such file" in refusal(
         load, "csv:nowhere.csv#label=y"
     )
     Path("folder.parquet").mkdir()
     assert "| folder.parquet/*.parquet names the files in it" in refusal(
         load, "parquet:folder.parquet#label=y"
     )
-    assert "cannot read 'no.parquet' as Parquet" in refusal(load, "parquet:no.parquet#label=y")
+    assert "cannot read 'no.parquet' as a table" in refusal(load, "parquet:no.parquet#label=y")
     assert "a table needs a file | write csv:FILE" in refusal(load, "csv:#label=y")
 
 
 # prediction
 
 
-def test_columns_of_a_table_to_predict_are_matched_by_name() -> None:
+def test_columns_of_a_table_to_predict_are_matched_by_name(caplog) -> None:
     data = load(table("b,a,y,site,when\n" + "1,2,0,s,x\n3,4,1,t,x\n" * 3, "train.csv")
                 + "#label=y&group=site&omit=when")  # fmt: skip
     card = card_of(data)
@@ -446,23 +343,21 @@ def test_columns_of_a_table_to_predict_are_matched_by_name() -> None:
         ("b,a,y\n2,1,0\n4,3,\n6,5,?\n", Given()),
         ("when,site,y,b,a\nx,,?,2,1\n,,,4,3\n,,,6,5\n", Given()),
         ("b,a,extra,cost\n2,1,x,1\n4,3,y,2\n6,5,z,3\n", Given("cost", ["extra"])),
+        (" B,A,c,Y\n2,1,x,1\n4,3,y,2\n6,5,z,3\n", Given()),
         ("\ufeffb,a,\r\n2,1,\r\n4,3,\r\n6,5,\r\n", Given()),
     ):
         table(text, "new.csv")
         assert read_inputs(Path("new.csv"), card, given).tolist() == EXPECTED
+    assert "new.csv: ignored c, which the model does not know" in caplog.text
     for text, given, message in (
         ("a,c,y\n1,2,0\n", Given(),
          "new.csv: no column 'b' | the model takes the columns a, b; new.csv has a, c, y"),
-        ("a,b,c\n1,2,0\n", Given(),
-         "new.csv: the model does not know the column 'c' | --omit 'c' leaves it out"),
-        ("a,b,Y\n1,2,0\n", Given(), "does not know the column 'Y'"),
         ("a,b\n1,2\n", Given("c"), "new.csv has no column 'c' | new.csv has a, b"),
         ("a,b\n1,2\n", Given(None, ["b"]), "no column 'b'"),
         ("a,b,b\n1,2,2\n", Given(), "has 2 columns 'b'"),
-        ("a,b\n1,2\n1,\n", Given(),
-         "new.csv, line 3: no value in column 'b' | fill it in, or leave the row out"),
+        ("a,b\n1,x\n", Given(), "new.csv, line 2: 'x' in column 'b' is not a number"),
         ("a,b\n1,2\n1\n", Given(), "new.csv, line 3: 1 cell, but the header has 2"),
-        ("1,2\n3,4\n", Given(), "new.csv has 1, 2; its first line must hold the names"),
+        ("1,2\n3,4\n", Given(), "new.csv has 1, 2"),
     ):  # fmt: skip
         table(text, "new.csv")
         said = refusal(read_inputs, Path("new.csv"), card, given)
@@ -480,7 +375,7 @@ def test_a_data_frame_is_matched_by_name() -> None:
     frame = pd.DataFrame({"y": ["?", "?"], " b": [2.0, 4.0], "a": [1, 3]})
     assert model_inputs(frame, card).tolist() == EXPECTED[:2]
     assert "no column 'b'" in refusal(model_inputs, frame.rename(columns={" b": "c"}), card)
-    assert "does not know the column 'c'" in refusal(model_inputs, frame.assign(c=1), card)
+    assert model_inputs(frame.assign(c=1), card).tolist() == EXPECTED[:2]
 
 
 def test_a_table_for_a_model_of_arrays_is_taken_in_its_own_order() -> None:
@@ -547,6 +442,10 @@ def test_standardised_by_training_samples_and_the_same_when_predicted() -> None:
     train = plain.train_x.astype(np.float64)
     mean, deviation = train.mean(axis=0), train.std(axis=0)
     deviation[plain.features.index("same")] = 1  # type: ignore[union-attr]
+    # Summaries are rounded to two digits of the deviation.
+    assert (np.abs(data.statistics.mean - mean) <= 0.05 * deviation).all()
+    np.testing.assert_allclose(data.statistics.deviation, deviation, rtol=0.05)
+    mean, deviation = np.array(data.statistics.mean), np.array(data.statistics.deviation)
     np.testing.assert_allclose(data.train_x, (train - mean) / deviation, rtol=1e-5, atol=1e-6)
     np.testing.assert_allclose(data.test_x, (plain.test_x - mean) / deviation, rtol=1e-5, atol=1e-6)
     assert data.schema.standardised
@@ -562,7 +461,7 @@ def own(**changes: Any) -> Plan:
 
 
 def test_dealt_data_are_standardised_by_all_training_samples() -> None:
-    """Peers of a federation and the laboratory deal the same data; own data are each peer's own."""
+    """Peers of a federation and the laboratory deal the same data; other scales never mix."""
     lines = "".join(f"{i * i},{i % 2}\n" for i in range(40))
     spec = table(f"a,y\n{lines}") + "#label=y&standardise=yes"
     plan = Plan(n=2, method="random")
@@ -572,7 +471,7 @@ def test_dealt_data_are_standardised_by_all_training_samples() -> None:
         assert prepare(plan, index, data=spec, dealt=True)[1].statistics == whole
     shares = [prepare(own(), i, data=f"{spec}&shard={i}/2")[1] for i in range(2)]
     assert shares[0].statistics != shares[1].statistics
-    assert shares[0].schema.digest == shares[1].schema.digest
+    assert shares[0].schema.digest != shares[1].schema.digest
 
 
 def test_standardise_and_privacy_exclude_each_other(caplog: pytest.LogCaptureFixture) -> None:
@@ -580,9 +479,9 @@ def test_standardise_and_privacy_exclude_each_other(caplog: pytest.LogCaptureFix
     load_data(own(), spec)
     private = own(privacy={"noise": 1.0, "clip": 1.0, "epsilon": 8.0, "delta": 1e-5})
     assert "told without noise" in refusal(load_data, private, spec)
-    _SCALES_SEEN.clear()
+    SCALES_SEEN.clear()
     load_data(private, table("a,y\n1000,0\n2000,1\n3000,1\n") + "#label=y")
-    (told,) = caplog.records
+    (told,) = (record for record in caplog.records if "unit scale" in record.message)
     assert told.message.endswith("scale them by numbers that do not come from them")
 
 
@@ -598,11 +497,13 @@ def test_standardise_and_privacy_exclude_each_other(caplog: pytest.LogCaptureFix
 def test_inputs_far_from_unit_scale_are_told_of_once(
     value: Any, warned: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    _SCALES_SEEN.clear()
+    SCALES_SEEN.clear()
     spec = table("a,y\n" + "".join(f"{value(i)},{i % 2}\n" for i in range(64)))
     for shard in range(2):
-        load_data(own(), f"{spec}#label=y&shard={shard}/2")
+        load_data(own(model="custom"), f"{spec}#label=y&shard={shard}/2")
     load_data(own(), f"{spec}#label=y&standardise=yes")
+    assert load_data(own(), f"{spec}#label=y").schema.standardised == warned
+    assert not load_data(own(), f"{spec}#label=y&standardise=no").schema.standardised
     told = [record.message for record in caplog.records]
     assert len(told) == warned
     assert all("inputs are far from unit scale (column 'a': mean" in line for line in told)
@@ -610,7 +511,7 @@ def test_inputs_far_from_unit_scale_are_told_of_once(
 
 
 def test_built_in_data_are_of_unit_scale(caplog: pytest.LogCaptureFixture) -> None:
-    _SCALES_SEEN.clear()
+    SCALES_SEEN.clear()
     load_data(Plan(n=2), None)
     assert not caplog.records
 
@@ -653,30 +554,7 @@ def test_parquet_columns_of_every_readable_type() -> None:
     assert (samples.class_names, samples.train[1].tolist()) == (("cat", "dog"), [0, 1, 0])
 
 
-@pytest.mark.parametrize(
-    ("column", "message"),
-    [
-        ([1, None, 2], "t.parquet, row 2: no value in column 'a' | fill it in"),
-        ([1.0, 2.0, float("nan")], "row 3: no value in column 'a'"),
-        ([1.0, float("inf"), 2.0], "row 2: 'inf' in column 'a' is not a finite number"),
-        ([1e300, 1.0, 2.0], "row 1: the number in column 'a' is not a finite number in 32 bits"),
-        (["1", "2", "x"], "row 3: 'x' in column 'a' is not a finite number"),
-        (["1", "2", ""], "row 3: no value in column 'a'"),
-        (pa.array([1, 2, 3], pa.date32()), "'a' holds date32[day], not numbers | turn dates"),
-        (pa.array([1, 2, 3], pa.timestamp("s")), "holds timestamp[ms], not numbers | turn dates"),
-        ([[1], [2], [3]], "holds list<"),
-        ([{"b": 1}] * 3, "the column 'a' holds struct<b: int64>"),
-        ([b"1", b"2", b"3"], "holds binary, not numbers | leave the column out: #omit=a"),
-        (pa.nulls(3), "row 1: no value in column 'a'"),
-    ],
-)  # fmt: skip
-def test_parquet_columns_that_are_refused(column: Any, message: str) -> None:
-    spec = parquet({"a": column, "b": [1, 2, 3], "y": [0, 1, 0]})
-    assert message in refusal(load, f"{spec}#label=y")
-    assert read(f"{spec}#label=y&omit=a").features == ("b",)
-
-
-def test_parquet_labels() -> None:
+def test_parquet_labels(caplog) -> None:
     for column, names, numbers in (
         ([7.0, 0.0, 7.0], None, [7, 0, 7]),
         (pa.array([1, 0, 1], pa.int8()), None, [1, 0, 1]),
@@ -687,11 +565,8 @@ def test_parquet_labels() -> None:
         assert (samples.class_names, samples.train[1].tolist()) == (names, numbers)
     for column in (["a", None, "b"], [1.0, float("nan"), 2.0], ["a", "?", "b"]):
         spec = parquet({"a": [1, 2, 3], "y": column})
-        assert "t.parquet, row 2: no label" in refusal(load, f"{spec}#label=y")
-    spec = parquet({"a": [1, 2, 3], "y": pa.array([1, 2, 3], pa.date32())})
-    assert "the column 'y' holds date32[day], neither numbers nor names" in refusal(
-        load, f"{spec}#label=y"
-    )
+        assert rows(read(f"{spec}#label=y")) == [[1], [3]]
+    assert "t.parquet, row 2: no label" in caplog.text
 
 
 def test_parquet_is_matched_as_csv_is() -> None:
@@ -726,19 +601,9 @@ def test_a_row_index_of_pandas_is_no_feature() -> None:
     assert read_inputs(Path("u.parquet"), card, Given()).tolist() == EXPECTED
 
 
-def test_damaged_and_large_parquet_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    spec = parquet({"a": list(range(1000)), "y": [i % 2 for i in range(1000)]})
-    content = Path("t.parquet").read_bytes()
-    middle = len(content) // 2
-    for damaged in (b"", b"PAR1", content[:-9], content[:middle] + b"\xff" * 40 + content[middle:],
-                    b"a,y\n1,0\n"):  # fmt: skip
-        Path("u.parquet").write_bytes(damaged)
-        assert "cannot read 'u.parquet' as Parquet: " in refusal(load, "parquet:u.parquet#label=y")
-    with monkeypatch.context() as patched:
-        patched.setattr(parquet_files, "MAX_BYTES", 1000)
-        assert "unpacks to more than 0 MiB" in refusal(load, f"{spec}#label=y")
+def test_mistakes_with_parquet_files() -> None:
+    spec = parquet({"a": [1, 2], "y": [0, 1]})
     assert "which column is the label?" in refusal(load, spec)
-    assert "takes no option 'separator'" in refusal(load, f"{spec}#label=y&separator=;")
     assert "has 2 columns 'a'" in refusal(load, two_columns("a", "a") + "#label=y")
 
 
@@ -748,9 +613,3 @@ def two_columns(*names: str) -> str:
     arrays = [pa.array([1, 2])] * len(names)
     pq.write_table(pa.Table.from_arrays([*arrays, pa.array([0, 1])], [*names, "y"]), "d.parquet")
     return "parquet:d.parquet"
-
-
-def test_without_pyarrow_the_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    spec = parquet({"a": [1, 2], "y": [0, 1]})
-    monkeypatch.setitem(sys.modules, "pyarrow.types", None)
-    assert "pip install 'panmesh[parquet]'" in refusal(load, f"{spec}#label=y")

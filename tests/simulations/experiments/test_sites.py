@@ -1,0 +1,177 @@
+"""`simulate sites`, and what users do with its plan and its models."""
+
+import io
+import json
+import shutil
+import subprocess
+import sys
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from safetensors import safe_open
+from safetensors.numpy import load_file, save_file
+from typer.testing import CliRunner
+
+from peer import Plan, load_model
+from peer.cli.main import app as peer
+from peer.errors import UserError
+from simulations.cli.main import app as simulate
+from simulations.experiments.sites import jobs
+from simulations.running.launcher import FederationProcesses
+from tests.support.tables import clinic, clinics
+
+NAMES = {"ill": "=1+1", "well": "well,\nso far"}
+
+
+def call(app, *words):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(jobs, "_MOST_WORKERS", 1)
+        done = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def study(tmp_path_factory):
+    """A regression on two sites, one of a single row, and one without training rows."""
+    folder = tmp_path_factory.mktemp("sites")
+    frame = clinic(0, 162).assign(
+        site=["10", "<b>2"] * 80 + ["2", "new"], part=["test"] * 40 + ["train"] * 121 + ["test"]
+    )
+    frame.loc[3, "cost"] = np.nan
+    frame.to_csv(folder / "all.csv", index=False)
+    text = call(
+        simulate, "sites", folder / "all.csv", "--label", "cost", "--site", "site",
+        "--omit", "state",
+        "--split-column", "part", "--methods", "panm-loss", "--rounds", 4, "--out", folder / "out",
+    )  # fmt: skip
+    return frame, folder / "out", text
+
+
+def test_every_test_row_is_predicted_in_the_labels_unit(study):
+    frame, out, text = study
+    assert "task: regression (cost holds fractions)" in text
+    found, scores = pd.read_csv(out / "predictions.csv"), pd.read_csv(out / "scores.csv")
+    assert list(found) == ["method", "seed", "site", "row", "prediction"]
+    assert set(found.method) == {"panm-loss", jobs.BEST, jobs.POOLED, *jobs.OWN_MODELS.values()}
+    scores = scores[scores.site == "10"].set_index("method")
+    for method, own in found.groupby("method"):
+        assert sorted(own.row) == [0, 1, 2, *range(4, 40), 161]
+        assert own.site.tolist() == frame.site[own.row].tolist()
+        errors = (own.prediction - frame.cost[own.row].to_numpy())[own.site == "10"]
+        assert np.sqrt(np.square(errors).mean()) == pytest.approx(scores.rmse[method], rel=1e-4)
+        assert scores.r2[method] > 0.5
+    assert scores.chosen[jobs.BEST] == "linear"
+    assert scores.rmse[jobs.BEST] == scores.rmse["local-linear"]
+
+
+def test_plan_and_report_name_the_sites(study):
+    _, out, _ = study
+    plan, page = Plan.load(out / "plan.toml"), (out / "report.html").read_text()
+    assert (plan.partition.names, plan.knows_clusters) == (("2", "10", "<b>2"), False)
+    assert "Who learned with whom" in page
+    assert "&lt;b&gt;2" in page
+    assert "<b>2" not in page
+
+
+def test_predict_and_the_exports_agree_on_raw_rows(study, tmp_path):
+    frame, out, _ = study
+    file = out / "models" / "panm-loss" / "10.safetensors"
+    lines = np.array(call(peer, "predict", out.parent / "all.csv", "--state", file).split(), float)
+    own = pd.read_csv(out / "predictions.csv").query("method == 'panm-loss' and site == '10'")
+    np.testing.assert_allclose(lines[own.row], own.prediction, rtol=1e-5)
+    model = load_model(file)
+    np.testing.assert_allclose(model.predict(frame), lines, rtol=1e-5)
+    model.export(tmp_path / "m.pt2", "torch")
+    outputs = torch.export.load(tmp_path / "m.pt2").module()(torch.from_numpy(model.cells(frame)))
+    np.testing.assert_allclose(outputs.detach()[:, 0], lines, rtol=1e-5)
+
+
+@pytest.mark.parametrize("key", ["factory", "task"])
+def test_an_export_cannot_choose_an_import(study, tmp_path, key):
+    file = study[1] / "models" / "local" / "10.safetensors"
+    with safe_open(file, "numpy") as opened:
+        metadata = opened.metadata()
+    metadata["card"] = json.dumps(json.loads(metadata["card"]) | {key: "strangers:code"})
+    save_file(load_file(file), tmp_path / "m.safetensors", metadata)
+    with pytest.raises(UserError, match="names code of its own"):
+        load_model(tmp_path / "m.safetensors")
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("--label cost --out new", "one site only"),
+        ("--label cost --site place --out new", "no column 'place'"),
+        ("--label cost --site site --omit stat --out new", "no column 'stat'"),
+        ("--label state --site site --positive sick --out new", "no label is positive"),
+        ("--label state --site site --task regression --out new", "line 2: the label"),
+        ("--label cost --site site --metric auc --out new", "has no metric 'auc'"),
+        ("--label cost --site site --out out", "holds a finished experiment"),
+        ("--label cost --site site --out . --overwrite", "is not of simulate sites"),
+    ],
+)
+def test_mistakes_write_nothing(study, monkeypatch, flags, message):
+    monkeypatch.chdir(folder := study[1].parent)
+    before = sorted(folder.rglob("*"))
+    with pytest.raises(UserError, match=message):
+        call(simulate, "sites", "all.csv", *flags.split())
+    assert sorted(folder.rglob("*")) == before
+
+
+def test_inspect(study):
+    words = (peer, "inspect", study[1].parent / "all.csv", "--label", "State")
+    lines = {line.split("  ")[0]: line for line in call(*words).splitlines()}
+    assert "left out: an identifier" in lines["patient id"]
+    assert "23 missing (filled in, with an indicator)" in lines["blood pressure"]
+    assert "constant" in lines["floor"]
+    assert "Süd" in lines["ward"]
+    assert Plan.from_toml("n = 2\n" + call(*words, "--toml")).encoding.classes == ("ill", "well")
+    assert json.loads(call(*words, "--json"))["classes"] == ["ill", "well"]
+
+
+def test_class_names_stay_text(tmp_path):
+    file = tmp_path / "a.csv"
+    clinic(0, 40).replace(NAMES).to_csv(file, index=False)
+    shutil.copy(file, tmp_path / "b.csv")
+    flags = ("--label", "state", "--methods", "local", "--rounds", 2, "--out", tmp_path / "o")
+    call(simulate, "sites", tmp_path / "?.csv", *flags)
+    safe = {"'=1+1", NAMES["well"]}
+    assert set(pd.read_csv(tmp_path / "o" / "predictions.csv").prediction) == safe
+    words = (peer, "predict", file, "--state", tmp_path / "o/models/local/a.safetensors")
+    assert len(call(*words).splitlines()) == 40
+    call(*words, "--out", tmp_path / "p.csv")
+    bare = pd.read_csv(tmp_path / "p.csv", header=None)[0]
+    full = pd.read_csv(io.StringIO(call(*words, "--csv")))
+    assert (set(bare), bare.tolist()) == (safe, full.prediction.tolist())
+    assert ((full["probability_=1+1"] > 0.5) == (bare == "'=1+1")).all()
+    np.testing.assert_allclose(full.iloc[:, 2:].sum(axis=1), 1, rtol=1e-6)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("method", "flags"),
+    [("panm-loss", "--label state --omit cost"), ("cfl", "--label cost --split-by-time seen")],
+)
+def test_live_peers_with_keys_equal_the_laboratory(tmp_path, method, flags):
+    files, out, members = clinics(tmp_path), tmp_path / "out", str(tmp_path / "federation.toml")
+    words = ["sites", *files, *flags.split(), "--methods", method, "--rounds", "4", "--out", out]
+    subprocess.run([sys.executable, "-m", "simulations", *words], check=True)
+    call(peer, "federation", "new", members)
+    with FederationProcesses(
+        Plan.load(out / "plan.toml"),
+        tmp_path / "live",
+        peer_flags=["--federation", members],
+        bootstrap_flags=["--federation", members, "--key", str(tmp_path / "bootstrap.pem")],
+        one_peer_flags={i: ["--index", str(i), "--data", str(f)] for i, f in enumerate(files)},
+    ) as federation:
+        federation.wait(240)
+    for process, file in zip(federation.peers, files, strict=True):
+        live = load_model(process.directory)
+        simulated = load_model(
+            out / "models" / method / f"{file.stem.replace(' ', '_')}.safetensors"
+        )
+        assert live.card.encoding == simulated.card.encoding
+        np.testing.assert_array_equal(live.checkpoint.exported, simulated.checkpoint.exported)
