@@ -61,7 +61,8 @@ CASES = {
 PROGRAMS = ("unit", "standardised")
 """The cases that are exported by torch.export, too."""
 INTERRUPTED_IN = 4
-DEALT = ("plans/dealt.toml", "--data", "csv:far-pooled.csv#label=State&standardise=yes")
+DEALT = ("plans/dealt.toml", "--data", "csv:far-pooled.csv#label=State&omit=Row&standardise=yes")
+"""Without the row counter: a new run leaves identifiers out, and 5db6c07 trained on them."""
 
 _COMMON = 'rounds = 6\ndata = "own"\nnetwork.linger = 5.0\ntraining.batch = 10\n'
 _PLANS = {
