@@ -79,9 +79,9 @@ async def stop(*tasks: asyncio.Task[Any]) -> None:
     "way",
     [
         "keys",
-        pytest.param("two nodes", marks=pytest.mark.slow),
-        pytest.param("broker", marks=[pytest.mark.slow, needs_mosquitto]),
-        pytest.param("broker and keys", marks=[pytest.mark.slow, needs_mosquitto]),
+        pytest.param("two nodes", marks=pytest.mark.system),
+        pytest.param("broker", marks=[pytest.mark.system, needs_mosquitto]),
+        pytest.param("broker and keys", marks=[pytest.mark.system, needs_mosquitto]),
     ],
 )
 async def test_peers_store_the_merge_of_all_summaries(tmp_path: Path, way: str) -> None:
@@ -106,7 +106,7 @@ async def test_peers_store_the_merge_of_all_summaries(tmp_path: Path, way: str) 
     assert stored(results[0]).classes == ("kind 0", "kind 1", "kind 2", "well")
 
 
-@pytest.mark.slow
+@pytest.mark.system
 async def test_a_restarted_coordinator_serves_the_encoding_when_all_members_are_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,7 +119,7 @@ async def test_a_restarted_coordinator_serves_the_encoding_when_all_members_are_
     assert stored(late) == merged(tmp_path, plan, 1, 2)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 async def test_peers_that_restart_before_round_1_agree_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -151,7 +151,7 @@ async def test_a_waiting_peer_is_healthy_and_a_peer_with_arrays_is_refused(
         await stop(waiting)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 async def test_a_stored_model_keeps_its_scale_and_its_split(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
