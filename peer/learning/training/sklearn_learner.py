@@ -185,7 +185,7 @@ class EstimatorLearner:
 
         if self._regression:
             return np.asarray(huber(HUBER, outputs[:, 0] - y))
-        return -outputs[np.arange(len(y)), y]
+        return -np.take_along_axis(outputs, y[:, None], axis=1)[:, 0]
 
     def _shapes(self) -> dict[str, tuple[int, ...]]:
         """Return the fitted arrays' shapes; two classes need one output."""
