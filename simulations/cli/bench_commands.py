@@ -49,10 +49,17 @@ def bench(
     large_k: Annotated[
         str, typer.Option(help="With --large: k, several separated by commas.")
     ] = "1",
+    tables: Annotated[
+        bool,
+        typer.Option("--tables", help="Measure instead how CSV files are read, beside pandas."),
+    ] = False,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
 ) -> None:
     """Measure the laboratory's speed against a naive loop and the machine's own peak, and rules."""
+    if tables:
+        _bench_tables(repeats, table)
+        return
     if large is not None:
         _bench_peers(large, large_k, large_method, table)
         return
@@ -104,6 +111,20 @@ def bench(
         write_json(rules, of_rules)
     whole = end_to_end_line(run_end_to_end()) if device is ComputeDevice.CPU else ""
     print(bench_table(rows), rules_table(of_rules), whole, sep="\n\n")
+
+
+def _bench_tables(repeats: int, table: Path | None) -> None:
+    """Print time and memory of reading long and wide tables."""
+    from peer.storage.run_directory import write_json
+    from simulations.experiments.bench.table_speed import SHAPES, reading_table, run_tables
+
+    if table is not None:
+        table.touch()
+    told = partial(print, file=sys.stderr, flush=True)
+    rows = list(run_tables(SHAPES, repeats=repeats, progress=told))
+    if table is not None:
+        write_json(table, rows)
+    print(reading_table(rows))
 
 
 def _bench_ray(address: str, cores: int, table: Path | None) -> None:

@@ -30,7 +30,8 @@ def is_arff(data: bytes) -> bool:
 def read_arff(data: bytes, options: Options) -> Table:
     """Return the table of UTF-8 text; nominal attributes are text. Raises UserError."""
     source = options.source
-    names, nominal, zeros = [], [], []
+    names: list[str] = []
+    nominal, zeros = [], []
     for start, text in _lines(data):
         if text.lower().startswith("@data") and names:
             break

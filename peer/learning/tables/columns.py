@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import chain
 from math import isnan
 from typing import NamedTuple
 
@@ -112,17 +113,20 @@ class _Typing:
             count = np.count_nonzero(found.stray[column.values])
             noun = {"decimal": "number", "dates": "date", "hours": "time"}[found.option]
             self.notes.append(f"{self._first(column, found.stray)} is no {noun}; {_missing(count)}")
-        kind = "date" if found.option == "dates" else "number"
-        return Column(column.name, kind, values[column.values])
+        if found.option == "dates":
+            return Column(column.name, "date", values[column.values])
+        return Column(column.name, "number", values[column.values])
 
     def _respelled(self, column: Column, found: _Readings) -> Column:
         """Return a column of text with its numbers as Python reads them: it may be a target."""
         if found.proved == {"comma"} and self._known("decimal") == "point":
             return column
+        # A few amounts such as 5 % and 10 % are names of classes.
+        many = len(column.levels) > min(20, max(4, len(column.values) // 2))
         levels = []
         for level, value in zip(column.levels, self._values(column, found).tolist(), strict=True):
             text = clean(level)
-            if not isnan(value):
+            if not isnan(value) and (many or not text.strip("0123456789.,' eE+-\u2212")):
                 text = text.replace(",", ".")
                 if not is_numeric(text) or float(text) != value:
                     text = repr(value).removesuffix(".0")
@@ -227,9 +231,10 @@ def _readings(column: Column, *, as_text: bool) -> _Readings | None:
         read, words = _READERS[option], _WORDS[option]
         if len(probes) > 20 and all(isnan(v) for cell in set(probes) for v in read(cell)):
             continue
-        values = np.fromiter(map(read, levels), np.dtype((np.float64, (len(words),))), len(levels))
+        values = np.fromiter(chain.from_iterable(map(read, levels)), np.float64)
+        values = values.reshape(len(levels), len(words))
         valid = ~np.isnan(values)
-        good = valid.any(axis=1)
+        good = np.asarray(valid.any(axis=1))
         stray = ~good
         stray[~good] = [not is_missing(levels[code]) for code in np.flatnonzero(~good)]
         if not _few(counts[stray].sum(), counts[good].sum(), np.count_nonzero(good)):

@@ -9,8 +9,11 @@ from __future__ import annotations
 import codecs
 import csv
 import io
+import os
 import re
+from collections import deque
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -26,13 +29,16 @@ from peer.learning.tables.rows import Rows, read_rows
 from peer.learning.tables.spellings import is_value
 from peer.learning.tables.table import Table, name_key
 
-BLOCK = 1 << 22
+THREADS = min(4, os.cpu_count() or 1)
+BLOCK = 1 << 21
 """Bytes that pyarrow parses at once."""
 TAIL = 1 << 16
 """The last bytes, which may hold a footer, are never given to pyarrow."""
 WIDE = 3000
 """Columns from which the csv module is faster."""
 
+_NONE = "\x1f"
+"""The separator of a single column: no text has it."""
 _MARKS = {
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
@@ -114,7 +120,7 @@ def read_delimited(data: bytes, options: Options) -> Table:
         data = data[declared.end() - 1 :]
     word = word or _find_separator(data, options)
     options = options.found(separator=word)
-    separator = SEPARATORS[word] if word else "\x1f"
+    separator = SEPARATORS[word] if word else _NONE
     head = head_of(_Cursor(data, separator, options.source).records(), options)
     layout = find_layout(head, options, "line")
     capacity = min(count_lines(data), len(data) // max(1, sum(map(bool, layout.names)))) + 1
@@ -147,7 +153,7 @@ def _find_separator(data: bytes, options: Options) -> str | None:
     other = fits[best]
     if space.expected >= other.expected and (
         (space.values > other.values + 0.4 and space.regular >= other.regular - 0.1)
-        or (space.values > other.values and space.regular > other.regular + 0.3)
+        or (space.values >= other.values and space.regular > other.regular + 0.3)
         or (space.values > other.values and space.expected > other.expected)
     ):
         return "space"
@@ -159,12 +165,13 @@ def _fit(data: bytes, separator: str, options: Options) -> _Fit | None:
         with suppress(UserError):  # it is raised again if this separator is chosen
             yield from _Cursor(data, separator, options.source).records(MAX_LINE, strict=False)
 
-    every = [row for _, row in head_of(records(), options)]
-    rows = [row for row in every if not is_comment(row)] or every
+    rows = [row for _, row in head_of(records(), options)]
     width = usual_width(rows)
     if width < 2:
         return None
     regular = [row for row in rows if len(row) == width]
+    if separator.isspace() and all(row[0].endswith((",", ";", "|")) for row in regular):
+        return None  # blanks that pad another separator
     cells = [cell for row in regular[-10:] for cell in row[:30]]
     values = sum(map(is_value, cells)) / len(cells)
     wanted = {key for key in options.expect if not is_numeric(key)}
@@ -172,8 +179,10 @@ def _fit(data: bytes, separator: str, options: Options) -> _Fit | None:
         len(row) > 1
         and 2 * len(row) > width
         and not wanted.isdisjoint(map(name_key, row[:50] + row[-50:]))
-        for row in every[:50]
+        for row in rows[:50]
     )
+    share = len(regular) / len(rows)
+    rows = [row for row in rows if len(row) == width or not is_comment(row)]
     if not expected:
         alone = name_key(separator.join(rows[0])) in wanted
         numbers = len(rows[0]) == 1 and all(is_value(separator.join(row)) for row in rows[1:])
@@ -182,7 +191,7 @@ def _fit(data: bytes, separator: str, options: Options) -> _Fit | None:
         )
         if alone or numbers or ragged:
             return None
-    return _Fit(expected, len(regular) / len(rows), values)
+    return _Fit(expected, share, values)
 
 
 class _Cursor:
@@ -199,22 +208,13 @@ class _Cursor:
         if self.separator != " " and len(rows.names) < WIDE:
             while self.line < rows.layout.start and file.tell() < len(data):
                 rows.add(self.records(file.tell() + 1))
-            last = max(0, len(data) - TAIL)
-            while end := data.rfind(b"\n", file.tell(), min(file.tell() + BLOCK, last)) + 1:
-                self._feed_to(end, rows)
+            for start, end, table in _Blocks(data, self.separator, rows).parsed(file.tell()):
+                # A quoted line break may have taken the cursor past the start of a block.
+                if table and file.tell() == start and not rows.held and self._add(table, rows):
+                    file.seek(end)
+                else:
+                    rows.add(self.records(end))
         rows.add(self.records())
-
-    def _feed_to(self, end: int, rows: Rows, *, split: bool = True) -> None:
-        start = self.file.tell()
-        if start >= end or (not rows.held and self._add_block(start, end, rows)):
-            return
-        if not split:
-            rows.add(self.records(end))
-            return
-        # One odd line slows down only a part of its block.
-        for part in range(1, 9):
-            stop = self.data.index(b"\n", start + (end - start - 1) * part // 8) + 1
-            self._feed_to(stop, rows, split=False)
 
     def records(self, end: int | None = None, *, strict: bool = True) -> Iterator[Record]:
         """Yield the records that begin before byte `end`. Raises UserError."""
@@ -235,7 +235,7 @@ class _Cursor:
         )
 
     def _padded(self, start: int, line: int, why: str) -> list[str]:
-        """Return a record whose only fault is blanks behind closing quotes. Raises UserError."""
+        """Return a title, or a record with blanks behind closing quotes. Raises UserError."""
         if "expected after" in why:
             self.file.seek(start)
             self.line = line - 1
@@ -243,7 +243,8 @@ class _Cursor:
                 row = next(self._reader(strict=False))
                 text, sep = self.data[start : self.file.tell()].decode(), re.escape(self.separator)
                 cell = rf' *+(?:"(?:[^"]|"")*+" *+|(?!")[^{sep}\n]*+)'
-                if re.fullmatch(rf"{cell}(?:{sep}{cell})*+\n?", text):
+                title = len(row) == 1 and self.line == line and self.separator != _NONE
+                if title or re.fullmatch(rf"{cell}(?:{sep}{cell})*+\n?", text):
                     return row
             why = "a closing quote is followed by more than a separator"
         elif "end of data" in why or self.line > line:
@@ -265,14 +266,8 @@ class _Cursor:
                 line = line.replace(b"\t", b" ").strip() + b"\n"
             yield line.decode().removeprefix("\ufeff")
 
-    def _add_block(self, start: int, end: int, rows: Rows) -> bool:
-        """Add whole lines by pyarrow if each is a data row, and tell whether they were."""
-        block = memoryview(self.data)[start:end]
-        if self.data.find(b'"', start, end) >= 0 and not _well_quoted(block, self.separator):
-            return False
-        table = _parsed(block, self.separator, rows)
-        if table is None or table.num_rows != count_lines(block):
-            return False
+    def _add(self, table: Any, rows: Rows) -> bool:
+        """Add pyarrow's table of the next lines if all are data rows, and tell whether they are."""
         span = slice(rows.count, rows.count + table.num_rows)
         odd = np.ones(table.num_rows, bool)  # rows that may be empty, or the header again
         for j, values in zip(rows.plain, rows.numbers[:, span], strict=True):
@@ -300,7 +295,6 @@ class _Cursor:
         for j, (levels, codes) in texts.items():
             rows.codes[j][span] = rows.encode(j, [level.lstrip(" ") for level in levels])[codes]
         self.line += table.num_rows
-        self.file.seek(end)
         return True
 
 
@@ -312,28 +306,59 @@ def _well_quoted(block: memoryview, separator: str) -> bool:
     return len(quotes) % 2 == 0 and not beside.tobytes().translate(None, f'"\n{separator}'.encode())
 
 
-def _parsed(block: memoryview, separator: str, rows: Rows) -> Any:
-    """Return pyarrow's table of a block with columns "0", "1", ...; None if it refuses."""
-    import pyarrow as pa
-    from pyarrow import csv as arrow
+class _Blocks:
+    """Parses blocks of whole lines by pyarrow, a few ahead of the caller."""
 
-    width = rows.layout.widest
-    text = pa.dictionary(pa.int32(), pa.string())
-    types = {str(j): pa.float64() for j in rows.plain}
-    types |= {str(j): text for j in [*rows.levels, *range(len(rows.names), width)]}
-    try:
-        return arrow.read_csv(
-            pa.BufferReader(pa.py_buffer(block)),
-            arrow.ReadOptions(
-                column_names=list(map(str, range(width))), block_size=max(1 << 19, width << 13)
-            ),
-            arrow.ParseOptions(delimiter=separator),
-            arrow.ConvertOptions(
-                column_types=types,
-                include_columns=list(types),
-                null_values=_NULLS,
-                decimal_point=rows.mark,
-            ),
-        )
-    except pa.ArrowInvalid:
-        return None
+    def __init__(self, data: bytes, separator: str, rows: Rows) -> None:
+        self.data, self.separator, self.rows = data, separator, rows
+        self.nulls: list[str] = []  # looking for them costs a fifth more
+
+    def parsed(self, start: int) -> Iterator[tuple[int, int, Any]]:
+        """Yield start, end and table of each block, with the columns "0", "1", ...
+
+        The table is None unless each line is one regular record.
+        """
+        last = max(0, len(self.data) - TAIL)
+        pending: deque[Future[tuple[int, int, Any]]] = deque()
+        with ThreadPoolExecutor(THREADS, "read-table") as pool:
+            while end := self.data.rfind(b"\n", start, min(start + BLOCK, last)) + 1:
+                pending.append(pool.submit(self._block, start, end))
+                start = end
+                if len(pending) > THREADS + 1:
+                    yield pending.popleft().result()
+            yield from (future.result() for future in pending)
+
+    def _block(self, start: int, end: int) -> tuple[int, int, Any]:
+        block, nulls = memoryview(self.data)[start:end], self.nulls
+        if self.data.find(b'"', start, end) >= 0 and not _well_quoted(block, self.separator):
+            return start, end, None
+        table = self._table(block, nulls)
+        if table is None and not nulls:
+            self.nulls = _NULLS
+            table = self._table(block, _NULLS)
+        return start, end, table if table and table.num_rows == count_lines(block) else None
+
+    def _table(self, block: memoryview, nulls: list[str]) -> Any:
+        import pyarrow as pa
+        from pyarrow import csv as arrow
+
+        rows, width = self.rows, self.rows.layout.widest
+        text = pa.dictionary(pa.int32(), pa.string())
+        types = {str(j): pa.float64() for j in rows.plain}
+        types |= {str(j): text for j in [*rows.levels, *range(len(rows.names), width)]}
+        try:
+            return arrow.read_csv(
+                pa.BufferReader(pa.py_buffer(block)),
+                arrow.ReadOptions(
+                    use_threads=False, block_size=BLOCK, column_names=list(map(str, range(width)))
+                ),
+                arrow.ParseOptions(delimiter=self.separator),
+                arrow.ConvertOptions(
+                    column_types=types,
+                    include_columns=list(types),
+                    null_values=nulls,
+                    decimal_point=rows.mark,
+                ),
+            )
+        except pa.ArrowInvalid:
+            return None

@@ -68,10 +68,12 @@ def head_of(records: Iterable[Record], options: Options) -> list[Record]:
     return head
 
 
-def usual_width(rows: Iterable[Sequence[str]]) -> int:
+def usual_width(rows: Sequence[Sequence[str]]) -> int:
     """Return the width of the rows that hold most separators."""
-    counts = Counter(map(len, rows))
-    return max(counts, key=lambda width: counts[width] * (width - 1), default=0)
+    # Data may begin with # too, so rows as wide as the last one always count.
+    counts = Counter(len(row) for row in rows if len(row) == len(rows[-1]) or not is_comment(row))
+    repeated = [width for width, count in counts.items() if count > 1 and width > 1]
+    return max(repeated or counts, key=lambda width: counts[width] * (width - 1), default=0)
 
 
 def named(names: Sequence[str], source: str) -> list[str]:
@@ -106,7 +108,7 @@ def find_layout(head: list[Record], options: Options, unit: str) -> Layout:
         names = [str(number + 1) for number in range(len(row))]
         return Layout(names, line, len(row), False, top.valued, tuple(notes))
     names, below = list(map(clean, row)), top.rows[place + 1 :]
-    if not options.dialect.header and names[0] != "0" and all(map(is_numeric, names)):
+    if not options.dialect.header and top.is_guess(row):
         notes.append(f"{source}, {unit} {line}: read as the header; add #header=no if it is data")
     if names[0] == "#" and len(names) == top.width + 1:  # as numpy.savetxt writes it
         del names[0]
@@ -147,7 +149,7 @@ class _Head:
         self.options = options
         self.lines = [line for line, _ in head]
         self.rows = [row for _, row in head]
-        self.width = usual_width([row for row in self.rows if not is_comment(row)] or self.rows)
+        self.width = usual_width(self.rows)
         self.body = [row for row in self.rows if len(row) == self.width]
         self.places = [j for j in range(self.width) if j < 50 or j >= self.width - 50]
         lower = self.body[len(self.body) // 2 :][:20]
@@ -165,14 +167,27 @@ class _Head:
         fitting = [i for i in full if len(self.rows[i]) == self.width]
         first = next((i for i in fitting if self._is_data(self.rows[i])), fitting[0])
         if given != "no":
-            if expected := self._expected([i for i in full if i <= first + 20]):
-                return self._best(expected), True
             above = [i for i in full if i < first and self._is_above_data(i)]
+            # A cell of a data row may equal a name, so rows below a header do not count.
+            headed = not self.valued or any(len(self.rows[i]) == self.width for i in above)
+            near = [
+                i
+                for i in full
+                if i < first
+                or (i == first and not (headed and self.valued))
+                or (i <= first + 20 and (self._after_gap(i) or not headed) and self._has_names(i))
+            ]
+            if expected := self._expected(near):
+                return self._best(expected), True
             # "Year,2024" in a block above the table looks like data.
             above += [
                 i for i in fitting[1:10] if i > first and self._after_gap(i) and self.is_units(i)
             ][:1]
-            if any(len(self.rows[i]) == self.width for i in above):
+            if any(
+                len(self.rows[i]) >= filled(self.rows[first])
+                or _has_row_names(len(self.rows[i]), self.rows[i + 1 :])
+                for i in above
+            ):
                 return self._best(above), True
             if self._is_header(first):
                 return first, True
@@ -183,15 +198,29 @@ class _Head:
                 return i, False
         return first, False
 
+    def is_guess(self, row: list[str]) -> bool:
+        """Tell whether a header could as well be data."""
+        if all(map(is_numeric, row)):
+            return len(row) < 4 or not _counts_up(row)
+        doubtful = not self.valued or (len(row) == self.width and self._is_data(row))
+        return doubtful and self.options.expect.isdisjoint(map(name_key, row))
+
     def is_units(self, i: int) -> bool:
         """Tell whether a row has words of its own, and no value, where other rows have values."""
         row = self.rows[i]
         return (
             len(row) == self.width
             and not any(map(is_value, row))
-            and 2 * self._own_words(row) > max(2, len(self.valued) - 1)
+            and (
+                2 * self._own_words(row) > max(2, len(self.valued) - 1)
+                or (self._own_words(row) > 0 and not row[0].strip() and len(self.valued) > 1)
+            )
             and self.rows.count(row) == 1
         )
+
+    def _has_names(self, i: int) -> bool:
+        row = self.rows[i]
+        return len(row) == self.width and (not self.valued or self._own_words(row) > 0)
 
     def _expected(self, candidates: list[int]) -> list[int]:
         """Return the rows with most of the names that the caller expects."""
@@ -199,7 +228,7 @@ class _Head:
         if not wanted:
             return []
         hits = {i: len(wanted.intersection(map(name_key, self.rows[i]))) for i in candidates}
-        most = max(hits.values())
+        most = max(hits.values(), default=0)
         found = [i for i in candidates if most and hits[i] == most]
         # A class may have the name of its column.
         return found[:1] + [i for i in found[1:] if self.is_units(i)]
@@ -242,7 +271,9 @@ class _Head:
         row, options = self.rows[i], self.options
         words = [j for j in self.places if is_word(row[j])]
         values = [cell.strip() for cell in row if is_value(cell)]
-        if words and 2 * sum(self._recurs(row, j) for j in words) >= len(words):
+        if self.rows[i + 1 : i + 3] == [row, row] or (
+            words and 2 * sum(self._recurs(row, j) for j in words) >= len(words)
+        ):
             return False
         counting = len(values) > 1 and _counts_up(values) and "." not in "".join(values)
         by_number = bool(options.expect) and all(
@@ -255,7 +286,7 @@ class _Head:
         ):
             return False
         if not values:
-            return bool(words) and not (i and _has_row_names(len(self.rows[i - 1]), self.rows[i:]))
+            return bool(words)
         if len(set(values)) < len(values):
             return False
         return (

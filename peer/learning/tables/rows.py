@@ -38,7 +38,7 @@ _TOTAL = re.compile(
     re.I,
 )
 _REMARK = re.compile(
-    r"[#*©]|-{3}|(sources?|notes?|quelle|generated|exported|created|printed|page|end of)\b"
+    r"[#*©`]|-{3}|(sources?|notes?|quelle|generated|exported|created|printed|page|end of)\b"
     r"|\(?\d+ (rows?|records?)\b",
     re.I,
 )
@@ -83,12 +83,14 @@ class Rows:
     def add(self, records: Iterable[Record]) -> None:
         """Take records of any kind. Raises UserError for a ragged one."""
         batch, self.held = self.held, []
-        for record in records:
-            if record[0] >= self.layout.start and self._is_kept(record):
-                batch.append(record)
-                if len(batch) * len(self.names) >= BATCH:
-                    batch = self._store_to_footer(batch)
-        self.held = self._store_to_footer(batch)
+        try:
+            for record in records:
+                if record[0] >= self.layout.start and self._is_kept(record):
+                    batch.append(record)
+                    if len(batch) * len(self.names) >= BATCH:
+                        batch = self._store_to_footer(batch)
+        finally:  # a ragged line is reported before a later open quote
+            self.held = self._store_to_footer(batch)
 
     def encode(self, j: int, cells: Iterable[str]) -> npt.NDArray[np.int32]:
         """Return the codes of cells of column j."""
@@ -325,7 +327,7 @@ def _plain_columns(
         for j in found[word]:
             if any(spellings.proves(row[j], MARKS[word]) for row in rows):
                 return found[word], word, j
-    if options.dialect.separator == "comma" and "," not in "".join(cells):
-        if options.fallback.decimal != "comma":
-            return found["point"], None, None
+    commas = options.fallback.decimal == "comma" or "," in "".join(cells)
+    if options.dialect.separator == "comma" and not commas:
+        return found["point"], None, None
     return sorted(set(found["point"]) & set(found["comma"])), None, None

@@ -20,7 +20,10 @@ from peer.learning.tables.cells import Exact, clean, is_missing, is_numeric
 Floats = npt.NDArray[np.float64]
 DAY = 86_400
 
-_SIGNS = str.maketrans("\u2212\u2013\ufe63\uff0d\u2019", "----'")
+_SIGNS = str.maketrans("\u2212\u2013\ufe63\u2019", "---'") | {
+    code + 0xFEE0: code
+    for code in range(33, 127)  # the full-width forms
+}
 _UNIT = r"(?:[$£¥%\u20a0-\u20bf]|(?:US|R|A|C)\$)"
 _CODE = r"(?:EUR|USD|GBP|CHF|JPY|CNY|INR|CAD|AUD|SEK|NOK|DKK|PLN|kr\.?|zł|Kč)"
 _AMOUNT = re.compile(
@@ -101,6 +104,8 @@ def number(cell: str) -> tuple[float, ...]:
         return float(text), float(text)
     if text.startswith("(") and text.endswith(")"):  # how accountants write a minus
         text = f"-{text[1:-1]}"
+    elif text.endswith("-") and text[-2:-1].isdigit():
+        text = f"-{text[:-1]}"
     amount = _AMOUNT.fullmatch(text)
     if amount is None or (amount[1] and amount[2]):
         return nan, nan

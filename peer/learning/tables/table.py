@@ -16,6 +16,8 @@ _BLANKS = re.compile(r"[\s_\ufeff\u200b\u2060]+")
 
 def name_key(name: str) -> str:
     """Return what names of columns are compared by: no letter case, blanks or underscores."""
+    if name.isascii() and name.isalnum():
+        return name.lower()
     return _BLANKS.sub("", unicodedata.normalize("NFKC", name)).casefold()
 
 

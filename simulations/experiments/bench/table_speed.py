@@ -1,0 +1,113 @@
+"""Time and memory of reading a CSV file, beside pandas. Each reading has a fresh process."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from peer.errors import UserError
+
+TableRow = dict[str, Any]
+"""One reader on one file, JSON-able: see `run_tables`."""
+
+SHAPES = ((100_000, 20), (1_000_000, 20), (20, 20_000))
+READERS = ("pandas", "read_table", "load_dataset")
+
+
+def run_tables(
+    shapes: Sequence[tuple[int, int]] = SHAPES,
+    *,
+    repeats: int = 5,
+    progress: Callable[[str], None] = print,
+) -> Iterator[TableRow]:
+    """Yield a row for each shape (rows, features) and reader; the best repeat counts.
+
+    Each row has `rows`, `columns`, `reader`, wall `seconds`, `peak_mb` above the memory after the
+    imports, their ratios to pandas (`time_ratio`, `memory_ratio`), and `growth`: the ratio to the
+    time for a tenth of the rows, None unless that came before. Raises UserError without pandas.
+    """
+    if importlib.util.find_spec("pandas") is None:
+        raise UserError("this benchmark compares with pandas", "pip install pandas")
+    times: dict[tuple[float, int, str], float] = {}
+    for rows, columns in shapes:
+        progress(f"{rows:,} rows, {columns:,} columns")
+        with tempfile.TemporaryDirectory(prefix="panmesh-bench-") as folder:
+            path = Path(folder, "table.csv")
+            _write(path, rows, columns)
+            # Readers alternate, so that a busy spell of the machine slows all of them.
+            runs = [[_in_process(reader, path) for reader in READERS] for _ in range(repeats)]
+        best = np.min(runs, axis=0).tolist()
+        for reader, (seconds, peak) in zip(READERS, best, strict=True):
+            times[rows, columns, reader] = seconds
+            tenth = times.get((rows / 10, columns, reader))
+            yield {
+                "rows": rows,
+                "columns": columns,
+                "reader": reader,
+                "seconds": seconds,
+                "peak_mb": peak / 1e6,
+                "time_ratio": seconds / best[0][0],
+                "memory_ratio": peak / max(best[0][1], 1),
+                "growth": tenth and seconds / tenth,
+            }
+
+
+def reading_table(rows: Iterable[TableRow]) -> str:
+    """Return the rows as a Markdown table."""
+    head = "rows | columns | reader | s | of pandas | peak, MB | of pandas | of a tenth of the rows"
+    lines = [f"| {head} |", "|" + "---|" * (head.count("|") + 1)]
+    lines += [
+        f"| {row['rows']:,} | {row['columns']:,} | {row['reader']} | {row['seconds']:.2f} "
+        f"| {row['time_ratio']:.2f} | {row['peak_mb']:.0f} | {row['memory_ratio']:.2f} "
+        f"| {format(row['growth'], '.1f') if row['growth'] else ''} |"
+        for row in rows
+    ]
+    return "\n".join(lines)
+
+
+def _write(path: Path, rows: int, columns: int) -> None:
+    rng = np.random.default_rng(0)
+    values = np.column_stack([rng.normal(size=(rows, columns)), np.arange(rows) % 2])
+    header = "".join(f"g{i}," for i in range(columns)) + "y"
+    np.savetxt(path, values, "%.4f," * columns + "%d", header=header, comments="")
+
+
+def _in_process(reader: str, path: Path) -> list[float]:
+    command = [sys.executable, "-m", __name__, reader, str(path)]
+    return list(json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout))
+
+
+def _memory(key: str) -> int:
+    status = Path("/proc/self/status").read_text(encoding="ascii")
+    return int(status.partition(f"{key}:")[2].split()[0]) * 1024
+
+
+def _reading(reader: str, path: Path) -> Callable[[], object]:
+    if reader == "pandas":
+        import pandas
+
+        return lambda: pandas.read_csv(path)
+    if reader == "read_table":
+        from peer.learning.tables.reading import read_table
+
+        return lambda: read_table(path, text=["y"], expect=["y"])
+    from peer.learning.datasets.loading import load_dataset
+    from peer.learning.datasets.spec import encoded
+
+    return lambda: load_dataset(f"csv:{encoded(str(path))}#label=y", seed=0)
+
+
+if __name__ == "__main__":
+    read = _reading(sys.argv[1], Path(sys.argv[2]))
+    before, start = _memory("VmRSS"), time.perf_counter()
+    read()
+    print(json.dumps([time.perf_counter() - start, _memory("VmHWM") - before]))
