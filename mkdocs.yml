@@ -60,6 +60,7 @@ markdown_extensions:
 nav:
   - Home: README.md
   - Tutorial: tutorial.md
+  - One peer per site: sites.md
   - Algorithms: algorithms.md
   - kith: kith.md
   - Researcher:
@@ -75,6 +76,8 @@ nav:
   - Device engineer:
       - Running peers: peers.md
       - Data: data.md
+      - Table files: tables.md
+      - Tasks: tasks.md
       - Containers: containers.md
       - Kubernetes: kubernetes.md
       - Security: security.md

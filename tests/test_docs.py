@@ -32,7 +32,7 @@ def test_every_data_source_and_option_is_documented() -> None:
     assert sources >= set(SOURCES)
     table = text[text.index("| option") : text.index("take a spec apart")]
     options = set(
-        re.findall(r"`([a-z]+)`", " ".join(re.findall(r"^\|([^|]*)\|", table, flags=re.M)))
+        re.findall(r"`([a-z_]+)`", " ".join(re.findall(r"^\|([^|]*)\|", table, flags=re.M)))
     )
     known = {option for source in SOURCES.values() for option in source.options}
     assert options == known | set(COMMON_OPTIONS)
@@ -65,6 +65,7 @@ def documented(page: str, start: str, end: str) -> set[str]:
 def test_every_key_is_documented(page: str, start: str, end: str, model: type[BaseModel]) -> None:
     tables = {
         "matching", "partition", "central", "cfl", "defence", "privacy", "training", "network",
+        "task", "table", "encoding",
     }  # fmt: skip
     if page == "peers.md":
         end = "## State"

@@ -24,6 +24,7 @@ from pydantic_core import PydanticUndefined
 from typer import Typer
 from typer.models import ArgumentInfo, OptionInfo
 
+from peer.data_plan import ColumnEncoding, Encoding, Scale
 from peer.plan import Plan
 from simulations.scenarios.spec.devices import DeviceClass
 from simulations.scenarios.spec.links import Between
@@ -88,6 +89,10 @@ def plan_page() -> str:
     ]
     for name, table in tables_of(Plan):
         parts += [f"## `[{name}]`\n", f"{said_of(table)}\n", *key_table(table)]
+        if table is Encoding:
+            parts += ["### `[encoding.target]`\n", f"{said_of(Scale)}\n", *key_table(Scale)]
+            parts += ["### `[[encoding.columns]]`\n", f"{said_of(ColumnEncoding)}\n"]
+            parts += key_table(ColumnEncoding)
     return "\n".join(parts)
 
 
@@ -190,9 +195,9 @@ def kind_of(annotation: Any) -> str:
         return list_of(arguments, fixed=origin is tuple and Ellipsis not in arguments)
     if origin in (Union, types.UnionType):
         several = [part for part in arguments if part is not types.NoneType]
-        return kind_of(several[0]) if len(several) == 1 else "table"
+        return " or ".join(dict.fromkeys(map(kind_of, several)))
     is_table = inspect.isclass(annotation) and issubclass(annotation, BaseModel)
-    return "table" if is_table else WORDS[annotation]
+    return "table" if is_table or origin is dict else WORDS[annotation]
 
 
 def list_of(members: Sequence[Any], *, fixed: bool) -> str:
@@ -226,7 +231,7 @@ def number(value: float) -> str:
     """Return a number as people write it."""
     if value >= 2**31 and value == 2 ** (int(value).bit_length() - 1):
         return f"2^{int(value).bit_length() - 1}"
-    return str(int(value)) if value == int(value) else str(value)
+    return str(int(value)) if value == int(value) and abs(value) < 1e16 else str(value)
 
 
 def default_of(field: FieldInfo) -> str:

@@ -23,7 +23,7 @@ from peer.errors import UserError, install
 from peer.files.user_files import unwritable, user_path, write_output
 from peer.learning.datasets.prediction import model_inputs, read_inputs
 from peer.learning.datasets.tabular.new_rows import Given, read_cells
-from peer.learning.learner import Learner, LocalState, ModelCard, restore
+from peer.learning.learner import Learner, LocalState, ModelCard, WithOutputs, restore
 from peer.learning.partition import blank_inputs
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
@@ -75,7 +75,7 @@ class LearnedModel:
 
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the `scores` of inputs [m, *shape] as the model takes them."""
-        outputs = cast(Any, self._learner).outputs(self.checkpoint.exported, inputs)
+        outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
         encoding = self.card.encoding
         with user_code_errors("the task's scores failed"):
             return task_of(self.card.task).scores(outputs, encoding.target if encoding else None)

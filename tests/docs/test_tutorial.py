@@ -59,7 +59,7 @@ def test_every_command_of_the_tutorial_runs(tmp_path: Path) -> None:
                 text=True,
             )
             terminals.append((line, process))
-            if "# terminal" in line and "# terminal 3" not in line:
+            if "# terminal" in line and "# terminal 5" not in line:
                 continue
             for told, own in reversed(terminals):
                 output, _ = own.communicate(timeout=300)
@@ -70,7 +70,8 @@ def test_every_command_of_the_tutorial_runs(tmp_path: Path) -> None:
         for _, process in terminals:
             process.kill()
     assert ran == len(COMMANDS)
-    for made in ("demo/report.html", "compare/comparison.csv", "pumps/comparison.csv"):
+    for made in ("demo/report.html", "compare/comparison.csv", "houses/predictions.csv"):
         assert (tmp_path / "runs" / made).is_file()
     assert (tmp_path / "runs" / "by-hand" / "report.html").is_file()
-    assert (tmp_path / "model.safetensors").is_file()
+    assert (tmp_path / "model.pt2").is_file()
+    assert (tmp_path / "prices.csv").read_text().startswith("row,prediction\n0,")

@@ -32,7 +32,7 @@ from tests.support.coordinated_federation import live
 SIZES = (90, 60, 75, 45, 1)
 USUAL = ("panm-loss", "panm-grad", "kith", "ditto", "cfl")
 EVERY = [
-    pytest.param(name, marks=() if name in USUAL else pytest.mark.slow)
+    pytest.param(name, marks=() if name in USUAL else pytest.mark.system)
     for name, traits in METHODS.items()
     if not traits.needs_clusters
 ]
@@ -113,7 +113,7 @@ def test_stacks_and_learners_give_the_same_class_metrics(
     assert ((3, 0, "auc") in found) == bool(task)
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("method", EVERY)
 def test_live_regression_equals_the_laboratory(method: str, data: str, tmp_path: Path) -> None:
     plan = changed(sites(method, kind="regression"), {"training.optimiser": "adamw"})
@@ -140,7 +140,7 @@ def test_the_laboratory_warns_once_that_nobody_chooses(caplog: pytest.LogCapture
     assert caplog.text.count("chooses none") == 1
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_the_documented_task_with_several_labels(tmp_path: Path) -> None:
     page = (Path(__file__).parents[2] / "docs" / "tasks.md").read_text(encoding="utf-8")
     for name, text in re.findall(r"^```\w+\n# (\S+)\n(.*?)^```$", page, flags=re.M | re.S):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shlex
 
 import numpy as np
@@ -12,6 +13,8 @@ from peer.learning.encoding.summarising import LARGE, SMALL
 from peer.learning.schema import printable, shown
 from peer.logs import warn_once
 from peer.plan import Plan
+
+log = logging.getLogger(__name__)
 
 IMBALANCED = 0.9
 """[choice] Share of the largest class from which accuracy says little."""
@@ -32,6 +35,11 @@ def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
             warn_once(f"{found}: scale them by numbers that do not come from them")
         elif "standardise=" not in spec:
             warn_once(f"{found}: --data {shlex.quote(advised)} is recommended")
+    if dataset.features and dataset.schema.encoding and not dealt:
+        log.info(
+            "the federation's encoding makes %d inputs of %d columns; peer inspect shows how",
+            dataset.shape[0], len(dataset.features),
+        )  # fmt: skip
     if dealt and len(dataset.groups) > 1 and plan.partition.kind not in ("natural", "sites"):
         warn_once(
             f"the rows of {len(dataset.groups)} groups are mixed before they are dealt: for a peer "

@@ -442,10 +442,6 @@ def test_standardised_by_training_samples_and_the_same_when_predicted() -> None:
     train = plain.train_x.astype(np.float64)
     mean, deviation = train.mean(axis=0), train.std(axis=0)
     deviation[plain.features.index("same")] = 1  # type: ignore[union-attr]
-    # Summaries are rounded to two digits of the deviation.
-    assert (np.abs(data.statistics.mean - mean) <= 0.05 * deviation).all()
-    np.testing.assert_allclose(data.statistics.deviation, deviation, rtol=0.05)
-    mean, deviation = np.array(data.statistics.mean), np.array(data.statistics.deviation)
     np.testing.assert_allclose(data.train_x, (train - mean) / deviation, rtol=1e-5, atol=1e-6)
     np.testing.assert_allclose(data.test_x, (plain.test_x - mean) / deviation, rtol=1e-5, atol=1e-6)
     assert data.schema.standardised
