@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import chain
@@ -25,6 +26,7 @@ LARGEST = float(np.nextafter(2.0**128 - 2.0**103, 0))
 """The largest number that rounds to a finite float32."""
 MAX_NOTES = 20
 
+_MAY_BE_VALUE = re.compile(r"\d|inf", re.I)
 _READERS: dict[str, Callable[[str], tuple[float, ...]]] = {
     "decimal": spellings.number,
     "dates": spellings.date,
@@ -224,6 +226,8 @@ def _text(column: Column) -> Column:
 def _readings(column: Column, *, as_text: bool) -> _Readings | None:
     """Return how a column reads as numbers, dates or times; None if it is text."""
     levels = column.levels
+    if not any(map(_MAY_BE_VALUE.search, levels)) and not all(map(is_missing, levels)):
+        return None
     counts = np.bincount(column.values, minlength=len(levels))
     sample = column.values[:: max(1, len(column.values) // 200)].tolist()
     probes = [levels[code] for code in sample if not is_missing(levels[code])]

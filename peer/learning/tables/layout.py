@@ -50,7 +50,7 @@ def is_word(cell: str) -> bool:
 
 def filled(row: Sequence[str]) -> int:
     """Return the number of cells that are not empty."""
-    return sum(map(bool, map(str.strip, row)))
+    return len(row) - [*map(str.strip, row)].count("")
 
 
 def head_of(records: Iterable[Record], options: Options) -> list[Record]:
@@ -194,7 +194,8 @@ class _Head:
             if above or given:
                 return self._best(above or [first]), True
         for i, row in enumerate(self.rows[:first]):
-            if not is_comment(row) and (i in fitting or not is_word(row[0])):
+            sparse = len(row) == self.width and filled(row) > 1 and self._is_data(row)
+            if not is_comment(row) and (i in fitting or sparse or not is_word(row[0])):
                 return i, False
         return first, False
 

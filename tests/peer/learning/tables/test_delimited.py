@@ -92,6 +92,7 @@ def test_rows_that_only_look_odd_are_data() -> None:
         ('18.0   8   307.0\t"chevy malibu"\n 9.0   8   ?    \t"buick le sabre"\n', 4),
         ("1,5;2,5\n3,5;4,5\n", 2),
         ("7,,,\n3,9,2,5\n4,4,4,4\n", 4),
+        ("p,7,,\np,9,2,5\np,4,4,4\n", 4),
         ("?,?\n3,9\n4,4\n", 2),
     ],
 )
