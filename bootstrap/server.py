@@ -29,7 +29,7 @@ from bootstrap.results import Results
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
 from peer.files.atomic import hold_directory
 from peer.formatting import percent
-from peer.network.agreement.requests import Roster, is_greeting
+from peer.network.agreement.requests import Roster, introduction, is_greeting
 from peer.network.counters import Counters
 from peer.network.messages import (
     CHUNK,
@@ -45,7 +45,6 @@ from peer.network.messages import (
     Leave,
     Meet,
     Members,
-    Met,
     Ping,
     Pong,
     Reason,
@@ -537,7 +536,7 @@ class BootstrapNode:
     def _meet(self, request: Meet) -> Reply:
         """Tell a peer that has no model yet where the others are."""
         members = [entry.update for entry in self.registered.values() if entry.present]
-        others = fitting([*self._roster.present(), *members])
+        others = [*self._roster.present(), *members]
         if request.update is not None:
             record = request.update.record
             self._check_own(request.sender, request.update)
@@ -547,7 +546,7 @@ class BootstrapNode:
                 self._registry.withdraw(record.peer)
                 if record.index in self.registered:
                     self._lose(record.index)
-        return Met(standing=self._encoding.standing, updates=others)
+        return introduction(request, self._encoding.standing, others)
 
     def _members(self, request: Members) -> Reply:
         return self._known(to=request.sender)

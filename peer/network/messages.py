@@ -450,11 +450,13 @@ class Meet(_Message):
 
 
 class Met(_Message):
-    """Reply to `Meet`; `updates`: the peers that the sender knows, a peer's own first."""
+    """Reply to `Meet`; `updates`: peers that the sender knows, a peer's own first. `present`: how
+    many it knows."""
 
     kind: Literal["met"] = "met"
     standing: Standing
     updates: Updates
+    present: Annotated[int, Field(ge=0, le=MAX_PEERS)]
 
 
 class Share(_Message):

@@ -299,6 +299,8 @@ class Peer:
 
     def health(self) -> Health | None:
         """Return this peer's health, None before it has a plan, an index and its data."""
+        if self._rounds is not None:
+            return self._health(self._rounds)
         return None if self._agreement is None else self._health_so_far(self._agreement.contacts)
 
     def _health_so_far(self, contacts: Contacts) -> Health:
@@ -306,7 +308,7 @@ class Peer:
             return self._health(self._rounds)
         return Health(
             index=contacts.own.record.index,
-            known=contacts.present(),
+            known=sorted(contacts.answering()),
             left_out=[],
             status=Status(),
             row=None,

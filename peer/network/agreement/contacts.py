@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
 from peer.network import swarm
 from peer.network.address import Answer, dial_address, place, what_answers
-from peer.network.agreement.requests import Roster, knows_agreement
+from peer.network.agreement.requests import PRESENT_FOR, Roster, introduction, knows_agreement
 from peer.network.counters import Fault
 from peer.network.enrolment import RENDEZVOUS_TIMEOUT
 from peer.network.messages import (
@@ -30,7 +30,6 @@ from peer.network.messages import (
     State,
     Status,
     Update,
-    fitting,
 )
 from peer.network.transport import Transport
 from peer.plan import Plan
@@ -62,8 +61,11 @@ class Contact:
     """Whether an answer is still expected: it was not asked yet, or it is starting."""
     rejected: Standing | None = None
     """The standing in which it sent an invalid encoding; it counts as absent until that changes."""
-    knows: frozenset[int] = frozenset()
+    attempts: int = 0
+    """How often it was asked for its fixed encoding."""
+    present: int = 0
     mentioned: float = field(default_factory=time.monotonic)
+    answered: float = field(default_factory=time.monotonic)
     clash_since: float | None = None
     wake: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -71,6 +73,16 @@ class Contact:
     def stage(self) -> Stage | None:
         """The stage of its last answer."""
         return None if self.standing is None else self.standing.stage
+
+    @property
+    def is_enough(self) -> bool:
+        """Whether it leads, has the encoding, or is about to say so: no higher index need be asked.
+
+        If all asked all meanwhile, n peers would send n * n requests, and delay that answer.
+        """
+        if self.standing is None:
+            return self.pending and time.monotonic() < self.answered + PRESENT_FOR
+        return self.stage is Stage.WAITING or (self.stage is Stage.FIXED and self.attempts < 3)
 
 
 async def wait_for(event: asyncio.Event, seconds: float) -> None:
@@ -122,11 +134,10 @@ class Contacts:
         """Return the other peers that answer, by index."""
         return {c.record.index: c for c in self.all() if c.record and c.standing}
 
-    def present(self) -> list[int]:
-        """Return the sorted indices of the other peers that answer or are said to be present."""
-        told = {index for c in self.all() if c.standing for index in c.knows}
-        silent = {c.record.index for c in self.all() if c.record and not c.pending}
-        return sorted((told - silent | set(self.answering())) - {self.own.record.index})
+    def present(self) -> int:
+        """Return how many peers are present, this one included; a follower's leader counts."""
+        leader = self.leader()
+        return max(len(self.answering()) + 1, 0 if leader is None else leader.present)
 
     def leader(self) -> Contact | None:
         """Return the waiting peer of the lowest index; None if that is this peer."""
@@ -138,7 +149,7 @@ class Contacts:
         standing = self.standing.model_copy(update=changes)
         if standing != self.standing:
             self.standing = standing
-            for contact in self.all():
+            for contact in filter(self._is_wanted, self.all()):
                 contact.wake.set()
 
     def join(self, joined: swarm.Swarm) -> None:
@@ -173,7 +184,7 @@ class Contacts:
                     contact.wake.set()
         begun = self._swarm is not None and self._swarm.own.status.reached > 0
         standing = self.standing.model_copy(update={"begun": begun})
-        return Met(standing=standing, updates=fitting([self.own, *others]))
+        return introduction(request, standing, [self.own, *others])
 
     async def run(self) -> None:
         """Ask the contacts; never returns. A UserError ends it when plan or index do not fit."""
@@ -214,10 +225,11 @@ class Contacts:
             return contact in [c for c in self.all() if not c.named][:SAMPLE]
         if stage is not Stage.WAITING:
             return contact.stage is Stage.WAITING
-        leader = self.leader()
-        if leader is None or leader.record is None or contact.record.index == self.own.record.index:
-            return True
-        return contact.record.index <= leader.record.index
+        index, own = contact.record.index, self.own.record.index
+        return index == own or not any(
+            other.record and other.record.index < min(index, own) and other.is_enough
+            for other in self._contacts.values()
+        )
 
     async def _watch(self, contact: Contact) -> None:
         while contact.named or time.monotonic() < contact.mentioned + FORGET_AFTER:
@@ -230,7 +242,10 @@ class Contacts:
                     self.changed.set()
                 if contact.stage is Stage.AS_BEFORE:
                     return
-                pause = started + (RETRY if contact.pending else POLL) - time.monotonic()
+                took = time.monotonic() - started
+                # A slow node gets a rest. A silent address is dialled without a gap.
+                rest = (RETRY if contact.pending else POLL) + took
+                pause = rest if contact.standing or contact.pending else POLL - took
             elif self.standing.joined:
                 break
             else:  # an old answer must not count when this peer leads again
@@ -262,7 +277,8 @@ class Contacts:
 
     def _take(self, contact: Contact, met: Met) -> Standing | None:
         """Take in an answer; return its standing if that counts. Raises ProtocolError."""
-        contact.mentioned, contact.clash_since = time.monotonic(), None
+        contact.mentioned = contact.answered = time.monotonic()
+        contact.clash_since = None
         if not contact.is_bootstrap:
             if not met.updates or (record := met.updates[0].record).peer != met.sender:
                 raise ProtocolError("it answers in the name of another")
@@ -277,7 +293,7 @@ class Contacts:
             except RefusedError as clash:
                 raise ProtocolError(str(clash)) from None
             contact.record = record
-        contact.knows = frozenset(update.record.index for update in met.updates)
+        contact.present = met.present
         for update in met.updates:
             self.hear(update.record)
         return None if met.standing == contact.rejected else met.standing

@@ -15,7 +15,6 @@ restarted peer simply starts again.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -67,7 +66,6 @@ class Agreement:
         self._summaries: dict[str, Summary | None] = {}
         """The leader's downloads by digest; None for an invalid one."""
         self._merged: dict[int, str] = {}
-        self._attempts = itertools.count()
         self._present: set[int] = set()
         self._started = self._last_arrival = time.monotonic()
 
@@ -142,7 +140,8 @@ class Agreement:
     async def _step(self, check: Check) -> None:
         contacts = self.contacts.all()
         if fixed := [c for c in contacts if c.stage is Stage.FIXED]:
-            member = fixed[next(self._attempts) % len(fixed)]  # one of them may never deliver
+            member = min(fixed, key=lambda c: c.attempts)  # one of them may never deliver
+            member.attempts += 1
             if (encoding := await self._encoding_of(member)) is not None:
                 self.fix(encoding)
                 log.info("got the federation's encoding from %s", _name(member))
@@ -265,7 +264,7 @@ class Agreement:
         silent = [place(c.address) for c in contacts.all() if not (c.standing or c.pending)]
         log.info(
             "waiting for the start: %d of %d present to agree on the encoding%s",
-            len(contacts.present()) + 1,
+            contacts.present(),
             self._plan.quorum,
             f"; no peer of this federation answers at {shown(silent, 3)}" if silent else "",
         )

@@ -12,13 +12,18 @@ from peer.network.enrolment import RENDEZVOUS_TIMEOUT
 from peer.network.messages import (
     CHUNK,
     MAX_SHARED,
+    Meet,
+    Met,
     PingRequest,
     Reason,
     Reply,
     Request,
     Share,
     Shared,
+    Stage,
+    Standing,
     Update,
+    fitting,
 )
 from peer.network.transport import Buffer, Transport
 
@@ -27,6 +32,8 @@ GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
 kind of message as an offence, but only refuses this one."""
 TRANSFER_TIMEOUT = 60.0
 """Seconds for the transfer of a summary or an encoding."""
+FEW = 6
+"""Peers that a follower is told of: enough to find the next leader."""
 PRESENT_FOR = 10.0
 """Seconds after its last message for which a peer stays in a `Roster`."""
 
@@ -45,6 +52,16 @@ async def knows_agreement(transport: Transport, address: str) -> bool:
             return False
         raise
     return True
+
+
+def introduction(request: Meet, standing: Standing, known: Sequence[Update]) -> Met:
+    """Return the answer to a `Meet`. Only a peer that may lead needs all of the `known` peers."""
+    leads = request.standing.stage is Stage.WAITING and not request.standing.leader
+    return Met(
+        standing=standing,
+        updates=fitting(known if leads else known[:FEW]),
+        present=len({update.record.index for update in known}),
+    )
 
 
 def digest_of(content: bytes) -> str:

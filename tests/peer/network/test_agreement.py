@@ -156,6 +156,15 @@ async def test_the_next_peer_leads_when_the_leader_dies(sites: list[Site]) -> No
     assert await outcomes(sites[4]) == [merged(plan, 1, 2, 3)]
 
 
+async def test_followers_do_not_ask_each_other(sites: list[Site]) -> None:
+    plan = Plan(n=6)
+    for index, site in enumerate(sites):
+        site.begin(plan, index, peers=[sites[0].address])
+        await until(lambda: len(sites[0].contacts.answering()) == index)  # noqa: B023
+    await outcomes(*sites)
+    assert [site.asked.count("ping-request") for site in sites[1:]] == [1] * 5
+
+
 async def test_only_the_leader_gets_a_summary(sites: list[Site]) -> None:
     plan, (leader, follower, observer, *_) = Plan(n=3), sites
     leader.begin(plan, 0)
