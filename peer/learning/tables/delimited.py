@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import codecs
 import csv
-import io
+import mmap
 import os
 import re
 from collections import deque
@@ -28,6 +28,8 @@ from peer.learning.tables.options import MAX_LINE, SEPARATORS, Options
 from peer.learning.tables.rows import Rows, read_rows
 from peer.learning.tables.spellings import is_value
 from peer.learning.tables.table import Table, name_key
+
+Content = bytes | mmap.mmap
 
 THREADS = min(4, os.cpu_count() or 1)
 BLOCK = 1 << 21
@@ -50,11 +52,24 @@ _SEP_LINE = re.compile(rb'"?sep=([,;|\t ])"?[,;\t ]*\n', re.I)
 _NULLS = sorted({"NaN", *MISSING, *map(str.upper, MISSING), *map(str.title, MISSING)})
 
 
-def decoded(data: bytes, options: Options) -> tuple[bytes, str | None]:
+def copied(content: Content) -> bytes:
+    """Return content as bytes. A mapped file is closed, so that it takes no memory."""
+    if isinstance(content, bytes):
+        return content
+    with content:
+        return content[:]
+
+
+def decoded(content: Content, options: Options) -> tuple[Content, str | None]:
     """Return text as UTF-8 with line feeds, and its encoding unless it is ASCII.
 
     Raises UserError for what is no text.
     """
+    # As signed numbers, NUL and all bytes beyond ASCII are below 1.
+    plain = np.frombuffer(content, np.int8).min(initial=1) > 0 and content.find(b"\r") < 0
+    if plain and content[-1:] != b"\x1a" and not options.dialect.encoding:
+        return content, None
+    data = copied(content)
     encoding = options.dialect.encoding or _wide_encoding(data)
     if encoding:
         try:
@@ -106,13 +121,13 @@ def _narrow(data: bytes, options: Options) -> tuple[bytes, str]:
     return re.sub("[\udc80-\udcff]", lambda byte: _WINDOWS[ord(byte[0])], text).encode(), "cp1252"
 
 
-def count_lines(data: bytes | memoryview) -> int:
+def count_lines(data: Content | memoryview) -> int:
     """Return the number of line feeds, several times faster than bytes.count."""
     view, step = np.frombuffer(data, np.uint8), 1 << 18
     return sum(int(np.count_nonzero(view[i : i + step] == 10)) for i in range(0, len(view), step))
 
 
-def read_delimited(data: bytes, options: Options) -> Table:
+def read_delimited(data: Content, options: Options) -> Table:
     """Return the table of `decoded` text. Raises UserError."""
     word = options.dialect.separator
     if declared := _SEP_LINE.match(data):
@@ -140,7 +155,7 @@ class _Fit(NamedTuple):
     values: float
 
 
-def _find_separator(data: bytes, options: Options) -> str | None:
+def _find_separator(data: Content, options: Options) -> str | None:
     """Return the separator's name, None for a single column."""
     start = data[: 1 << 20]
     present = [word for word, character in SEPARATORS.items() if character.encode() in start]
@@ -160,7 +175,7 @@ def _find_separator(data: bytes, options: Options) -> str | None:
     return best
 
 
-def _fit(data: bytes, separator: str, options: Options) -> _Fit | None:
+def _fit(data: Content, separator: str, options: Options) -> _Fit | None:
     def records() -> Iterator[Record]:
         with suppress(UserError):  # it is raised again if this separator is chosen
             yield from _Cursor(data, separator, options.source).records(MAX_LINE, strict=False)
@@ -197,21 +212,20 @@ def _fit(data: bytes, separator: str, options: Options) -> _Fit | None:
 class _Cursor:
     """A position in a text, and the number of lines before it."""
 
-    def __init__(self, data: bytes, separator: str, source: str) -> None:
+    def __init__(self, data: Content, separator: str, source: str) -> None:
         self.data, self.separator, self.source = data, separator, source
-        self.file = io.BytesIO(data)
-        self.line = 0
+        self.at = self.line = 0
 
     def feed(self, rows: Rows) -> None:
         """Add all records to `rows`."""
-        data, file = self.data, self.file
+        data = self.data
         if self.separator != " " and len(rows.names) < WIDE:
-            while self.line < rows.layout.start and file.tell() < len(data):
-                rows.add(self.records(file.tell() + 1))
-            for start, end, table in _Blocks(data, self.separator, rows).parsed(file.tell()):
+            while self.line < rows.layout.start and self.at < len(data):
+                rows.add(self.records(self.at + 1))
+            for start, end, table in _Blocks(data, self.separator, rows).parsed(self.at):
                 # A quoted line break may have taken the cursor past the start of a block.
-                if table and file.tell() == start and not rows.held and self._add(table, rows):
-                    file.seek(end)
+                if table and self.at == start and not rows.held and self._add(table, rows):
+                    self.at = end
                 else:
                     rows.add(self.records(end))
         rows.add(self.records())
@@ -219,8 +233,8 @@ class _Cursor:
     def records(self, end: int | None = None, *, strict: bool = True) -> Iterator[Record]:
         """Yield the records that begin before byte `end`. Raises UserError."""
         reader = self._reader(strict=strict)
-        while end is None or self.file.tell() < end:
-            line, start = self.line + 1, self.file.tell()
+        while end is None or self.at < end:
+            line, start = self.line + 1, self.at
             try:
                 row = next(reader, None)
             except csv.Error as error:
@@ -237,11 +251,11 @@ class _Cursor:
     def _padded(self, start: int, line: int, why: str) -> list[str]:
         """Return a title, or a record with blanks behind closing quotes. Raises UserError."""
         if "expected after" in why:
-            self.file.seek(start)
+            self.at = start
             self.line = line - 1
             with suppress(csv.Error):
                 row = next(self._reader(strict=False))
-                text, sep = self.data[start : self.file.tell()].decode(), re.escape(self.separator)
+                text, sep = self.data[start : self.at].decode(), re.escape(self.separator)
                 cell = rf' *+(?:"(?:[^"]|"")*+" *+|(?!")[^{sep}\n]*+)'
                 title = len(row) == 1 and self.line == line and self.separator != _NONE
                 if title or re.fullmatch(rf"{cell}(?:{sep}{cell})*+\n?", text):
@@ -255,7 +269,10 @@ class _Cursor:
         ) from None
 
     def _lines(self) -> Iterator[str]:
-        while line := self.file.readline(MAX_LINE + 1):
+        while self.at < len(self.data):
+            most = self.at + MAX_LINE + 1
+            line = self.data[self.at : self.data.find(b"\n", self.at, most) + 1 or most]
+            self.at += len(line)
             self.line += 1
             if len(line) > MAX_LINE:
                 raise UserError(
@@ -309,7 +326,7 @@ def _well_quoted(block: memoryview, separator: str) -> bool:
 class _Blocks:
     """Parses blocks of whole lines by pyarrow, a few ahead of the caller."""
 
-    def __init__(self, data: bytes, separator: str, rows: Rows) -> None:
+    def __init__(self, data: Content, separator: str, rows: Rows) -> None:
         self.data, self.separator, self.rows = data, separator, rows
         self.nulls: list[str] = []  # looking for them costs a fifth more
 

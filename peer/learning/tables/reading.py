@@ -5,15 +5,17 @@ from __future__ import annotations
 import glob
 import gzip
 import io
+import mmap
 import re
 import zlib
 from collections.abc import Collection, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from peer.errors import UserError
 from peer.learning.tables.arff import is_arff, read_arff
-from peer.learning.tables.delimited import decoded, read_delimited
+from peer.learning.tables.delimited import Content, copied, decoded, read_delimited
 from peer.learning.tables.frames import is_frame, read_frame, read_parquet
 from peer.learning.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
 from peer.learning.tables.table import Dialect, Table
@@ -25,6 +27,9 @@ SUFFIXES = frozenset(
     (".csv", ".tsv", ".tab", ".psv", ".txt", ".dat", ".data", ".arff", ".parquet", ".pq", ".xlsx",
      ".xlsm", ".xls", ".ods")
 )  # fmt: skip
+
+MAPPED = 1 << 25
+"""Bytes from which a file is mapped: a copy would take a tenth of the reading time."""
 
 _UNKNOWN = Dialect()
 _OTHER_KINDS = {
@@ -113,22 +118,23 @@ def _read(path: Path, options: Options) -> Table:
     data = _content(path)
     # PAR1 may also be the name of a first column.
     if path.suffix.lower() == ".parquet" or re.match(rb"PAR1[\0\x15]", data):
-        return read_parquet(data, options)
-    if data.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
-        return read_workbook(data, options)
+        return read_parquet(copied(data), options)
+    if data[:4].startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+        return read_workbook(copied(data), options)
     for start, (kind, hint) in _OTHER_KINDS.items():
         if re.match(start, data[:1000]):
             raise UserError(f"cannot read {str(path)!r} as a table: it is {kind}", hint)
     data, encoding = decoded(data, options)
-    read = read_arff if is_arff(data) else read_delimited
-    table = read(data, options.found(encoding=encoding))
+    known = options.found(encoding=encoding)
+    arff = is_arff(data[: 1 << 20])
+    table = read_arff(copied(data), known) if arff else read_delimited(data, known)
     if encoding == "cp1252" and not options.dialect.encoding:
         note = f"{path}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
         return replace(table, notes=(note, *table.notes))
     return table
 
 
-def _content(path: Path) -> bytes:
+def _content(path: Path) -> Content:
     source = str(path)
     if path.is_dir():
         raise UserError(
@@ -136,14 +142,9 @@ def _content(path: Path) -> bytes:
             f"{path}/*.csv names the files in it",
         )
     try:
-        check_bytes(source, path.stat().st_size)
-        if path.is_file():
-            data = path.read_bytes()
-        else:
-            with path.open("rb") as pipe:
-                data = b"".join(_blocks(pipe, source))
-        if data.startswith(b"\x1f\x8b"):
-            with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
+        data = _stored(path)
+        if data[:2] == b"\x1f\x8b":
+            with gzip.GzipFile(fileobj=io.BytesIO(copied(data))) as file:
                 # Measured first, so that a bomb takes no memory.
                 size = sum(map(len, _blocks(file, source)))
                 file.seek(0)
@@ -151,6 +152,16 @@ def _content(path: Path) -> bytes:
     except (OSError, EOFError, zlib.error) as error:
         raise unreadable(source, "a table", error) from None
     return data
+
+
+def _stored(path: Path) -> Content:
+    size = path.stat().st_size
+    check_bytes(str(path), size)
+    with path.open("rb") as file:
+        if size >= MAPPED:
+            with suppress(OSError):  # not every file system can
+                return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        return file.read() if path.is_file() else b"".join(_blocks(file, str(path)))
 
 
 def _blocks(file: io.BufferedIOBase, source: str) -> Iterable[bytes]:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from peer.errors import UserError
-from peer.learning.tables import options
+from peer.learning.tables import options, reading
 from peer.learning.tables.reading import is_table, named_files, read_table
 from peer.learning.tables.table import Dialect
 from tests.peer.learning.tables.helpers import EXPECTED, GOOD, cells, read, refused
@@ -203,6 +203,14 @@ def test_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(options, "MAX_BYTES", 1 << 18)
     assert "more than 0 MiB" in refused(gzip.compress(long))
     assert "more than 0 MiB" in refused(long)
+
+
+def test_a_mapped_file_is_read_like_a_small_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    long = GOOD + "1,2,0\n" * 15_000
+    expected = cells(read(long))
+    monkeypatch.setattr(reading, "MAPPED", 1)
+    for content in (long, "sep=,\n" + long, long.encode("utf-16"), gzip.compress(long.encode())):
+        assert cells(read(content)) == expected
 
 
 def test_late_cells_of_a_long_file_count() -> None:
