@@ -19,6 +19,7 @@ from peer.errors import UserError
 from peer.files.environment import CONFIG
 from peer.files.spreadsheet import csv_text
 from peer.files.user_files import write_output
+from peer.headline import score_fields
 from peer.learning.local_import import import_module
 from peer.logs import configure_logging
 from peer.metrics import MetricRow
@@ -239,7 +240,9 @@ def _log_round(plan: Plan, row: MetricRow) -> None:
     """Log a finished round for programs, which have no live view to look at."""
     facts = row.model_dump(include={"t", "index", "accuracy", "precision", "bag_size"})
     traffic = row.model_dump(include={"wire_sent", "wire_received"})
-    logger.info("round %d of %d", row.t, plan.rounds, extra=facts | traffic)
+    logger.info(
+        "round %d of %d", row.t, plan.rounds, extra=facts | score_fields(plan, row) | traffic
+    )
 
 
 @app.command()

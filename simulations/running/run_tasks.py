@@ -199,6 +199,7 @@ def remote_runs(
             work=partial(_run_there, task, evaluate_every, ray.workers),
             plan=task.plan,
             data=task.compute.data,
+            task=task.compute.task,
         )
         for number, task in enumerate(tasks)
     ]

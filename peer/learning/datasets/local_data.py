@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from dataclasses import replace
-from typing import NamedTuple
+from dataclasses import dataclass, replace
 
 import numpy as np
 
@@ -22,7 +21,8 @@ from peer.plan import Plan
 _IN_THE_PLAN = "give the plan an [encoding]: peer inspect --toml makes one of a public table"
 
 
-class Reading(NamedTuple):
+@dataclass(frozen=True)
+class Reading:
     """For whom the data of `spec` are read: for all peers if `dealt`, else for peer `index`, whose
     stored model has the `card`."""
 

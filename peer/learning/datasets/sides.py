@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -49,7 +49,7 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     held[known] = np.isin(copies[known], earlier[len(stored.train) :])
     if not dataset.drawn or held.all():
         return dataset, fresh
-    parts = {}
+    parts: dict[str, Any] = {}
     # The stored order first, so that a restart with the same data draws the same batches.
     places = np.argsort(earlier)
     rank = places[np.searchsorted(earlier, copies, sorter=places) % len(places)]

@@ -45,7 +45,7 @@ def warn_of_leaks(source: str, features: Sequence[Column], labels: RowLabels) ->
         return
     _, first, inverse = np.unique(y, return_index=True, return_inverse=True)
     equal, coded = [], []
-    for column in (features[place] for place in np.flatnonzero(suspect) if len(first) > 1):
+    for column in (features[place] for place in np.flatnonzero(suspect).tolist() if len(first) > 1):
         values = column.values[rows]
         if column.kind == "number" and (values == y).all():
             equal.append(column.name)

@@ -92,6 +92,8 @@ def _by_position(path: Path, table: Table, card: ModelCard, options: dict[str, A
         )
     now = dict(zip(names, table.header, strict=True))
     moved = {key: [now[name] for name in options[key] if name in now] for key in ("text", "skip")}
-    table = read_table(path, **(options | moved | {"dialect": table.dialect}))
+    table = read_table(
+        path, table.dialect, text=moved["text"], skip=moved["skip"], fallback=options["fallback"]
+    )
     columns = tuple(column._replace(name=names[int(column.name) - 1]) for column in table.columns)
     return replace(table, header=tuple(names), columns=columns)
