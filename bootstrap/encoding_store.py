@@ -75,7 +75,7 @@ class EncodingStore:
             log.error("cannot write %s: %s", self._path, error.strerror)
 
     async def _ask(self, address: str) -> _Saved:
-        if not await knows_agreement(self._transport, address):
+        if not await knows_agreement(self._transport, address, RENDEZVOUS_TIMEOUT):
             return _Saved(stage=Stage.AS_BEFORE)
         met, _ = await self._transport.request(address, Meet(), timeout=RENDEZVOUS_TIMEOUT)
         assert isinstance(met, Met)

@@ -74,14 +74,13 @@ class Contact:
         """The stage of its last answer."""
         return None if self.standing is None else self.standing.stage
 
-    @property
-    def is_enough(self) -> bool:
-        """Whether it leads, has the encoding, or is about to say so: no higher index need be asked.
+    def is_enough(self, patience: float) -> bool:
+        """Return whether it leads, has the encoding, or may say so within `patience` seconds.
 
-        If all asked all meanwhile, n peers would send n * n requests, and delay that answer.
+        No higher index need be asked then: n * n requests would delay that answer.
         """
         if self.standing is None:
-            return self.pending and time.monotonic() < self.answered + PRESENT_FOR
+            return self.pending and time.monotonic() < self.answered + patience
         return self.stage is Stage.WAITING or (self.stage is Stage.FIXED and self.attempts < 3)
 
 
@@ -119,6 +118,8 @@ class Contacts:
         self.plan = plan
         self.limit = 4 * plan.n + 64
         """Addresses that are kept at most."""
+        # A leader's queue grows with n, and a false time-out makes its followers ask each other.
+        self._slack = min(10.0, max(1.0, plan.n / 16))
         self._credentials = credentials
         self._swarm: swarm.Swarm | None = None
         self._contacts: dict[str, Contact] = {}
@@ -227,13 +228,15 @@ class Contacts:
             return contact.stage is Stage.WAITING
         index, own = contact.record.index, self.own.record.index
         return index == own or not any(
-            other.record and other.record.index < min(index, own) and other.is_enough
+            other.record
+            and other.record.index < min(index, own)
+            and other.is_enough(PRESENT_FOR * self._slack)
             for other in self._contacts.values()
         )
 
     async def _watch(self, contact: Contact) -> None:
         while contact.named or time.monotonic() < contact.mentioned + FORGET_AFTER:
-            pause = POLL
+            pause = POLL * self._slack
             if self._is_wanted(contact):
                 contact.wake.clear()
                 before, started = (contact.standing, contact.pending), time.monotonic()
@@ -255,12 +258,14 @@ class Contacts:
 
     async def _ask(self, contact: Contact) -> tuple[Standing | None, bool]:
         """Return a contact's standing and, without one, whether to expect it. Raises UserError."""
-        address = contact.address
+        address, patience = contact.address, RENDEZVOUS_TIMEOUT * self._slack
         try:
-            if contact.standing is None and not await knows_agreement(self.transport, address):
+            if contact.standing is None and not await knows_agreement(
+                self.transport, address, patience
+            ):
                 return Standing(stage=Stage.AS_BEFORE, joined=True), False
             request = Meet(update=self.own, standing=self.standing)
-            met, _ = await self.transport.request(address, request, timeout=RENDEZVOUS_TIMEOUT)
+            met, _ = await self.transport.request(address, request, timeout=patience)
             assert isinstance(met, Met)
             return self._take(contact, met), False
         except RefusedError as refusal:
@@ -270,7 +275,7 @@ class Contacts:
             self.transport.blame(Fault.CONTENT, address, f"{place(address)}: {error}")
         except UnreachableError as error:
             if isinstance(error, SilentError) and self.standing.stage is Stage.WAITING:
-                if await what_answers(address, POLL) is Answer.ZEROMQ:
+                if await what_answers(address, POLL * self._slack) is Answer.ZEROMQ:
                     return None, True
                 self.transport.forget(address)  # ends a download from a killed peer
         return None, False

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from peer.errors import ProtocolError, RefusedError
-from peer.network.enrolment import RENDEZVOUS_TIMEOUT
 from peer.network.messages import (
     CHUNK,
     MAX_SHARED,
@@ -43,10 +42,10 @@ def is_greeting(request: Request) -> bool:
     return isinstance(request, PingRequest) and request.target == GREETING.target
 
 
-async def knows_agreement(transport: Transport, address: str) -> bool:
+async def knows_agreement(transport: Transport, address: str, patience: float) -> bool:
     """Return whether the node at `address` may be sent `Meet`. Raises as `Transport.request`."""
     try:
-        await transport.request(address, GREETING, timeout=RENDEZVOUS_TIMEOUT)
+        await transport.request(address, GREETING, timeout=patience)
     except RefusedError as refusal:
         if refusal.reason in (Reason.UNREACHABLE, Reason.BAD_REQUEST):
             return False

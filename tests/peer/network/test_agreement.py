@@ -98,8 +98,7 @@ async def outcomes(*sites: Site) -> list[Encoding | None]:
 async def sites(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[Site]]:
     monkeypatch.setattr(protocol, "SETTLE", 0.0)
     monkeypatch.setattr(contacts, "POLL", 0.1)
-    for module in (contacts, requests):
-        monkeypatch.setattr(module, "RENDEZVOUS_TIMEOUT", 1.5)
+    monkeypatch.setattr(contacts, "RENDEZVOUS_TIMEOUT", 1.5)
     made = [Site() for _ in range(6)]
     for site in made:
         await site.listening.wait()
