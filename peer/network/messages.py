@@ -203,7 +203,7 @@ class Standing(_Part):
 
     `summary`: digest of its summary. `leader`: id of the peer that it follows. `encoding`: digest
     of the encoding that it proposes, accepts or has fixed. `joined`: whether it has its model and
-    is in the swarm. `begun`: whether it has trained.
+    is in the swarm. `binding`: whether it is there with a schema, or has trained.
     """
 
     stage: Annotated[Stage, Field(strict=False)] = Stage.NO_TABLE
@@ -211,7 +211,7 @@ class Standing(_Part):
     leader: Digest = ""
     encoding: Digest = ""
     joined: bool = False
-    begun: bool = False
+    binding: bool = False
 
 
 class _Message(_Part):

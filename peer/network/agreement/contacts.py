@@ -183,8 +183,9 @@ class Contacts:
                 same = contact.address == record.control or contact.record == record
                 if same and request.standing not in (contact.standing, contact.rejected):
                     contact.wake.set()
-        begun = self._swarm is not None and self._swarm.own.status.reached > 0
-        standing = self.standing.model_copy(update={"begun": begun})
+        own = (self._swarm or self).own
+        binding = bool(own.record.schema_digest or own.status.reached)
+        standing = self.standing.model_copy(update={"binding": binding})
         return introduction(request, standing, [self.own, *others])
 
     async def run(self) -> None:

@@ -200,8 +200,8 @@ class Agreement:
         count = 1 + followers + len(without)
         if count >= self._plan.n:
             return True
-        # Members without tables may be running already, and the quorum may never be there again.
-        if count < self._plan.quorum and not any(standing.begun for standing in without):
+        # Where members have no tables, no quorum helps: the swarm says how the schemas differ.
+        if count < self._plan.quorum and not any(standing.binding for standing in without):
             return False
         complete = count > len(peers) and not any(c.pending for c in self.contacts.all())
         return time.monotonic() >= self._last_arrival + (SETTLE if complete else PATIENCE)
