@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from typing import Any
 
 _BLANKS = re.compile(r"[\s_\ufeff\u200b\u2060]+")
 _DIGITS = re.compile(r"([0-9]+)")
@@ -17,13 +16,14 @@ def name_key(name: str) -> str:
     return _BLANKS.sub("", unicodedata.normalize("NFKC", name)).casefold()
 
 
-def natural(name: str) -> tuple[list[Any], str]:
+def natural(name: str) -> tuple[str, str]:
     """Return what names are sorted by, so that numbers in them count as numbers.
 
     Custom models may rely on neighbours among pixels p0, p1, ... p783.
     """
-    pieces: list[Any] = _DIGITS.split(name)
-    for place in range(1, len(pieces), 2):
-        digits = pieces[place].lstrip("0")
-        pieces[place] = len(digits), digits
-    return pieces, name
+    return _DIGITS.sub(_by_length, name), name
+
+
+def _by_length(number: re.Match[str]) -> str:
+    digits = number[0].lstrip("0")
+    return f"\0{len(digits):08}{digits}"

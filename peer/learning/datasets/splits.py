@@ -45,9 +45,12 @@ def stratified(
     Systematic sampling: evenly spaced places of the shuffled samples sorted by class.
     """
     order = rng.permutation(len(y))
-    order = order[np.argsort(y[order], kind="stable")]
+    # Small integers are sorted in linear time.
+    ranks = np.argsort(y.astype(np.min_scalar_type(y.max()))[order], kind="stable")
     places = (2 * np.arange(count) + 1) * len(y) // (2 * count)
-    return np.sort(np.delete(order, places)), np.sort(order[places])
+    chosen = np.zeros(len(y), dtype=bool)
+    chosen[order[ranks[places]]] = True
+    return np.flatnonzero(~chosen), np.flatnonzero(chosen)
 
 
 def shard_indices(m: int, shard: tuple[int, int], seed: int, name: str) -> Labels:

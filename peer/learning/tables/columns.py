@@ -18,7 +18,8 @@ from peer.learning.tables import spellings
 from peer.learning.tables.cells import clean, is_missing, is_numeric
 from peer.learning.tables.options import MARKS, ORDERS, Options
 from peer.learning.tables.spellings import Floats
-from peer.learning.tables.table import Column, Table, name_key
+from peer.learning.tables.table import Column, Table
+from peer.names import name_key
 
 Mask = npt.NDArray[np.bool_]
 

@@ -27,7 +27,8 @@ from peer.learning.tables.layout import Record, find_layout, head_of, is_comment
 from peer.learning.tables.options import MAX_LINE, SEPARATORS, Options
 from peer.learning.tables.rows import Rows, read_rows
 from peer.learning.tables.spellings import is_value
-from peer.learning.tables.table import Table, name_key
+from peer.learning.tables.table import Table
+from peer.names import name_key
 
 Content = bytes | mmap.mmap
 

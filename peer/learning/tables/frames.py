@@ -15,7 +15,8 @@ from peer.learning.tables.cells import clean, written
 from peer.learning.tables.columns import typed
 from peer.learning.tables.layout import INDEX, is_blank, named
 from peer.learning.tables.options import Options, check_bytes, check_shape, unreadable
-from peer.learning.tables.table import Column, Table, name_key
+from peer.learning.tables.table import Column, Table
+from peer.names import name_key
 
 
 def is_frame(value: object) -> bool:

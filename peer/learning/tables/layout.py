@@ -12,7 +12,7 @@ from peer.learning.schema import printable
 from peer.learning.tables.cells import clean, is_missing, is_numeric, whole
 from peer.learning.tables.options import Options, check_shape, ordinal
 from peer.learning.tables.spellings import is_value
-from peer.learning.tables.table import name_key
+from peer.names import name_key
 
 Record = tuple[int, list[str]]
 """The line or row in which a record begins, and its cells."""

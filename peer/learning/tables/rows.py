@@ -25,7 +25,8 @@ from peer.learning.tables.layout import (
     named,
 )
 from peer.learning.tables.options import MARKS, Options, check_shape
-from peer.learning.tables.table import Column, Table, name_key
+from peer.learning.tables.table import Column, Table
+from peer.names import name_key
 
 BATCH = 20_000
 """Cells that are converted together."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import unicodedata
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Literal, NamedTuple
@@ -11,14 +9,7 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-_BLANKS = re.compile(r"[\s_\ufeff\u200b\u2060]+")
-
-
-def name_key(name: str) -> str:
-    """Return what names of columns are compared by: no letter case, blanks or underscores."""
-    if name.isascii() and name.isalnum():
-        return name.lower()
-    return _BLANKS.sub("", unicodedata.normalize("NFKC", name)).casefold()
+from peer.names import name_key
 
 
 @dataclass(frozen=True)

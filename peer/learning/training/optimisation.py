@@ -132,7 +132,8 @@ class AdamW:
         self._square.lerp_(g.mul_(g), 1 - ADAM_BETA2)
         # Both bias corrections go into scalars, and g's memory holds the denominator.
         first, second = 1 - training.momentum**self._steps, math.sqrt(1 - ADAM_BETA2**self._steps)
-        torch.sqrt(self._square, out=g).add_(self._eps, alpha=second)
+        # The root of 0, which inputs of absent categories give, takes seven times as long.
+        torch.clamp_min(self._square, 1e-30, out=g).sqrt_().add_(self._eps, alpha=second)
         w.addcdiv_(self._mean, g, value=-self._lr * second / first)
 
 

@@ -20,7 +20,8 @@ TableRow = dict[str, Any]
 """One reader on one file, JSON-able: see `run_tables`."""
 
 SHAPES = ((100_000, 20), (1_000_000, 20), (20, 20_000))
-READERS = ("pandas", "read_table", "load_dataset")
+READERS = ("pandas", "read_table", "pandas, split", "load_dataset")
+"""Two pairs of equal work: a typed table; and float32 arrays with a stratified test set."""
 
 
 def run_tables(
@@ -96,6 +97,17 @@ def _reading(reader: str, path: Path) -> Callable[[], object]:
         import pandas
 
         return lambda: pandas.read_csv(path)
+    if reader == "pandas, split":
+        import pandas
+        from sklearn.model_selection import train_test_split
+
+        def split() -> object:
+            frame = pandas.read_csv(path)
+            y = frame.pop("y").to_numpy()
+            x = frame.to_numpy("float32")
+            return train_test_split(x, y, test_size=0.2, stratify=y, random_state=0)
+
+        return split
     if reader == "read_table":
         from peer.learning.tables.reading import read_table
 
