@@ -155,12 +155,12 @@ def _report(planned: Planned, results: Results, notes: Sequence[str]) -> None:
         "inputs": data.shape[0], "rounds": plan.rounds, "seeds": len(results.chosen),
     }  # fmt: skip
     page = Page(
-        title=f"{out.resolve().name}: {shown(data.labels)} at {plan.n} sites",
+        title=f"{out.resolve().name}: {plan.n} sites predict column {shown(data.labels)}",
         lead=_introduction(planned, trial)[0],
         notes=[],
         facts=[(name, f"{value:,}") for name, value in facts.items()],
         sheet=results.by_method(),
-        by_site=results.by_site(results.metrics),
+        by_site=results.by_site(dict.fromkeys([BEST, *results.metrics])),
         partners=[partner_table(trial.folder(name), name) for name in results.methods[:-1]],
         pictures=pictures,
         files=[("notes on the data", "\n".join(notes) or "none"), (PLAN, plan.to_toml())],

@@ -103,7 +103,7 @@ def test_columns_are_features_the_label_and_the_group() -> None:
         '"a","b","y"\n"1","2","0"\n"3",4,"1"\n5,"6",1\n',
         'a, "b", y\n1, "2", 0\n3, "4", 1\n5, "6", 1\n',
         "a,b,y\n1.0,+2,0.0\n3e0,4.,1.0\n.5e1,06,01\n",
-        gzip.compress(GOOD.encode()),
+        gzip.compress(GOOD.encode(), mtime=0),
     ],
 )
 def test_one_table_in_many_spellings(text: str | bytes) -> None:
