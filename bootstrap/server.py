@@ -16,7 +16,6 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
@@ -28,7 +27,7 @@ from bootstrap.reachability import Reachability
 from bootstrap.results import Results
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
 from peer.files.atomic import hold_directory
-from peer.formatting import percent
+from peer.headline import mean_reported
 from peer.network.agreement.requests import Roster, introduction, is_greeting
 from peer.network.counters import Counters
 from peer.network.messages import (
@@ -329,14 +328,13 @@ class BootstrapNode:
                 log.info("waiting for peers: %d of %d are here", len(here), self.plan.quorum)
         elif reached > self._noted_round and now >= self._noted + PROGRESS:
             self._noted, self._noted_round = now, reached
-            told = [status.accuracy for status in running if status.accuracy is not None]
             log.info(
-                "round %d of %d: %d of %d present, mean accuracy %s",
+                "round %d of %d: %d of %d present, %s",
                 reached,
                 self.plan.rounds,
                 len(here),
                 self.plan.n,
-                percent(fmean(told) if told else None),
+                mean_reported(self.plan, running),
             )
 
     def _conclude(self) -> None:

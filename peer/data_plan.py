@@ -119,6 +119,7 @@ class ColumnEncoding(Scale):
         default=None, description="replaces a missing cell; the centre if not given"
     )
     indicator: bool = Field(default=False, description="whether an input marks missing cells")
+    optional: bool = Field(default=False, description="whether a table may lack the column")
 
     @model_validator(mode="after")
     def _has_categories(self) -> Self:

@@ -331,26 +331,28 @@ def predict(
     from peer.learning.datasets.prediction import read_inputs
     from peer.learning.datasets.tabular.new_rows import Given
     from peer.learning.tables.table import Dialect
-    from peer.storage.export import load_model
+    from peer.storage.export import load_model, predict_file
 
-    model = load_model(_state_of(context, state))
+    state = _state_of(context, state)
     dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
     with table.in_terms_of_flags():
-        inputs = read_inputs(file, model.card, Given(label, omit or (), dialect=dialect))
-    if as_csv:
-        text = csv_text(model.records(inputs))
-    else:
-        lines = model.labels(model.classes_of(inputs))
-        if out is not None and out.suffix.lower() == ".csv":
-            text = csv_text([line] for line in lines)
+        if as_csv:
+            model = load_model(state)
+            inputs = read_inputs(file, model.card, Given(label, omit or (), dialect=dialect))
+            text, count = csv_text(model.records(inputs)), len(inputs)
         else:
-            text = "".join("\\n".join(line.splitlines()) + "\n" for line in lines)
+            lines = predict_file(state, file, label=label, omit=omit or (), dialect=dialect)
+            count = len(lines)
+            if out is not None and out.suffix.lower() == ".csv":
+                text = csv_text([line] for line in lines)
+            else:
+                text = "".join("\\n".join(line.splitlines()) + "\n" for line in lines)
     if out is None:
         # Programs get the names of classes exactly, a terminal what cannot command it.
         sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
     else:
         write_output(out, text)
-        print(f"wrote {len(inputs)} predictions to {out}")
+        print(f"wrote {count} predictions to {out}")
 
 
 @app.command()

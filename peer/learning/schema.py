@@ -105,9 +105,13 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
         )
     if theirs.encoding != ours.encoding:
         yield Difference(
-            f"the encoding {theirs.encoding}", f"the encoding {ours.encoding}",
-            "this peer began with other peers or other data: give it another --state",
+            _encoding(theirs), _encoding(ours),
+            "upgrade a peer that has no encoding; give one that began with others a new --state",
         )  # fmt: skip
+
+
+def _encoding(schema: Schema) -> str:
+    return "no encoding" if schema.encoding is None else f"the encoding {schema.encoding}"
 
 
 def _kind(schema: Schema) -> str:

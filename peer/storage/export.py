@@ -25,6 +25,7 @@ from peer.learning.datasets.prediction import model_inputs, read_inputs
 from peer.learning.datasets.tabular.new_rows import Given, read_cells
 from peer.learning.learner import Learner, LocalState, ModelCard, WithOutputs, restore
 from peer.learning.partition import blank_inputs
+from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
 from peer.storage.run_directory import replica_states
@@ -289,15 +290,16 @@ def predict_file(
     label: str | None = None,
     omit: Sequence[str] = (),
     separator: str | None = None,
+    dialect: Dialect | None = None,
 ) -> list[str]:
     """Return the predicted class of each sample in a file; what files there are: see
     `peer.learning.datasets.prediction.read_inputs`.
 
     Of a table, `label` and `omit` are columns to leave out, beside those that the training left
-    out; `separator` is that of a CSV file, found out if not given. Raises UserError.
+    out; `separator` and `dialect` are found out if not given. Raises UserError.
     """
     model = load_model(state)
-    given = Given(label, omit, separator)
+    given = Given(label, omit, separator, dialect or Dialect())
     return model.labels(model.classes_of(read_inputs(file, model.card, given)))
 
 

@@ -59,6 +59,11 @@ def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
     sources = []
     for wanted in encoding.columns:
         column = table.find(wanted.name)
+        if column is None and wanted.optional:
+            warn_once(
+                f"{table.source} has no column {printable(wanted.name)!r}: it counts as missing"
+            )
+            column = Column(wanted.name, "number", np.full(len(table), math.nan))
         if column is None:
             names = shown([column.name for column in encoding.columns])
             raise UserError(

@@ -44,6 +44,8 @@ def merge(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     """
     sites = [summaries[index] for index in sorted(summaries)]
     columns = [column for found in _common(sites) if (column := _merged(found)) is not None]
+    lacking = _lacking(columns, sites)
+    columns = [c._replace(missing=True) if c.name in lacking else c for c in columns]
     plain = not plan.describes_data and all(c.kind in _NUMBERS and not c.missing for c in columns)
     if not all(site.ordered for site in sites):
         columns.sort(key=lambda c: natural(c.name if plain else name_key(c.name)))
@@ -52,7 +54,9 @@ def merge(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     scaled = bool(wishes[True]) or (needed and 2 * wishes[False] <= len(sites))
     target = pooled([site.target for site in sites if site.target is not None])
     return Encoding(
-        columns=tuple(_encoded(column, scaled=scaled) for column in columns[:MAX_COLUMNS]),
+        columns=tuple(
+            _encoded(c, scaled=scaled, optional=c.name in lacking) for c in columns[:MAX_COLUMNS]
+        ),
         clip=CLIP if scaled else None,
         classes=_classes(sites),
         target=None
@@ -78,6 +82,17 @@ def _common(sites: Sequence[Summary]) -> list[list[ColumnSummary]]:
             key = name_key(column.name)
             found[column.name if 2 * twins[key] > len(sites) else key].setdefault(index, column)
     return [list(own.values()) for own in found.values() if 2 * len(own) > len(sites)]
+
+
+def _lacking(columns: Sequence[ColumnSummary], sites: Sequence[Summary]) -> set[str]:
+    """Return the columns that some sites lack. A site that lacks over a third has another table."""
+    lacking: set[str] = set()
+    for site in sites if len(sites) > 2 else ():
+        keys = {name_key(column.name) for column in site.columns}
+        absent = {column.name for column in columns if name_key(column.name) not in keys}
+        if 3 * len(absent) <= len(columns):
+            lacking |= absent
+    return lacking
 
 
 def _merged(found: Sequence[ColumnSummary]) -> ColumnSummary | None:
@@ -161,9 +176,11 @@ def _divisor(moments: Moments) -> float:
     return moments.deviation if moments.deviation > 1e-37 else 1.0
 
 
-def _encoded(column: ColumnSummary, *, scaled: bool) -> ColumnEncoding:
+def _encoded(column: ColumnSummary, *, scaled: bool, optional: bool) -> ColumnEncoding:
     name, kind, missing, moments, categories = column
     keys: dict[str, object] = {"name": name, "kind": kind, "indicator": missing}
+    if optional:
+        keys["optional"] = True
     if categories:
         keys["categories"] = categories
     elif moments is not None and (scaled or kind not in _NUMBERS):

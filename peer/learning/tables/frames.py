@@ -101,7 +101,8 @@ def _pandas_index(frame: Any) -> list[str]:
     """Return the columns of a pyarrow table that were the index in pandas."""
     with suppress(AttributeError, ValueError, TypeError, KeyError):
         columns = frame.schema.pandas_metadata["index_columns"]
-        return [clean(name) for name in columns if isinstance(name, str)]
+        if isinstance(columns, list):
+            return [clean(name) for name in columns if isinstance(name, str)]
     return []
 
 

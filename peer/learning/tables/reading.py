@@ -137,9 +137,12 @@ def _read(path: Path, options: Options) -> Table:
 def _content(path: Path) -> Content:
     source = str(path)
     if path.is_dir():
+        ending = next(
+            (own.suffix for own in (path, *sorted(path.glob("*"))) if is_table(own)), ".csv"
+        )
         raise UserError(
             f"cannot read {source!r} as a table: Is a directory",
-            f"{path}/*.csv names the files in it",
+            f"{path}/*{ending} names the files in it",
         )
     try:
         data = _stored(path)

@@ -23,6 +23,7 @@ from simulations.experiments.compare import make_console
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
 from simulations.experiments.sites.planning import Planned, read_sites
 from simulations.experiments.sites.results import Results
+from simulations.experiments.sites.workers import Workers
 from simulations.reports.collection import read_collection
 from simulations.reports.gallery import pictures_of_collection
 from simulations.reports.html import Page, write_page
@@ -68,18 +69,19 @@ def run_sites(
     for method in methods:
         compute.check(changed(plan, {"method": method}))
     console, results = make_console(), None
-    for seed in seeds:
-        seeded = changed(plan, {"seed": seed})
-        data = read_sites(spec, seeded, task)
-        trial = Trial(seeded, data.dataset(), compute, out, modules, exports=results is None)
-        if results is None:
-            results = Results(trial, methods)
-            print(*_introduction(planned, trial), sep="\n", flush=True)
-            _begin(trial, {site.name: site.table.source for site in data.sites})
-        _run(trial, methods, console)
-        results.add(trial, data)
-        write_output(out / PREDICTIONS, csv_text(results.predictions))
-        write_output(out / SCORES, csv_text(results.records()))
+    with Workers(modules) as workers:
+        for seed in seeds:
+            seeded = changed(plan, {"seed": seed})
+            data = read_sites(spec, seeded, task)
+            trial = Trial(seeded, data.dataset(), compute, out, exports=results is None)
+            if results is None:
+                results = Results(trial, methods)
+                print(*_introduction(planned, trial), sep="\n", flush=True)
+                _begin(trial, {site.name: site.table.source for site in data.sites})
+            _run(trial, methods, workers, console)
+            results.add(trial, data)
+            write_output(out / PREDICTIONS, csv_text(results.predictions))
+            write_output(out / SCORES, csv_text(results.records()))
     assert results is not None
     if plan.n <= _PRINTED_SITES:
         _print(results.by_site([BEST, *methods[:-1]]), console)
@@ -119,7 +121,7 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     )
 
 
-def _run(trial: Trial, methods: Sequence[str], console: Console) -> None:
+def _run(trial: Trial, methods: Sequence[str], workers: Workers, console: Console) -> None:
     columns = (TextColumn(f"seed {trial.plan.seed}"), BarColumn(), TimeElapsedColumn())
     with Progress(
         *columns, console=console, transient=True, disable=not console.is_terminal
@@ -132,7 +134,7 @@ def _run(trial: Trial, methods: Sequence[str], console: Console) -> None:
                 count = f"{bar.tasks[0].completed:.0f} of {total}"
                 print(f"seed {trial.plan.seed}, job {count}: {name}", flush=True)
 
-        run_trial(trial, methods, done)
+        run_trial(trial, methods, workers, done)
 
 
 def _print(sheet: Sheet, console: Console) -> None:

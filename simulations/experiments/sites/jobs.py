@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -11,13 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from joblib import Parallel, cpu_count, delayed, parallel_config
 from safetensors.numpy import load_file
 
 from peer.learning.build import prepare, provide
 from peer.learning.datasets.dataset import Array, Dataset
 from peer.learning.datasets.loading import data_key
-from peer.learning.local_import import import_module
 from peer.learning.training.tasks import task_for
 from peer.methods import ALONE
 from peer.plan import Plan
@@ -25,6 +22,7 @@ from peer.storage.export import LearnedModel
 from peer.storage.run_directory import MODELS
 from peer.storage.state import Checkpoint
 from simulations.experiments.sites import baselines
+from simulations.experiments.sites.workers import Workers
 from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
 from simulations.running.study import CELLS
 
@@ -34,10 +32,8 @@ OWN_MODELS = {
 }  # fmt: skip
 """The name, among the methods, of each kind of model that a site trains alone."""
 _EVALUATIONS = 10
-_PARTS = 4
+_PARTS = 6
 """Jobs among which the sites' own models are shared."""
-_MOST_WORKERS = 8
-"""Each holds torch and a copy of the data."""
 
 
 @dataclass
@@ -49,7 +45,6 @@ class Trial:
     dataset: Dataset
     compute: ComputeOptions
     out: Path
-    modules: Sequence[str] = ()
     exports: bool = False
     scores: dict[str, Array] = field(default_factory=dict)
     chosen: list[str] = field(default_factory=list)
@@ -76,7 +71,9 @@ class Trial:
         return total
 
 
-def run_trial(trial: Trial, methods: Sequence[str], done: Callable[[str, int], None]) -> None:
+def run_trial(
+    trial: Trial, methods: Sequence[str], workers: Workers, done: Callable[[str, int], None]
+) -> None:
     """Fill a trial's results. `done` is told each finished job and the number of all jobs.
 
     A custom task has no baselines from scikit-learn. Raises UserError.
@@ -90,12 +87,9 @@ def run_trial(trial: Trial, methods: Sequence[str], done: Callable[[str, int], N
         jobs |= {name: partial(_alone, trial, indices) for name, indices in parts.items()}
         jobs[POOLED] = partial(baselines.pooled, trial.plan, trial.dataset)
     found = {}
-    with parallel_config("loky", inner_max_num_threads=1, max_nbytes=None):
-        workers = min(cpu_count(), len(jobs), _MOST_WORKERS)
-        parallel = Parallel(workers, return_as="generator_unordered", batch_size=1)
-        for name, result in parallel(delayed(_work)(*job, trial.modules) for job in jobs.items()):
-            found[name] = result
-            done(name, len(jobs))
+    for name, result in workers.run(jobs):
+        found[name] = result
+        done(name, len(jobs))
     by_peer = {name: found[name] for name in methods}
     if own := [site for name in parts for site in found[name]]:
         for kind in (baselines.LINEAR, baselines.TREES):
@@ -105,17 +99,6 @@ def run_trial(trial: Trial, methods: Sequence[str], done: Callable[[str, int], N
     trial.scores = {name: trial.joined(scores) for name, scores in by_peer.items()}
     if POOLED in found:
         trial.scores[POOLED] = found[POOLED]
-
-
-def _work(name: str, job: Callable[[], Any], modules: Sequence[str]) -> tuple[str, Any]:
-    for module in modules:
-        import_module(module, "--import")
-    # The command has given all warnings about plan and data already.
-    logging.disable(logging.WARNING)
-    try:
-        return name, job()
-    finally:
-        logging.disable(logging.NOTSET)
 
 
 def _method(trial: Trial, method: str) -> list[Array]:

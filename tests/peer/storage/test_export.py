@@ -149,7 +149,7 @@ def test_the_command_exports_and_predicts_files_of_all_kinds(
     assert f"cannot write {nowhere}: there is no folder {tmp_path / 'nowhere'}" in refused.stderr
 
 
-def test_a_table_with_the_label_is_predicted_without_it(tmp_path: Path) -> None:
+def test_a_table_with_the_label_is_predicted_without_it(tmp_path: Path, caplog) -> None:
     rows = "".join(f"{i % 2},{i},{'yx'[i % 2]},s{i % 2}\n" for i in range(40))
     (tmp_path / "t.csv").write_text("a,b,kind,site\n" + rows)
     plan = Plan(n=2, rounds=1, method="local", data="own", model="sklearn-sgd")
@@ -157,9 +157,8 @@ def test_a_table_with_the_label_is_predicted_without_it(tmp_path: Path) -> None:
     state = run(plan, state=tmp_path / "state", index=0, replicas=2, data=data)[0].state
     assert len(predict_file(state, tmp_path / "t.csv")) == 40
     (tmp_path / "u.csv").write_text("a,b,other\n1,2,x\n")
-    with pytest.raises(UserError, match="the model does not know the column 'other'") as told:
-        predict_file(state, tmp_path / "u.csv")
-    assert told.value.hint == "--omit 'other' leaves it out"
+    assert len(predict_file(state, tmp_path / "u.csv")) == 1
+    assert "ignored other, which the model does not know" in caplog.text
     assert len(predict_file(state, tmp_path / "u.csv", omit=["other"])) == 1
     assert len(predict_file(state, tmp_path / "u.csv", label="other")) == 1
 

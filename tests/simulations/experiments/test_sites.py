@@ -18,7 +18,7 @@ from peer import Plan, load_model
 from peer.cli.main import app as peer
 from peer.errors import UserError
 from simulations.cli.main import app as simulate
-from simulations.experiments.sites import jobs
+from simulations.experiments.sites import jobs, workers
 from simulations.running.launcher import FederationProcesses
 from tests.support.tables import clinic, clinics
 
@@ -27,7 +27,7 @@ NAMES = {"ill": "=1+1", "well": "well,\nso far"}
 
 def call(app, *words):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(jobs, "_MOST_WORKERS", 1)
+        patch.setattr(workers, "MOST_WORKERS", 1)
         done = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
     assert done.exit_code == 0, done.output
     return done.stdout

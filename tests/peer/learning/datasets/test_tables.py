@@ -461,7 +461,7 @@ def test_dealt_data_are_standardised_by_all_training_samples() -> None:
     lines = "".join(f"{i * i},{i % 2}\n" for i in range(40))
     spec = table(f"a,y\n{lines}") + "#label=y&standardise=yes"
     plan = Plan(n=2, method="random")
-    whole = load_data(plan, spec).statistics
+    whole = load_data(plan, spec, dealt=True).statistics
     assert whole is not None
     for index in range(2):
         assert prepare(plan, index, data=spec, dealt=True)[1].statistics == whole
