@@ -11,7 +11,7 @@ from functools import cache
 from peer.catalog import CUSTOM, DATA_SETS, MODELS, OWN, model_of
 from peer.errors import UserError
 from peer.matching.registry import check_method
-from peer.plan import Plan
+from peer.plan import Plan, PrivacyPlan
 from peer.task_check import check_learning
 
 log = logging.getLogger(__name__)
@@ -35,6 +35,8 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     _check_defence(plan)
     if plan.privacy.enabled:
         check_privacy(plan)
+    elif plan.privacy != PrivacyPlan():
+        _warn("privacy: training is not private without privacy.noise")
     l, k = plan.matching.l, plan.matching.k  # noqa: E741
     # NSMC adds the last neighbours to its l candidates; PENS has the l alone to choose k of.
     if plan.traits.search == "pens" and k > l:

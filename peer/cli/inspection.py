@@ -32,7 +32,7 @@ MOST_SHOWN = 500
 
 
 def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_json: bool) -> None:
-    """Print the columns of a table; or the plan's tables for it; or its summary as it is sent.
+    """Print the columns of a table; or its encoding as TOML; or its summary as it is sent.
 
     Raises UserError.
     """
@@ -48,9 +48,7 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
     encoding = merge({0: summary}, plan)
     if toml:
         data.dataset(encoding)
-        print(
-            tomli_w.dumps(keys | {"encoding": encoding.model_dump(exclude_defaults=True)}), end=""
-        )
+        print(tomli_w.dumps({"encoding": encoding.model_dump(exclude_defaults=True)}), end="")
         return
     written = ", ".join(
         f"{key} {value}" for key, value in vars(site.table.dialect).items() if value

@@ -316,6 +316,9 @@ def predict(
         bool,
         typer.Option("--csv", "--probabilities", help="Write CSV with a header and probabilities."),
     ] = False,
+    task: Annotated[
+        str | None, typer.Option(help="The custom task of an export, to allow its import.")
+    ] = None,
     label: Annotated[str | None, typer.Option(help="Column of a table that is the label.")] = None,
     omit: Annotated[
         list[str] | None, typer.Option(help="Column of a table to leave out; more than once.")
@@ -333,15 +336,21 @@ def predict(
     from peer.learning.tables.table import Dialect
     from peer.storage.export import load_model, predict_file
 
+    if out is not None and out.is_file() and file.exists() and out.samefile(file):
+        raise UserError(f"--out {out} is the file to predict", "name another file")
+    if out is not None and out.suffix.lower() in (".xlsx", ".xls", ".ods", ".parquet"):
+        raise UserError(f"predictions are not written as {out.suffix}", "name a .csv file")
     state = _state_of(context, state)
     dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
     with table.in_terms_of_flags():
         if as_csv:
-            model = load_model(state)
+            model = load_model(state, task=task)
             inputs = read_inputs(file, model.card, Given(label, omit or (), dialect=dialect))
             text, count = csv_text(model.records(inputs)), len(inputs)
         else:
-            lines = predict_file(state, file, label=label, omit=omit or (), dialect=dialect)
+            lines = predict_file(
+                state, file, label=label, omit=omit or (), dialect=dialect, task=task
+            )
             count = len(lines)
             if out is not None and out.suffix.lower() == ".csv":
                 text = csv_text([line] for line in lines)
@@ -368,9 +377,7 @@ def inspect(
     split_column: table.SplitColumn = None,
     split_by_time: table.SplitByTime = None,
     test: table.TestShare = None,
-    toml: Annotated[
-        bool, typer.Option("--toml", help="Print task, columns and encoding for a plan.")
-    ] = False,
+    toml: Annotated[bool, typer.Option("--toml", help="Print the encoding, for a plan.")] = False,
     as_json: Annotated[
         bool, typer.Option("--json", help="Print the summary as it is sent.")
     ] = False,

@@ -41,7 +41,11 @@ Header = Annotated[str | None, _written("yes, no, or the line of the header.")]
 Sheet = Annotated[str | None, _written("Name or number of a workbook's sheet.")]
 
 Label = Annotated[
-    str, typer.Option(help="Column to predict; its number without a header.", metavar="COLUMN")
+    str,
+    typer.Option(
+        help="Column to predict; its number without a header; 'A|B' for a custom task.",
+        metavar="COLUMN",
+    ),
 ]
 Omit = Annotated[list[str] | None, _columns("No features")]
 Keep = Annotated[list[str] | None, _columns("Features that look like identifiers")]

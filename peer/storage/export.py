@@ -206,23 +206,27 @@ def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -
     return [[str(int(c)) if names is None else names[c] for c in row] for row in rows]
 
 
-def load_model(state: Path | str) -> LearnedModel:
+def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
     """Return the model of a state directory's last finished round, or of a safetensors export.
 
+    An export's custom task is imported only if `task` names it.
     Raises UserError when there is none, StateError when it is damaged.
     """
     from peer.learning.build import rebuild
 
     state = user_path(state)
     if state.is_file():
-        return _load_export(state)
+        return _load_export(state, task)
     checkpoint = newest_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):
             raise UserError(
                 f"{state} holds {len(replicas)} replicas", f"name one: --state {replicas[0]}"
             )
-        raise UserError(f"no peer has finished a round in {state}", "give its --state directory")
+        raise UserError(
+            f"no peer has finished a round in {state}",
+            "give its --state directory, or an exported .safetensors file",
+        )
     try:
         card = _CARD.validate_json((state / MODEL_CARD).read_bytes())
     except OSError as error:
@@ -245,7 +249,7 @@ def load_model(state: Path | str) -> LearnedModel:
     return LearnedModel(learner, card, checkpoint)
 
 
-def _load_export(path: Path) -> LearnedModel:
+def _load_export(path: Path, task: str | None) -> LearnedModel:
     from peer.learning.build import rebuild
 
     try:
@@ -254,10 +258,12 @@ def _load_export(path: Path) -> LearnedModel:
             arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
         card = _CARD.validate_json(metadata["card"])
         # An export may come from anybody, so it must not choose what is imported.
-        if card.factory is not None or card.task not in TASK_METRICS:
+        if card.factory is not None or card.task not in (*TASK_METRICS, task):
             raise UserError(
                 f"{path} names code of its own, which a file may not run",
-                "use the state directory, or export to .pt2",
+                "use the state directory"
+                if card.factory
+                else f"if you trust it: peer predict --task {card.task!r}",
             )
         learner = rebuild(card)
         model = learner.manifest.flatten(arrays)
@@ -291,6 +297,7 @@ def predict_file(
     omit: Sequence[str] = (),
     separator: str | None = None,
     dialect: Dialect | None = None,
+    task: str | None = None,
 ) -> list[str]:
     """Return the predicted class of each sample in a file; what files there are: see
     `peer.learning.datasets.prediction.read_inputs`.
@@ -298,7 +305,7 @@ def predict_file(
     Of a table, `label` and `omit` are columns to leave out, beside those that the training left
     out; `separator` and `dialect` are found out if not given. Raises UserError.
     """
-    model = load_model(state)
+    model = load_model(state, task=task)
     given = Given(label, omit, separator, dialect or Dialect())
     return model.labels(model.classes_of(read_inputs(file, model.card, given)))
 

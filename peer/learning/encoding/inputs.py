@@ -92,7 +92,12 @@ def _numbers(table: Table, column: Column, rows: Rows, wanted: ColumnEncoding) -
             math.nan if name is None else listed.get(category_key(name), UNSEEN)
             for name in map(category_name, cells)
         ]
-        return np.array(codes, dtype=np.float32)[places]
+        numbers = np.array(codes, dtype=np.float32)[places]
+        # Sites that share a file spell alike, and a small one often has rare categories only.
+        if 2 * len(rows) > len(table) and UNSEEN in codes and not (numbers >= 0).any():
+            name = printable(column.name)
+            warn_once(f"{table.source}: the encoding lists none of the categories in {name!r}")
+        return numbers
     values, strays = as_numbers(column, rows)
     if (column.kind == "date") != (wanted.kind in PERIODS):
         strays = np.union1d(strays, rows[~np.isnan(values)])

@@ -27,7 +27,11 @@ from peer.plan import Plan
 CLIP = 5.0
 """[choice] Scaled numbers are cut off at so many standard deviations."""
 _FAR = 10.0
-"""A site whose values reach so many times as far as the median site's does not enter a scale."""
+_GAP = 5.0
+"""A site does not enter a scale if its values reach `_FAR` times as far as the median site's, and
+`_GAP` times as far as the next site's. Sizes of towns or firms spread widely, but without a gap."""
+_ROOM = 3.0
+"""A scale is so wide that no site's values reach beyond so many units: else they are clipped."""
 _FAR_OF_TWO = 100.0
 _OWN_CLASSES = 50
 """Classes that a site may always have for itself alone."""
@@ -151,9 +155,13 @@ def pooled(sites: Sequence[Moments]) -> Moments | None:
         reaches = [reach for site in sites if (reach := _reach(site, centre))]
         # Where most sites are constant, the few others cannot vouch for each other.
         limit = _FAR * median_low(reaches) if len(reaches) > 2 else 1e6 * (abs(centre) or 1.0)
+        for reach in sorted(reaches):
+            if reach <= limit:
+                limit = max(limit, _GAP * reach)
     kept = [site for site in sites if _reach(site, centre) <= limit]
     mean = fmean(site.mean for site in kept)
     deviation = math.sqrt(fmean(_reach(site, mean) ** 2 for site in kept))
+    deviation = max(deviation, *(_reach(site, mean) / _ROOM for site in kept))
     if deviation <= 1e-12 * abs(mean):
         return Moments(kept[0].mean, 0.0)
     digits = 2 - math.floor(math.log10(deviation))

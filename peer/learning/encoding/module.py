@@ -15,13 +15,14 @@ class Encoded(nn.Module):
     def __init__(self, module: nn.Module, encoding: Encoding) -> None:
         super().__init__()
         self.module = module
+        # The prefix keeps clear of a loaded program's own attributes, such as `code`.
         for name, array in Layout.of(encoding)._asdict().items():
             if len(array):  # exporters do not take empty tensors
-                self.register_buffer(name, torch.from_numpy(array))
+                self.register_buffer(f"layout_{name}", torch.from_numpy(array))
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return the outputs [m, k]."""
-        layout = Layout(*(getattr(self, name, ()) for name in Layout._fields))
+        layout = Layout(*(getattr(self, f"layout_{name}", ()) for name in Layout._fields))
         outputs: torch.Tensor = self.module(layout.apply(x, torch, torch.Tensor.float))
         return outputs
 

@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+import tomli_w
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
@@ -112,12 +113,13 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     names = [plan.name_of(index) for index in range(plan.n)]
     sites = [{"index": i, "name": name, "file": sources[name]} for i, name in enumerate(names)]
     write_json(out / SITES, {"version": 1, "data": trial.compute.data, "sites": sites})
+    named = plan.model_dump(include={"method", "model", "rounds", "seed"})
     write_output(
         out / PLAN,
         "# Serve it:      bootstrap --plan plan.toml --listen HOST:PORT\n"
         "# At each site:  peer --bootstrap HOST:PORT --index I --state DIR --data FILE\n"
         f"# I is the site's place in partition.names, from 0; {SITES} lists them.\n"
-        + plan.to_toml(),
+        + tomli_w.dumps(named | plan.model_dump(mode="json", exclude_defaults=True)),
     )
 
 
@@ -165,6 +167,9 @@ def _report(planned: Planned, results: Results, notes: Sequence[str]) -> None:
         by_site=results.by_site(dict.fromkeys([BEST, *results.metrics])),
         partners=[partner_table(trial.folder(name), name) for name in results.methods[:-1]],
         pictures=pictures,
-        files=[("notes on the data", "\n".join(notes) or "none"), (PLAN, plan.to_toml())],
+        files=[
+            ("notes on the data", "\n".join(notes) or "none"),
+            (PLAN, (out / PLAN).read_text("utf-8")),
+        ],
     )
     write_page(page, out / REPORT)

@@ -62,6 +62,7 @@ def test_inputs_by_hand_in_numpy_and_torch():
     wanted = [[2, 0, 0, 1, 0, 1, 0, 1, 0], [0, 0, 0, 0, 0, 0, 0, 0, 1], [5, 0, 0, 1, 0, 1, 1, 0, 0]]
     np.testing.assert_allclose(inputs.inputs_of(cells.copy(), encoding), wanted, atol=1e-6)
     module = Encoded(torch.nn.Identity(), encoding)
+    module = torch.export.export(module, (torch.from_numpy(cells),)).module()
     np.testing.assert_allclose(module(torch.from_numpy(cells)), wanted, atol=1e-6)
 
 
@@ -151,6 +152,29 @@ def test_sites_differ_in_spelling_gaps_and_classes():
     assert one.schema == other.schema
     assert (one.class_names, set(one.train_y)) == (("ill", "well"), {1})
     assert other.train_x[:, 0].std() == pytest.approx(1, abs=0.05)
+
+
+def test_a_site_may_lack_a_few_columns(caplog):
+    sites = [local(clinic(0).drop(columns="age")), local(clinic(1)), local(clinic(2))]
+    data = sites[0].dataset(merge({i: site.summary() for i, site in enumerate(sites)}, PLAN))
+    assert (set(data.train_x[:, 0]), set(data.train_x[:, -2])) == ({0}, {1})
+    assert "has no column 'age': it counts as missing" in caplog.text
+    with pytest.raises(UserError, match="no column 'ward'"):
+        model_inputs(clinic(0).drop(columns=["age", "ward"]), card_of(data))
+
+
+def test_the_largest_of_many_towns_is_not_clipped():
+    mean, deviation = pooled([Moments(6000 / rank, 600 / rank) for rank in range(1, 100)])
+    assert 2 < (6000 - mean) / deviation < 3.1
+
+
+def test_other_codes_and_another_unit_of_the_label_are_warned_of(caplog):
+    encoding = local(clinic(0), "label=cost", targets="number").dataset().encoding
+    assert "unit" not in caplog.text
+    other = clinic(1).eval("cost = cost / 1000").assign(ward=[1, 2] * 40)
+    local(other, "label=cost", targets="number").dataset(encoding)
+    assert "the labels are far from the other sites'" in caplog.text
+    assert "lists none of the categories in 'ward'" in caplog.text
 
 
 def test_a_site_in_another_unit_is_warned(caplog):

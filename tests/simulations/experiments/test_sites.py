@@ -141,6 +141,8 @@ def test_class_names_stay_text(tmp_path):
     safe = {"'=1+1", NAMES["well"]}
     assert set(pd.read_csv(tmp_path / "o" / "predictions.csv").prediction) == safe
     words = (peer, "predict", file, "--state", tmp_path / "o/models/local/a.safetensors")
+    with pytest.raises(UserError, match="is the file to predict"):
+        call(*words, "--out", file)
     assert len(call(*words).splitlines()) == 40
     call(*words, "--out", tmp_path / "p.csv")
     bare = pd.read_csv(tmp_path / "p.csv", header=None)[0]

@@ -60,14 +60,23 @@ def warn_of_leaks(source: str, features: Sequence[Column], labels: RowLabels) ->
             )
 
 
+def warn_of_label(source: str, y: Array) -> None:
+    """Warn of standardised labels [m] that are far larger than the others', or vary far less."""
+    if np.median(np.abs(y)) > 10 or (y.std() < 0.02 and abs(y.mean()) > 1):
+        warn_once(
+            f"{printable(source, 200)}: the labels are far from the other sites'; "
+            "are they in the same unit?"
+        )
+
+
 def warn_of_units(source: str, x: Array, encoding: Encoding) -> None:
     """Warn of columns whose inputs x [m, width] are nearly all clipped, as in another unit."""
-    if encoding.clip is None or len(x) < 10:
+    if encoding.clip is None or not len(x):
         return
     numbers = [column for column in encoding.columns if not column.categories]
     clipped = (np.abs(x[:: 1 + len(x) // 1000, : len(numbers)]) >= encoding.clip).mean(axis=0)
     if far := [numbers[at].name for at in np.flatnonzero(clipped > 0.8)]:
         warn_once(
             f"{printable(source, 200)}: most values of {shown(far)} are far from the federation's "
-            "scale, and are clipped; are they in the same unit?"
+            "scale, and are clipped; are they in the same unit? A plan's [encoding] sets the scale"
         )

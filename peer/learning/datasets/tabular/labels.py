@@ -105,10 +105,15 @@ def _check_names(source: str, names: Sequence[str]) -> None:
         raise UserError(f"{source}: the labels are free text, not classes", "name another column")
     if len(names) > MANY_CLASSES and all(map(is_numeric, names)):
         warn_once(f"{source}: the {len(names)} different numbers become classes; {REGRESSION}")
+
+
+def _warn_of_case(names: Sequence[str]) -> None:
     seen: dict[str, str] = {}
     for name in names:
         if len(name) > 1 and (other := seen.setdefault(name.casefold(), name)) != name:
-            warn_once(f"{source}: the classes {shown([other, name])} differ only in letter case")
+            warn_once(
+                f"the classes {shown([other, name])} differ only in letter case: spell them alike"
+            )
 
 
 def is_comparison(positive: Sequence[str]) -> bool:
@@ -141,6 +146,7 @@ class Classes(NamedTuple):
             return cls(2, _two_names(labels, positive, plan), positive)
         if plan.class_names is not None:
             return cls(len(plan.class_names), plan.class_names)
+        _warn_of_case(labels)
         numbers = {value for name in labels if (value := whole(name)) is not None and value >= 0}
         if len(numbers) == len(labels):
             if plan.classes is not None:

@@ -11,6 +11,7 @@ import numpy as np
 
 from peer.data_plan import TablePlan
 from peer.errors import UserError
+from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.tables import column_of
 from peer.learning.datasets.splits import DEFAULT_TEST, split
 from peer.learning.datasets.tabular.labels import RowLabels
@@ -106,6 +107,13 @@ def _marked(table: Table, name: str, rows: Rows) -> Rows:
     return sides
 
 
+def _in_time(values: Array) -> Array:
+    """Return what orders values [m] in time: months written 01.2024 were read as numbers."""
+    month, year = np.divmod(np.rint(values * 10_000), 10_000)
+    dated = (month >= 1) & (month <= 12) & (year >= 1900) & (year <= 2100)
+    return 12 * year + month if (dated | np.isnan(values)).all() else values
+
+
 def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Rows:
     """Return the last share of the rows in time. Rows of one moment stay together, and rows
     without a time are for training."""
@@ -116,7 +124,7 @@ def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Row
                 f"{table.source}: the column {printable(column.name)!r} holds no dates or numbers",
                 "a split by time takes a date, a number, or several such as year, month, day",
             )
-    times = np.stack([column.values[rows] for column in columns])
+    times = np.stack([_in_time(column.values[rows]) for column in columns])
     times[:, np.isnan(times).any(axis=0)] = -np.inf
     order = np.lexsort(times[::-1])
     times = times[:, order]

@@ -18,7 +18,12 @@ from peer.learning.datasets.local_data import LocalData, Reading, scaled_target,
 from peer.learning.datasets.sources.tables import Tables, column_of, joined
 from peer.learning.datasets.spec import shard
 from peer.learning.datasets.splits import shard_indices
-from peer.learning.datasets.tabular.advice import warn_of_leaks, warn_of_units, why_left_out
+from peer.learning.datasets.tabular.advice import (
+    warn_of_label,
+    warn_of_leaks,
+    warn_of_units,
+    why_left_out,
+)
 from peer.learning.datasets.tabular.labels import Classes, is_comparison, read_labels
 from peer.learning.datasets.tabular.sites import Site, file_names, groups_of, split_rows
 from peer.learning.encoding.columns import Rows, is_identifier
@@ -31,6 +36,8 @@ from peer.logs import warn_once
 from peer.names import natural
 
 MAX_SITES = 1000
+_TELLING = 10
+"""Training rows from which a site is compared with the federation's scale."""
 
 
 class TableData(LocalData):
@@ -56,6 +63,13 @@ class TableData(LocalData):
             # The plan's sites come first, in its order. A site without training rows is no peer.
             place = {name: index for index, name in enumerate(partition.names or ())}
             self.sites.sort(key=lambda s: (not len(s.train), place.get(s.name, len(place))))
+        elif reading.index is not None and partition.names:
+            own = self.sites[0].name or file_names([read.tables[0].source])[0]
+            if own in partition.names and (index := partition.names.index(own)) != reading.index:
+                warn_once(
+                    f"the data are of site {printable(own)}, but reports will call this peer "
+                    f"{printable(self.plan.name_of(reading.index))}: start it with --index {index}"
+                )
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
 
@@ -214,7 +228,10 @@ class TableData(LocalData):
             if complete:
                 check_complete(x, site.table, rows, encoding, "")
             x = inputs_of(x, encoding)
-            warn_of_units(site.name or self.name, x[:count], encoding)
+            if count >= _TELLING:
+                warn_of_units(site.name or self.name, x[:count], encoding)
+                if self.targets == "number":
+                    warn_of_label(site.name or self.name, y[:count])
             group = np.full(len(site.table), place)
             for number, own in enumerate(self._groups.values()):
                 group[own] = number

@@ -135,6 +135,18 @@ def test_a_split_by_time_tests_on_the_latest_moments():
     assert data.dataset().features == ("month", "x")
 
 
+def test_months_written_with_a_point_are_ordered_by_year():
+    frame = numbered([0, 1] * 12, when=[f"{m:02}.{y}" for y in (2020, 2021) for m in range(1, 13)])
+    data = read_data(f"{saved(frame)}#label=y&split_by_time=when", Plan(n=2))
+    assert data.sites[0].test.tolist() == [19, 20, 21, 22, 23]
+
+
+def test_a_site_at_another_index_is_warned(caplog):
+    plan = Plan(n=2, partition={"kind": "sites", "names": ["s", "t"]})
+    read_data(f"{saved(clinic(0))}#label=state", plan, index=0)
+    assert "start it with --index 1" in caplog.text
+
+
 def test_a_split_column_holds_train_or_test():
     frame = numbered([0, 1, 0, 1], part=["Train", "train", "TEST", "valid"])
     with pytest.raises(UserError, match="line 5: 'valid' in column 'part' is neither"):
