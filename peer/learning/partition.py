@@ -158,9 +158,13 @@ class Dealer:
         plan, most = self._plan, self._plan.partition.test_per_peer
         if not len(y):
             return lambda _index: np.empty(0, dtype=np.int64)
-        if self._balanced or len(y) <= most or not y.any() or plan.partition.skew == "dirichlet":
+        if self._balanced or plan.partition.skew == "dirichlet":
             return _deal_tests(y, plan, n)
-        _, pool = stratified(y, most, generator(plan.seed, Purpose.TEST_SPLIT))
+        # Where the balanced pool has the right shares, it stays: stored studies were tested on it.
+        pool, counts = pool_indices(y, plan), np.bincount(y)
+        drawn = np.bincount(y[pool], minlength=len(counts))
+        if np.abs(drawn - counts * len(pool) / len(y)).max() >= 1:
+            _, pool = stratified(y, most, generator(plan.seed, Purpose.TEST_SPLIT))
         return lambda _index: pool
 
     def _place(self, index: int) -> tuple[int, int]:

@@ -86,10 +86,12 @@ def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
 def _numbers(table: Table, column: Column, rows: Rows, wanted: ColumnEncoding) -> npt.NDArray[Any]:
     if wanted.kind == "category":
         listed = {category_key(name): place for place, name in enumerate(wanted.categories)}
-        listed = {name.swapcase(): at for name, at in listed.items() if len(name) == 1} | listed
+        folded = {name.casefold(): place for name, place in listed.items()}
         cells, places = distinct(column, rows)
         codes = [
-            math.nan if name is None else listed.get(category_key(name), UNSEEN)
+            math.nan
+            if name is None
+            else listed.get(category_key(name), folded.get(name.casefold(), UNSEEN))
             for name in map(category_name, cells)
         ]
         numbers = np.array(codes, dtype=np.float32)[places]

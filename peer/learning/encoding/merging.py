@@ -138,8 +138,9 @@ def _categories(found: Sequence[ColumnSummary]) -> tuple[str, ...]:
 
 
 def category_key(name: str) -> str:
-    """Return what categories are compared by: no letter case, but of one-letter codes."""
-    return name if len(name) == 1 else name.casefold()
+    """Return what categories are compared by: no letter case, but of short codes (AA, Aa)."""
+    folded = name.casefold()
+    return folded if len(name) > 2 or folded in ("no", "ok", "ja") else name
 
 
 def pooled(sites: Sequence[Moments]) -> Moments | None:

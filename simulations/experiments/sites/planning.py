@@ -104,6 +104,7 @@ def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
     rows: Counter[str] = Counter()
     trained: Counter[str] = Counter()
     for site in sites:
+        rows.update(dict.fromkeys(site.labels.names, 0))  # also of rows without a site
         for counter, part in ((trained, site.train), (rows, site.train), (rows, site.test)):
             places, counts = np.unique(site.labels.values[part], return_counts=True)
             counter.update({site.labels.names[at]: n for at, n in zip(places, counts, strict=True)})

@@ -16,9 +16,11 @@ from typer.testing import CliRunner
 
 from peer import Plan, load_model
 from peer.cli.main import app as peer
+from peer.data_plan import TablePlan
 from peer.errors import UserError
 from simulations.cli.main import app as simulate
 from simulations.experiments.sites import jobs, workers
+from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.launcher import FederationProcesses
 from tests.support.tables import clinic, clinics
 
@@ -119,6 +121,16 @@ def test_mistakes_write_nothing(study, monkeypatch, flags, message):
     with pytest.raises(UserError, match=message):
         call(simulate, "sites", "all.csv", *flags.split())
     assert sorted(folder.rglob("*")) == before
+
+
+def test_a_rare_class_makes_the_headline_and_a_row_may_lack_its_site(tmp_path):
+    frame = clinic(0, 101).assign(state=["well"] * 95 + ["ill"] * 5 + ["gone"])
+    frame.loc[100, "ward"] = None
+    frame.to_csv(tmp_path / "t.csv", index=False)
+    spec = f"table:{tmp_path}/t.csv"
+    plan, task, _ = plan_sites(spec, TablePlan(label="state", group="ward"), None, ["cfl"], {})
+    data = read_sites(spec, plan, task).dataset()
+    assert (plan.task.metric, len(data.train_y) + len(data.test_y)) == ("balanced_accuracy", 100)
 
 
 def test_inspect(study):

@@ -62,7 +62,7 @@ def warn_of_leaks(source: str, features: Sequence[Column], labels: RowLabels) ->
 
 def warn_of_label(source: str, y: Array) -> None:
     """Warn of standardised labels [m] that are far larger than the others', or vary far less."""
-    if np.median(np.abs(y)) > 10 or (y.std() < 0.02 and abs(y.mean()) > 1):
+    if np.median(np.abs(y)) > 10 or (y.std(dtype=np.float64) < 0.02 and abs(y.mean()) > 1):
         warn_once(
             f"{printable(source, 200)}: the labels are far from the other sites'; "
             "are they in the same unit?"

@@ -15,6 +15,7 @@ from peer.learning.datasets.classes import MAX_CLASSES, REGRESSION, ClassPlan, i
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.tables import column_of
 from peer.learning.encoding.columns import as_numbers, distinct
+from peer.learning.encoding.merging import category_key
 from peer.learning.schema import printable, shown
 from peer.learning.tables.cells import canonical, is_missing, is_numeric, whole
 from peer.learning.tables.table import Table
@@ -81,6 +82,12 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
     if "+" in cells:
         listed.add("-")
     spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]
+    if plan.describes_data:
+        frequent = [
+            name for at in np.argsort(-np.bincount(places), kind="stable") if (name := spelled[at])
+        ]
+        alike = _one_spelling(frequent, tuple(map(canonical, plan.class_names or ())))
+        spelled = [name and alike[name] for name in spelled]
     names = tuple(sorted({name for name in spelled if name is not None}))
     number = {name: place for place, name in enumerate(names)}
     values = np.array([-1 if name is None else number[name] for name in spelled], int)[places]
@@ -98,6 +105,17 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
         if plan.class_names is None and plan.classes is None:
             _check_names(table.source, names)
     return RowLabels(values, values >= 0, np.append(order, 0)[values], names)
+
+
+def _one_spelling(names: Sequence[str], listed: Sequence[str] = ()) -> dict[str, str]:
+    """Return each name in the letter case that is listed, or else that comes first."""
+    first = {category_key(name): name for name in reversed((*listed, *names))}
+    exact = set(listed)
+    alike = {name: name if name in exact else first[category_key(name)] for name in names}
+    for name, other in alike.items():
+        if name != other:
+            warn_once(f"the label {printable(name)!r} counts as {printable(other)!r}")
+    return alike
 
 
 def _check_names(source: str, names: Sequence[str]) -> None:
@@ -142,6 +160,8 @@ class Classes(NamedTuple):
     @classmethod
     def of(cls, labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> Classes:
         """Return the classes of the plan, else those of all sites' `labels`. Raises UserError."""
+        if plan.describes_data and plan.class_names is None:
+            labels = list(dict.fromkeys(_one_spelling(labels).values()))
         if positive:
             return cls(2, _two_names(labels, positive, plan), positive)
         if plan.class_names is not None:
@@ -166,7 +186,8 @@ class Classes(NamedTuple):
         if self.positive:
             return np.array([is_positive(name, self.positive) for name in labels], dtype=np.int64)
         listed = {canonical(name): place for place, name in enumerate(self.names or ())}
-        return np.array([listed.get(name, -1) if listed else self._place(name) for name in labels])
+        alike = _one_spelling(labels, tuple(listed))
+        return np.array([listed.get(alike[n], -1) if listed else self._place(n) for n in labels])
 
     def _place(self, label: str) -> int:
         value = whole(label)

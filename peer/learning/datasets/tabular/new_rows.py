@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -50,12 +51,20 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
         "skip": (*omitted, *unused),
         "fallback": card.dialect or Dialect(),
     }
+    read = partial(from_frame, source, "the inputs")
     if isinstance(source, Path):
-        table = read_table(source, expect=features or (), **options)
-        if table.dialect.header == "no" and card.dialect and card.dialect.header == "no":
-            table = _by_position(source, table, card, options)
-    else:
-        table = from_frame(source, "the inputs", **options)
+        # Numbers among the expected names would be evidence of a file without a header.
+        named = card.dialect is None or card.dialect.header != "no"
+        expect = [name for name in features or () if not (named and name.isdecimal())]
+        read = partial(read_table, source, expect=(*card.labels * named, *expect))
+    table = read(**options)
+    # pandas numbers nameless columns from 0, where ours count from 1.
+    nameless = table.dialect.header == "no" or (
+        all(map(str.isdecimal, table.header))
+        and (not isinstance(source, Path) or "0" in table.header)
+    )
+    if nameless and card.dialect and card.dialect.header == "no":
+        table = _by_position(read, table, card, options)
     for note in table.notes:
         warn_once(note)
     for name in omitted:
@@ -79,21 +88,23 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     return x
 
 
-def _by_position(path: Path, table: Table, card: ModelCard, options: dict[str, Any]) -> Table:
+def _by_position(
+    read: Callable[..., Table], table: Table, card: ModelCard, options: dict[str, Any]
+) -> Table:
     """Return a table without a header, numbered as in training: its label may be absent."""
     trained = sorted({*(card.schema.features or ()), *card.left_out}, key=natural)
-    if len(table.header) == len(trained):
+    if sorted(table.header, key=natural) == trained:
         return table
-    names = [name for name in trained if name not in card.labels]
+    whole = len(table.header) == len(trained)
+    names = [name for name in trained if whole or name not in card.labels]
     if len(table.header) != len(names):
         raise UserError(
-            f"{path} has no header and {len(table.header)} columns",
+            f"{table.source} has no header and {len(table.header)} columns",
             f"give it the {len(trained)} columns of the training, or all of them but the label",
         )
-    now = dict(zip(names, table.header, strict=True))
+    now = dict(zip(names, sorted(table.header, key=natural), strict=True))
     moved = {key: [now[name] for name in options[key] if name in now] for key in ("text", "skip")}
-    table = read_table(
-        path, table.dialect, text=moved["text"], skip=moved["skip"], fallback=options["fallback"]
-    )
-    columns = tuple(column._replace(name=names[int(column.name) - 1]) for column in table.columns)
+    table = read(dialect=table.dialect, fallback=options["fallback"], **moved)
+    before = {own: name for name, own in now.items()}
+    columns = tuple(column._replace(name=before[column.name]) for column in table.columns)
     return replace(table, header=tuple(names), columns=columns)

@@ -56,11 +56,12 @@ def file_names(paths: Sequence[str]) -> list[str]:
 def groups_of(table: Table, name: str, rows: Rows) -> dict[str, Rows]:
     """Return `rows` by their cell in a column, in natural order; warns of rows without one.
 
-    [choice] NA in capitals is a name here (North America, Namibia), if all names are that short.
+    [choice] "none" is a name here. So is NA (North America), if all names are short capitals.
     """
     cells, places = distinct(column_of(table, name), rows)
     codes = all(len(cell) <= 5 and cell.isupper() for cell in cells if cell)
-    spelled = ["" if is_missing(c) and not (codes and c == "NA") else canonical(c) for c in cells]
+    named = {"none", "NA"} if codes else {"none"}
+    spelled = ["" if is_missing(c) and c not in named else canonical(c) for c in cells]
     names, numbers = np.unique(spelled, return_inverse=True)
     order = np.argsort(numbers[places], kind="stable")
     parts = np.split(rows[order], np.cumsum(np.bincount(numbers[places]))[:-1])

@@ -33,8 +33,8 @@ pq = pytest.importorskip("pyarrow.parquet")
 pd = pytest.importorskip("pandas")
 
 LABEL = "kind"
-FAST = settings(max_examples=50, deadline=None)
-SLOW = settings(max_examples=1000, deadline=None)
+FAST = settings(max_examples=50, deadline=None, derandomize=True)
+SLOW = settings(max_examples=1000, deadline=None, derandomize=True)
 
 numbers = st.one_of(
     st.integers(-(10**6), 10**6).map(str),
@@ -265,6 +265,8 @@ def check_parquet(table: Any) -> None:
         if (samples := read(spec)) is None:
             return
         predicted(path, spec, samples)
+        if len(set(table.column_names)) < table.num_columns:  # nameless ones: pandas refuses
+            return
         typed = pd.read_parquet(path)
         numbers = typed.select_dtypes(["number", "bool"]).astype(float)
         if (

@@ -8,7 +8,7 @@ import pytest
 
 from peer.errors import UserError
 from peer.learning.datasets.loading import read_data
-from peer.learning.datasets.prediction import read_inputs
+from peer.learning.datasets.prediction import model_inputs, read_inputs
 from peer.learning.datasets.sides import keep_sides
 from peer.learning.datasets.sources import arrays
 from peer.learning.partition import deal
@@ -64,6 +64,8 @@ def test_rows_without_a_header_may_lack_their_label():
     frame = clinic(0)[["state", "age", "ward", "cost"]]
     card = card_of(load(f"{saved(frame, header=False)}#label=1"))
     wanted = read_inputs(Path("t.csv"), card)
+    nameless = pd.read_csv("t.csv", header=None)
+    np.testing.assert_array_equal(model_inputs(nameless, card), wanted)
     for rows in (80, 1):
         saved(frame.iloc[:rows, 1:], header=False)
         np.testing.assert_array_equal(read_inputs(Path("t.csv"), card), wanted[:rows])
@@ -118,6 +120,15 @@ def test_labels(labels, option, names, numbers):
 def test_labels_that_would_mislead(labels, warning, caplog):
     load(f"{saved(numbered(labels))}#label=y")
     assert warning in caplog.text
+
+
+def test_a_plan_with_a_table_takes_labels_in_any_letter_case():
+    file = saved(numbered(["ill", "ill", "ILL", "AA", "Aa"] * 2))
+    samples = read(file, table={"label": "y"})
+    assert (samples.class_names, samples.train[1].tolist()) == (
+        ("AA", "Aa", "ill"),
+        [2, 2, 2, 0, 1] * 2,
+    )
 
 
 def test_one_class_needs_the_plans_names():
