@@ -35,6 +35,8 @@ def prepare(folder: Path) -> None:
     # This environment has all that make would install: only its mark may be missing.
     (folder / ".venv").mkdir()
     (folder / ".venv" / "bin").symlink_to(Path(sys.executable).parent)
+    for name in ("pyvenv.cfg", "lib"):  # by these, `python` finds the packages
+        (folder / ".venv" / name).symlink_to(Path(sys.prefix, name))
     (folder / ".venv" / ".runtime").touch()
 
 

@@ -20,6 +20,6 @@ def test_readers_are_compared_with_pandas(tmp_path: Path, monkeypatch: pytest.Mo
     assert "| 1,000 | 3 | load_dataset |" in result.output
     rows = json.loads(file.read_text())
     assert [row["reader"] for row in rows] == [*table_speed.READERS] * 2
-    assert rows[4]["time_ratio"] == pytest.approx(rows[4]["seconds"] / rows[3]["seconds"])
-    assert rows[4]["growth"] == pytest.approx(rows[4]["seconds"] / rows[1]["seconds"])
+    assert rows[5]["time_ratio"] == pytest.approx(rows[5]["seconds"] / rows[4]["seconds"])
+    assert rows[5]["growth"] == pytest.approx(rows[5]["seconds"] / rows[1]["seconds"])
     assert rows[1]["growth"] is None
