@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.storage.run_directory import merge
+from peer.storage.run_directory import merge, read_metrics
 from tests.support.compose import (
     BUILD_SECONDS,
     ROOT,
@@ -127,8 +127,13 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
     assert [row[:2] for row in rows] == [
         ["peer", "round"], ["0", "3"], ["1", "3"], ["mean", rows[3][1]], ["worst", rows[4][1]],
     ]  # fmt: skip
-    # Each has its own site: the other is of another cluster.
-    assert rows[1][3] == rows[2][3] == "0.00"
+    # Each has its own site. With no cluster of two peers, there is no precision to print.
+    assert rows[0] == ["peer", "round", "accuracy"]
+    (tmp_path / "states").mkdir()
+    project.shell(documented("docs/containers.md", ":/state states/"), folder=tmp_path)
+    states = [file.parent for file in tmp_path.glob("states/*/metrics.jsonl")]
+    clusters = {(row.index, row.cluster) for state in states for row in read_metrics(state)}
+    assert clusters == {(0, 0), (1, 1)}
     assert any("refuses" in line for line in said_by("peer", output))
 
 
