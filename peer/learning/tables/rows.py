@@ -13,7 +13,6 @@ from peer.errors import UserError
 from peer.learning.schema import printable
 from peer.learning.tables import spellings
 from peer.learning.tables.cells import clean
-from peer.learning.tables.columns import typed
 from peer.learning.tables.layout import (
     INDEX,
     Layout,
@@ -26,6 +25,7 @@ from peer.learning.tables.layout import (
 )
 from peer.learning.tables.options import MARKS, Options, check_shape
 from peer.learning.tables.table import Column, Table
+from peer.learning.tables.totals import NO_SUMS, TOTAL, typed_without_totals
 from peer.names import name_key
 
 BATCH = 20_000
@@ -33,11 +33,7 @@ BATCH = 20_000
 MAX_FOOTER = 50
 """Rows of a footer."""
 
-_TOTAL = re.compile(
-    r"((grand |sub-?)?total[se]?|sum|summe|gesamt(summe|ergebnis)?|insgesamt|totaal|somme|suma"
-    r"|合计|合計|итого)( ?:| \(.*\))?",
-    re.I,
-)
+_TOTAL = re.compile(rf"({TOTAL})( ?:| \(.*\))?", re.I)
 _REMARK = re.compile(
     r"[#*©`]|-{3}|(sources?|notes?|quelle|generated|exported|created|printed|page|end of)\b"
     r"|\(?\d+ (rows?|records?)\b",
@@ -221,10 +217,8 @@ class Rows:
         ]
         if 2 * sum(fits) >= len(fits) and (fits or filled(row) == 1):
             return True
-        self.layout = self.layout._replace(
-            notes=(*self.layout.notes, f"{self.options.source}: a last row says {row[at]!r}, "
-                   "but has no sums; it is read as data")
-        )  # fmt: skip
+        note = f"{self.options.source}: a last row says {row[at]!r}, {NO_SUMS}"
+        self.layout = self.layout._replace(notes=(*self.layout.notes, note))
         return False
 
     def _store(self, batch: list[Record]) -> None:
@@ -284,7 +278,7 @@ def read_rows(
                 if (np.floor(values) < values).any():
                     rows.spoiled.add(j)
         if not rows.spoiled:
-            return typed(rows.table(), options, decimal)
+            return typed_without_totals(rows.table(), options, decimal)
         plain = [j for j in plain if j not in rows.spoiled]
         del rows
 

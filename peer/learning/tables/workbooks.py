@@ -42,8 +42,8 @@ def read_workbook(data: bytes, options: Options) -> Table:
     layout = find_layout(head_of(_records(sheet), options), options, "row")
     # No sample: a stored number says nothing about the decimal mark of cells of text.
     table = read_rows(
-        lambda rows: rows.add(_records(sheet)), layout, options, capacity=sheet.height, sample=[],
-        unit="row",
+        lambda rows: rows.add(_unmerged(sheet, layout.start)), layout, options,
+        capacity=sheet.height, sample=[], unit="row",
     )  # fmt: skip
     if not others:
         return table
@@ -58,6 +58,23 @@ def _records(sheet: Any) -> Iterator[Record]:
     if sheet.start is not None:
         for line, row in enumerate(sheet.iter_rows(), 1):
             yield line, [written(cell) for cell in row]
+
+
+def _unmerged(sheet: Any, start: int) -> Iterator[Record]:
+    """Yield the records. From row `start` on, a cell that is merged downwards counts in each of
+    its rows: the file holds it in the first alone."""
+    merged: dict[int, dict[int, int]] = {}
+    for (top, left), (bottom, right) in sheet.merged_cell_ranges or ():
+        if left == right and top + 1 >= start and sheet.start[1] <= left <= sheet.end[1]:
+            # Counted from the right, since calamine may leave out empty columns on the left.
+            merged.setdefault(top + 1, {})[left - sheet.end[1] - 1] = bottom + 1
+    spanning: dict[int, tuple[str, int]] = {}
+    for line, row in _records(sheet):
+        spanning |= {j: (row[j], last) for j, last in merged.get(line, {}).items()}
+        for j, (cell, last) in spanning.items() if any(row) else ():
+            if line <= last:
+                row[j] = cell
+        yield line, row
 
 
 def _choose(book: Any, options: Options) -> tuple[Any, list[str]]:

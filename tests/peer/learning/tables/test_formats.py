@@ -177,3 +177,15 @@ def test_what_is_no_frame() -> None:
     assert not any(map(is_frame, others))
     with pytest.raises(UserError, match="different lengths"):
         from_frame({"a": [1], "b": [1, 2]}, "f")
+
+
+@pytest.mark.parametrize("corner", [0, 2])
+def test_a_cell_that_is_merged_downwards_counts_in_each_row(corner: int) -> None:
+    columns = {
+        "site": [*"aaabbc"], "year": [1, 1, 2, 2, 2, 2], "day": [1, 2, 1, 1, 2, 1],
+        "x": [1.5, None, 3, 4, 5, 6], "y": [0, 1, 0, 1, 1, 0],
+    }  # fmt: skip
+    file = io.BytesIO()
+    frame = pd.DataFrame(columns).set_index(["site", "year", "day"])
+    frame.to_excel(file, startrow=corner, startcol=corner)
+    assert cells(read(file.getvalue())) == columns
