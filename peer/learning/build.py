@@ -82,6 +82,7 @@ def prepare(
         seed=plan.seed,
         schema=dataset.schema,
         left_out=dataset.left_out,
+        with_identifiers=dataset.with_identifiers,
         statistics=dataset.statistics,
         encoding=dataset.encoding,
         dialect=dataset.dialect,

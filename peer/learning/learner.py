@@ -124,7 +124,8 @@ class ModelCard:
     inputs and classes. `left_out`: the table's columns that were no features. `statistics`: of the
     inputs' standardisation, if any. `encoding`: how rows become inputs and labels. `dialect`: how
     the training's file was written. `labels`: its label columns. `task`: classification,
-    regression, or the import path of a custom task.
+    regression, or the import path of a custom task. `with_identifiers`: the columns of an array
+    that still holds the identifiers which training left out.
     """
 
     model: str
@@ -137,6 +138,7 @@ class ModelCard:
     dialect: Dialect | None = None
     labels: tuple[str, ...] = ()
     task: str = "classification"
+    with_identifiers: tuple[str, ...] = ()
 
 
 class _ScoreFields(NamedTuple):

@@ -210,6 +210,12 @@ class ComputeOptions:
     def _mixed(self) -> bool:
         return self.precision != "float32"
 
+    @property
+    def inputs_digest(self) -> str:
+        """Eight hex digits of the names of data, model and task; empty if none is given."""
+        local = f"{self.data or ''} {self.model or ''} {self.task or ''}".strip()
+        return local and hashlib.sha256(local.encode()).hexdigest()[:8]
+
     def label(self, plan: Plan) -> str:
         """Return what tells results by other options apart in names; empty for the default."""
         parts = {
@@ -218,8 +224,8 @@ class ComputeOptions:
             self.precision: self._mixed,
         }
         names = [name for name, holds in parts.items() if holds]
-        if local := f"{self.data or ''} {self.model or ''} {self.task or ''}".strip():
-            names.append(hashlib.sha256(local.encode()).hexdigest()[:8])
+        if self.inputs_digest:
+            names.append(self.inputs_digest)
         if threat := self.threat_to(plan):
             names.append(threat.label)
         return "-".join(names)

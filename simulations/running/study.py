@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from statistics import fmean, stdev
@@ -23,6 +23,7 @@ from peer.matching.registry import method_names
 from peer.methods import ALONE, central_methods
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan, Plan
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
+from simulations.running.earlier_inputs import with_earlier_inputs
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.run_tasks import RunTask, run_tasks
 
@@ -261,6 +262,8 @@ def run_studies(
             (folder / SUMMARY).unlink(missing_ok=True)
     console = console or Console()
     pending = [task for task in tasks.values() if not task.is_finished]
+    kept = {own: with_earlier_inputs(own, out / CELLS) for own in {t.compute for t in pending}}
+    pending = [replace(task, compute=kept[task.compute]) for task in pending]
     try:
         run_tasks(
             pending, evaluate_every=evaluate_every, console=console, ray=ray, finished=finished

@@ -25,6 +25,7 @@ from peer.storage.run_directory import read_json, read_metrics
 from peer.storage.state import IDENTITY, PEERS, Identity, StateDirectory
 from tests.releases.write import (
     CASES,
+    COMPARISONS,
     DEALT,
     PROGRAMS,
     compare,
@@ -122,6 +123,14 @@ async def test_a_federation_resumes_to_the_same_models(
         assert losses[0] == pytest.approx(losses[1], abs=1e-3)  # the test rows are the same
 
 
+async def test_a_new_model_takes_the_arrays_of_an_old_program(tmp_path: Path) -> None:
+    await federate("unit", tmp_path)
+    model, rows = load_model(tmp_path / "peer-0"), pd.read_csv(CASES["unit"].new)
+    assert "Row" not in model.card.schema.features
+    order = load_model(Path("finished/unit/peer-0")).card.schema.features
+    np.testing.assert_array_equal(model.scores(rows[list(order)].to_numpy()), model.scores(rows))
+
+
 @pytest.mark.parametrize("case", CASES)
 def test_a_state_exports_the_same_tensors_and_card(case: str, tmp_path: Path) -> None:
     new, old = tmp_path / "new.safetensors", Path("exports", f"{case}.safetensors")
@@ -187,13 +196,14 @@ def test_the_command_of_a_run_gives_the_same_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_a_comparison_resumes_and_keeps_its_finished_runs(tmp_path: Path) -> None:
-    out = shutil.copytree("half-comparison", tmp_path / "comparison")
+@pytest.mark.parametrize("name", COMPARISONS)
+def test_a_comparison_resumes_and_keeps_its_finished_runs(name: str, tmp_path: Path) -> None:
+    out = shutil.copytree(f"half-{name}", tmp_path / name)
     kept = {file: file.read_bytes() for file in out.glob("cells/*/*")}
     compare(str(out), "0,1")
     assert kept == {file: file.read_bytes() for file in kept} != {}
-    cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (out, Path("comparison"))]
+    cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (out, Path(name))]
     assert cells[0] == cells[1]
-    assert_same_table(out / "comparison.csv", Path("comparison/comparison.csv"))
+    assert_same_table(out / "comparison.csv", Path(name, "comparison.csv"))
     simulate("report", str(out))
     assert "panm-grad" in (out / "report.html").read_text(encoding="utf-8")

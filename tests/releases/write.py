@@ -9,7 +9,7 @@ resume the stores with the functions below, so these functions are a program of 
     finished/CASE, interrupted/CASE   state directories; `cfl` has the coordinator's as well
     exports/                          the models of the finished peers 0
     run/                              a run directory, without pictures
-    comparison/, half-comparison/     two seeds, and the first seed alone
+    COMPARISON/, half-COMPARISON/     two seeds, and the first seed alone
     plans/                            plan files
     answers.json                      predictions, and the digests of the plans
 """
@@ -63,6 +63,12 @@ PROGRAMS = ("unit", "standardised")
 INTERRUPTED_IN = 4
 DEALT = ("plans/dealt.toml", "--data", "csv:far-pooled.csv#label=State&omit=Row&standardise=yes")
 """Without the row counter: a new run leaves identifiers out, and 5db6c07 trained on them."""
+COMPARISONS = {
+    "comparison": DEALT[-1],
+    "with-counter": "csv:far-pooled.csv#label=State&standardise=yes",
+    "unscaled": "csv:far-pooled.csv#label=State",
+}
+"""The data of each comparison."""
 
 _COMMON = 'rounds = 6\ndata = "own"\nnetwork.linger = 5.0\ntraining.batch = 10\n'
 _PLANS = {
@@ -132,8 +138,11 @@ def simulate(*arguments: str) -> None:
 
 
 def compare(out: str, seeds: str) -> None:
-    """Run or resume the comparison in `out`."""
-    simulate("compare", *DEALT, "--methods", "local,panm-grad", "--seeds", seeds, "--out", out)
+    """Run or resume the comparison in `out`, which is named as in `COMPARISONS`."""
+    dealt = (*DEALT[:-1], COMPARISONS[Path(out).name])
+    if "standardise" not in dealt[-1]:  # larger steps would amplify a processor's rounding
+        dealt += ("--set", "training.lr=0.00002")
+    simulate("compare", *dealt, "--methods", "local,panm-grad", "--seeds", seeds, "--out", out)
 
 
 def _write_table(name: str, x: np.ndarray, y: np.ndarray | None) -> None:
@@ -206,9 +215,10 @@ def main(archive: Path) -> None:
     Path("answers.json").write_text(json.dumps(answers), encoding="utf-8")
 
     simulate("run", *DEALT, "--backend", "laboratory", "--out", "run")
-    compare("comparison", "0")
-    shutil.copytree("comparison", "half-comparison")
-    compare("comparison", "0,1")
+    for name in COMPARISONS:
+        compare(name, "0")
+        shutil.copytree(name, f"half-{name}")
+        compare(name, "0,1")
 
     with tarfile.open(archive, "w:xz") as packed:
         for file in sorted(Path().rglob("*")):

@@ -49,6 +49,8 @@ class Dataset:
     dialect: Dialect | None = None
     labels: tuple[str, ...] = ()
     drawn: bool = False
+    with_identifiers: tuple[str, ...] = ()
+    """See `ModelCard`."""
 
     @property
     def target(self) -> Scale | None:

@@ -67,7 +67,7 @@ def data_key(spec: str, plan: Plan, targets: Targets) -> tuple[object, ...]:
     return (
         spec, targets, plan.seed, plan.classes, plan.class_names, plan.table, plan.encoding,
         plan.describes_data, plan.model == CUSTOM, plan.privacy.enabled,
-        partition.kind == "sites", partition.names,
+        partition.kind == "sites", partition.kind == "natural", partition.names,
     )  # fmt: skip
 
 

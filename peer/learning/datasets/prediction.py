@@ -76,6 +76,9 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
     if x.dtype.kind not in "buif" or x.ndim < 1:
         raise UserError(f"{what}: type {x.dtype} and shape {x.shape} are no inputs of a model")
     if schema.features is not None and card.encoding is not None:
+        if (given := card.with_identifiers) and x.shape[1:] == (len(given),):
+            places = {name: place for place, name in enumerate(given)}
+            x = x[:, [places[name] for name in schema.features if name in places]]
         if x.shape[1:] != (wanted := (len(schema.features),)):
             raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {wanted}")
         x = inputs_of(np.where(np.isinf(x), np.nan, x).astype(np.float32), card.encoding)

@@ -200,3 +200,22 @@ def test_too_many_values_are_refused(monkeypatch):
     monkeypatch.setattr(inputs, "MAX_VALUES", 1000)
     with pytest.raises(UserError, match="80 rows of 13 inputs exceed 1,000 values"):
         local(clinic(0)).dataset()
+
+
+def test_the_letter_case_of_a_site_makes_no_other_site(caplog):
+    clinic(0).assign(town=["bonn"] + ["Bonn"] * 39 + ["Ulm"] * 38 + ["ULM"] * 2).to_csv("t.csv")
+    plan = Plan(n=2, data="own", partition={"kind": "sites"})
+    sites = read_data("t.csv#label=state&group=town", plan, dealt=True).sites
+    assert {site.name: len(site.train) + len(site.test) for site in sites} == {
+        "Bonn": 40,
+        "Ulm": 40,
+    }
+    assert "the site 'bonn' counts as 'Bonn'" in caplog.text
+
+
+def test_a_scale_that_nobody_asked_for_is_told(caplog):
+    frame = clinic(0)[["age", "state"]]
+    local(frame, "label=state&standardise=yes").dataset()
+    assert "are scaled" not in caplog.text
+    local(frame, "label=state").dataset()
+    assert "#standardise=no keeps them raw" in caplog.text

@@ -14,9 +14,10 @@ from PIL import Image
 
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.datasets.loading import load_dataset
+from peer.learning.datasets.loading import load_dataset, read_data
 from peer.learning.datasets.prediction import read_inputs
 from peer.learning.learner import ModelCard
+from peer.plan import Plan
 
 ROWS = 30
 
@@ -87,8 +88,15 @@ def test_a_column_that_counts_the_rows_of_each_file_is_left_out(
     for site in "pq":
         rows = [f"{row + start},{row % 7},{row * row % 2}" for row in range(ROWS)]
         table(tmp_path / f"{site}.csv", "id,b,y", rows)
-    assert load(f"csv:{tmp_path}/*.csv#label=y").features == ("b",)
+    spec = f"csv:{tmp_path}/*.csv#label=y"
+    assert read_data(spec, Plan(n=2)).dataset().features == ("b",)
     assert "left out id: an identifier" in caplog.text
+    described = Plan(n=2, model="custom", table={"label": "y"})
+    assert read_data(spec, described).dataset().features == ("b",)
+    assert "kept" not in caplog.text
+    # A user's model of plain numbers may have a fixed width.
+    assert read_data(spec, Plan(n=2, model="custom")).dataset().features == ("b", "id")
+    assert "look like identifiers: id; #omit" in caplog.text
 
 
 def test_a_column_that_codes_the_label_is_warned_of(

@@ -86,7 +86,7 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
         frequent = [
             name for at in np.argsort(-np.bincount(places), kind="stable") if (name := spelled[at])
         ]
-        alike = _one_spelling(frequent, tuple(map(canonical, plan.class_names or ())))
+        alike = one_spelling(frequent, tuple(map(canonical, plan.class_names or ())))
         spelled = [name and alike[name] for name in spelled]
     names = tuple(sorted({name for name in spelled if name is not None}))
     number = {name: place for place, name in enumerate(names)}
@@ -107,14 +107,16 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
     return RowLabels(values, values >= 0, np.append(order, 0)[values], names)
 
 
-def _one_spelling(names: Sequence[str], listed: Sequence[str] = ()) -> dict[str, str]:
+def one_spelling(
+    names: Sequence[str], listed: Sequence[str] = (), what: str = "label"
+) -> dict[str, str]:
     """Return each name in the letter case that is listed, or else that comes first."""
     first = {category_key(name): name for name in reversed((*listed, *names))}
     exact = set(listed)
     alike = {name: name if name in exact else first[category_key(name)] for name in names}
     for name, other in alike.items():
         if name != other:
-            warn_once(f"the label {printable(name)!r} counts as {printable(other)!r}")
+            warn_once(f"the {what} {printable(name)!r} counts as {printable(other)!r}")
     return alike
 
 
@@ -161,7 +163,7 @@ class Classes(NamedTuple):
     def of(cls, labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> Classes:
         """Return the classes of the plan, else those of all sites' `labels`. Raises UserError."""
         if plan.describes_data and plan.class_names is None:
-            labels = list(dict.fromkeys(_one_spelling(labels).values()))
+            labels = list(dict.fromkeys(one_spelling(labels).values()))
         if positive:
             return cls(2, _two_names(labels, positive, plan), positive)
         if plan.class_names is not None:
@@ -186,7 +188,7 @@ class Classes(NamedTuple):
         if self.positive:
             return np.array([is_positive(name, self.positive) for name in labels], dtype=np.int64)
         listed = {canonical(name): place for place, name in enumerate(self.names or ())}
-        alike = _one_spelling(labels, tuple(listed))
+        alike = one_spelling(labels, tuple(listed))
         return np.array([listed.get(alike[n], -1) if listed else self._place(n) for n in labels])
 
     def _place(self, label: str) -> int:

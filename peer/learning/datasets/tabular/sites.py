@@ -14,13 +14,14 @@ from peer.errors import UserError
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.tables import column_of
 from peer.learning.datasets.splits import DEFAULT_TEST, split
-from peer.learning.datasets.tabular.labels import RowLabels
+from peer.learning.datasets.tabular.labels import RowLabels, one_spelling
 from peer.learning.encoding.columns import Rows, distinct
 from peer.learning.schema import printable
 from peer.learning.tables.cells import canonical, is_missing
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
 from peer.names import natural
+from peer.plan import PartitionPlan
 
 _SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
 
@@ -53,7 +54,7 @@ def file_names(paths: Sequence[str]) -> list[str]:
     return list(paths)
 
 
-def groups_of(table: Table, name: str, rows: Rows) -> dict[str, Rows]:
+def groups_of(table: Table, name: str, rows: Rows, partition: PartitionPlan) -> dict[str, Rows]:
     """Return `rows` by their cell in a column, in natural order; warns of rows without one.
 
     [choice] "none" is a name here. So is NA (North America), if all names are short capitals.
@@ -62,6 +63,10 @@ def groups_of(table: Table, name: str, rows: Rows) -> dict[str, Rows]:
     codes = all(len(cell) <= 5 and cell.isupper() for cell in cells if cell)
     named = {"none", "NA"} if codes else {"none"}
     spelled = ["" if is_missing(c) and c not in named else canonical(c) for c in cells]
+    if partition.kind == "sites":  # the clusters of a plan count groups as they are spelled
+        frequent = [spelled[at] for at in np.argsort(-np.bincount(places), kind="stable")]
+        alike = one_spelling(frequent, partition.names or (), "site")
+        spelled = [alike[cell] for cell in spelled]
     names, numbers = np.unique(spelled, return_inverse=True)
     order = np.argsort(numbers[places], kind="stable")
     parts = np.split(rows[order], np.cumsum(np.bincount(numbers[places]))[:-1])

@@ -10,6 +10,7 @@ from functools import cached_property
 
 import numpy as np
 
+from peer.catalog import CUSTOM
 from peer.data_plan import Encoding
 from peer.errors import UserError
 from peer.learning.datasets.classes import one_class
@@ -31,7 +32,7 @@ from peer.learning.encoding.inputs import as_they_are, cells_of, check_complete,
 from peer.learning.encoding.summarising import moments_of, summarise
 from peer.learning.encoding.summary import Summary
 from peer.learning.schema import plan_line, printable, shown
-from peer.learning.tables.table import Table
+from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
 from peer.names import natural
 
@@ -91,6 +92,12 @@ class TableData(LocalData):
         identifiers = frozenset(c.name for c in features if is_identifier(c)) - keep
         if len(identifiers) == len(features):
             identifiers = frozenset()
+        if identifiers and self._takes_all(features):
+            warn_once(
+                f"kept as features, although they look like identifiers: "
+                f"{shown(sorted(identifiers))}; #omit=COLUMN leaves a column out"
+            )
+            identifiers = frozenset()
         warn_of_leaks(self.name, features, labels)
         for own, groups in self._parts(table, name, rows).items():
             train, test = split_rows(table, labels, groups, roles, plan.seed)
@@ -98,12 +105,23 @@ class TableData(LocalData):
                 train = train[shard_indices(len(train), part, plan.seed, self.name)]
             yield Site(own, table, labels, features, identifiers, train, test)
 
+    def _takes_all(self, features: Sequence[Column]) -> bool:
+        """Tell whether identifiers stay: under privacy no cell may decide on the inputs, and a
+        user's model of plain numbers may be written for exactly these columns."""
+        plan = self.plan
+        if self._fixed is not None or self.reading.card is not None:
+            return False
+        plain = (c.kind == "number" and not np.isnan(c.values).any() for c in features)
+        return plan.privacy.enabled or (
+            plan.model == CUSTOM and not plan.describes_data and all(plain)
+        )
+
     def _parts(self, table: Table, name: str, rows: Rows) -> dict[str, dict[str, Rows]]:
         """Return the rows of each site in a table, by group."""
         group, partition, index = self.roles.group, self.plan.partition, self.reading.index
         if group is None or (table.find(group) is None and not self._apart):
             return {name: {"": rows}}
-        groups = groups_of(table, group, rows)
+        groups = groups_of(table, group, rows, partition)
         if partition.kind != "sites":
             self._groups = groups
             return {name: groups}
@@ -168,6 +186,11 @@ class TableData(LocalData):
         self._report_left_out(encoding)
         dataset = self._dataset(encoding, self._classes(encoding.classes))
         if encoding.clip is not None and all(column.is_plain for column in encoding.columns):
+            if self._open and self.standardise is None and not self.plan.describes_data:
+                warn_once(
+                    "the numbers are scaled, and bare weights take them so; "
+                    "#standardise=no keeps them raw, #standardise=yes ends this warning"
+                )
             if self._scales_exactly(encoding):
                 with suppress(UserError):  # a test row has a gap
                     return self._by_itself("")
@@ -260,7 +283,19 @@ class TableData(LocalData):
             dialect=first.dialect,
             labels=labels,
             drawn=self.roles.split_column is None and not self.roles.split_by_time,
+            with_identifiers=self._with_identifiers(features),
         )  # fmt: skip
+
+    def _with_identifiers(self, features: Sequence[str]) -> tuple[str, ...]:
+        """Return the columns as programs for release 5db6c07 give them to `predict`, if those
+        are the features and some identifiers."""
+        site = self.sites[0]
+        names = [column.name for column in site.features]
+        if self.plan.describes_data or not site.identifiers:
+            return ()
+        if set(names) - site.identifiers != set(features):
+            return ()
+        return tuple(names if self.read.frames else sorted(names, key=natural))
 
     def _numbered(self, site: Site, rows: Rows, classes: Classes) -> Array:
         """Return the class numbers [m] of rows; -1, and a warning, for a class that the federation

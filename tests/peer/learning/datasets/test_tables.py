@@ -501,6 +501,8 @@ def test_inputs_far_from_unit_scale_are_told_of_once(
     assert load_data(own(), f"{spec}#label=y").schema.standardised == warned
     assert not load_data(own(), f"{spec}#label=y&standardise=no").schema.standardised
     told = [record.message for record in caplog.records]
+    if warned:
+        assert told.pop().startswith("the numbers are scaled")
     assert len(told) == warned
     assert all("inputs are far from unit scale (column 'a': mean" in line for line in told)
     assert all(line.endswith("#label=y&shard=0/2&standardise=yes' is recommended") for line in told)
