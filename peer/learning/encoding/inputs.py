@@ -19,6 +19,7 @@ from peer.learning.encoding.columns import Rows, as_numbers, category_name, dist
 from peer.learning.encoding.merging import category_key
 from peer.learning.schema import printable, shown
 from peer.learning.tables.table import Column, Table
+from peer.learning.tables.threads import map_blocks
 from peer.logs import warn_once
 
 Matrix = npt.NDArray[np.float32]
@@ -75,11 +76,14 @@ def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
     x = np.empty((len(rows), len(sources)), dtype=np.float32)
     # In blocks, because writing a whole column of a large matrix misses the cache at every row.
     step = max(256, _BLOCK // max(1, len(sources)))
-    for start in range(0, len(rows), step):
+
+    def fill(start: int) -> None:
         part = slice(start, start + step)
         chosen = rows[part]
         block = [values[chosen if direct else part] for values, direct in sources]
         x[part] = np.array(block, dtype=np.float32).T
+
+    map_blocks(fill, range(0, len(rows), step), len(rows))
     return x
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Any
@@ -21,6 +22,7 @@ from peer.learning.encoding.columns import (
 from peer.learning.encoding.merging import category_key
 from peer.learning.encoding.summary import LEAST_ROWS, MOST_CATEGORIES, ColumnSummary, Kind, Moments
 from peer.learning.tables.table import Column
+from peer.learning.tables.threads import map_blocks
 
 Array = npt.NDArray[Any]
 
@@ -91,19 +93,30 @@ def summarise(
             found[column.name] = _of_text(column, rows, keep=column.name in keep)
         else:
             numbers.append(column)
-    reach, step = 0.0, max(1, _BLOCK // max(1, len(rows)))
-    for start in range(0, len(numbers), step):
-        block = numbers[start : start + step]
-        x = np.array([column.values[rows] for column in block])
-        gaps = np.isnan(x).sum(axis=1).tolist()
-        squares = np.nan_to_num(np.einsum("ij,ij->i", x, x))
-        reach = max(reach, float(np.sqrt(squares.max() / max(1, len(rows)))))
-        for column, gap, moments in zip(block, gaps, moments_of(x), strict=True):
-            kind: Kind = "empty" if gap == len(rows) else "number"
-            if kind == "number" and column.kind == "date":
-                kind = "date-time" if (column.values[rows] % 1 > 0).any() else "date"
-            found[column.name] = ColumnSummary(column.name, kind, gap > 0, moments)
+    step = max(1, _BLOCK // max(1, len(rows)))
+    blocks = map_blocks(
+        lambda at: _of_numbers(numbers[at : at + step], rows),
+        range(0, len(numbers), step),
+        len(rows),
+    )
+    found |= {summary.name: summary for summaries, _ in blocks for summary in summaries}
+    reach = max((reach for _, reach in blocks), default=0.0)
     return tuple(found[column.name] for column in columns), reach > LARGE or 0 < reach < SMALL
+
+
+def _of_numbers(columns: Sequence[Column], rows: Rows) -> tuple[list[ColumnSummary], float]:
+    """Return the summaries of numbers or dates, and the largest root mean square among them."""
+    parts = [column.values[rows] for column in columns]
+    x = parts[0][None] if len(parts) == 1 else np.array(parts)
+    squares = np.einsum("ij,ij->i", x, x)
+    found = []
+    for column, own, square, moments in zip(columns, x, squares, moments_of(x), strict=True):
+        gaps = math.isnan(square)
+        kind: Kind = "empty" if not len(rows) or (gaps and np.isnan(own).all()) else "number"
+        if kind == "number" and column.kind == "date":
+            kind = "date-time" if (own % 1 > 0).any() else "date"
+        found.append(ColumnSummary(column.name, kind, gaps, moments))
+    return found, math.sqrt(np.nan_to_num(squares).max() / max(1, len(rows)))
 
 
 def _of_text(column: Column, rows: Rows, *, keep: bool) -> ColumnSummary:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import codecs
 import csv
 import mmap
-import os
 import re
 from collections import deque
 from collections.abc import Iterator
@@ -28,11 +27,11 @@ from peer.learning.tables.options import MAX_LINE, SEPARATORS, Options
 from peer.learning.tables.rows import Rows, read_rows
 from peer.learning.tables.spellings import is_value
 from peer.learning.tables.table import Table
+from peer.learning.tables.threads import THREADS
 from peer.names import name_key
 
 Content = bytes | mmap.mmap
 
-THREADS = min(4, os.cpu_count() or 1)
 BLOCK = 1 << 21
 """Bytes that pyarrow parses at once."""
 TAIL = 1 << 16

@@ -219,3 +219,14 @@ def test_a_scale_that_nobody_asked_for_is_told(caplog):
     assert "are scaled" not in caplog.text
     local(frame, "label=state").dataset()
     assert "#standardise=no keeps them raw" in caplog.text
+
+
+def test_threads_give_the_same_inputs(monkeypatch):
+    frame = clinic(0, 700)
+    alone = local(frame).dataset()
+    monkeypatch.setattr("peer.learning.tables.threads.LONG", 1)
+    monkeypatch.setattr("peer.learning.encoding.summarising._BLOCK", 1)
+    monkeypatch.setattr(inputs, "_BLOCK", 1)
+    threaded = local(frame).dataset()
+    assert threaded.encoding == alone.encoding
+    np.testing.assert_array_equal(threaded.train_x, alone.train_x)
