@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 import unicodedata
 
-_BLANKS = re.compile(r"[\s_\ufeff\u200b\u2060]+")
+_BLANKS = re.compile(r"[\s_\ufeff\u200b\u2060]+|(?<![0-9])\.|\.(?![0-9])")
 _DIGITS = re.compile(r"([0-9]+)")
 
 
 def name_key(name: str) -> str:
-    """Return what names of columns are compared by: no letter case, blanks or underscores."""
+    """Return what names of columns are compared by: no letter case, blanks or underscores, and no
+    dots, which R writes for blanks, but between digits."""
     if name.isascii() and name.isalnum():
         return name.lower()
     return _BLANKS.sub("", unicodedata.normalize("NFKC", name)).casefold()

@@ -11,7 +11,7 @@ from peer.errors import UserError
 from peer.learning.schema import printable
 from peer.learning.tables.cells import clean
 from peer.learning.tables.layout import Layout, Record, head_of
-from peer.learning.tables.options import Options, check_shape, keys
+from peer.learning.tables.options import Options, check_shape
 from peer.learning.tables.rows import read_rows
 from peer.learning.tables.table import Table
 
@@ -53,7 +53,7 @@ def read_arff(data: bytes, options: Options) -> Table:
             if line > start:
                 yield line, _row(text, zeros, f"{source}, line {line}")
 
-    options = replace(options, text=options.text | keys(nominal))
+    options = replace(options, text=options.text | set(nominal))
     options = options.found(decimal=options.dialect.decimal or "point", header="yes")
     return read_rows(
         lambda rows: rows.add(records()),

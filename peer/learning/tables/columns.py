@@ -19,7 +19,6 @@ from peer.learning.tables.cells import clean, is_missing, is_numeric
 from peer.learning.tables.options import MARKS, ORDERS, Options
 from peer.learning.tables.spellings import Floats
 from peer.learning.tables.table import Column, Table
-from peer.names import name_key
 
 Mask = npt.NDArray[np.bool_]
 
@@ -67,7 +66,7 @@ class _Typing:
         self.options = options
         self.notes = list(raw.notes)
         self.readings = {
-            column.name: _readings(column, as_text=name_key(column.name) in options.text)
+            column.name: _readings(column, as_text=column.name in options.text)
             for column in raw.columns
             if column.kind == "text"
         }
@@ -77,7 +76,7 @@ class _Typing:
         for as_text in (False, True):
             settled = as_text and bool(self.proved["decimal"])
             for name, found in self.readings.items():
-                if found and not settled and (name_key(name) in options.text) == as_text:
+                if found and not settled and (name in options.text) == as_text:
                     self.proved[found.option] |= found.proved
 
     def table(self) -> Table:
@@ -109,7 +108,7 @@ class _Typing:
         found = self.readings.pop(column.name)
         if found is None:
             return _text(column)
-        if name_key(column.name) in self.options.text:
+        if column.name in self.options.text:
             return _text(self._respelled(column, found))
         values = self._values(column, found)
         if found.stray.any():

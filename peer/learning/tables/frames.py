@@ -16,7 +16,6 @@ from peer.learning.tables.columns import typed
 from peer.learning.tables.layout import INDEX, is_blank, named
 from peer.learning.tables.options import Options, check_bytes, check_shape, unreadable
 from peer.learning.tables.table import Column, Table
-from peer.names import name_key
 
 
 def is_frame(value: object) -> bool:
@@ -50,9 +49,10 @@ def read_frame(frame: Any, options: Options) -> Table:
         raise UserError(f"{source} has {cause}", "every column has a value for every row")
     check_shape(source, max(lengths), len(pairs))
     names = named([clean(str(name)) for name, _ in pairs], source)
+    options = options.among(names)
     header, columns = [], []
     for name, (_, values) in zip(names, pairs, strict=True):
-        if name_key(name) not in options.skip:
+        if name not in options.skip:
             column = _column(name, values, options)
             if name.startswith("Unnamed: ") and (
                 is_blank(column.levels) if column.kind == "text" else np.isnan(column.values).all()
@@ -61,7 +61,9 @@ def read_frame(frame: Any, options: Options) -> Table:
             columns.append(column)
         header.append(name)
     places = np.arange(1, max(lengths) + 1, dtype=np.int64)
-    numbering = frozenset({INDEX, *_pandas_index(frame)}.intersection(header))
+    numbering = frozenset(
+        {*filter(INDEX.fullmatch, header), *_pandas_index(frame)}.intersection(header)
+    )
     return typed(Table(source, tuple(header), tuple(columns), places, "row", numbering), options)
 
 
@@ -107,7 +109,7 @@ def _pandas_index(frame: Any) -> list[str]:
 
 
 def _column(name: str, values: Any, options: Options) -> Column:
-    as_text = name_key(name) in options.text
+    as_text = name in options.text
     if hasattr(values, "iloc"):
         if isinstance(values.dtype, np.dtype) and values.dtype.kind != "O":
             values = values.to_numpy()

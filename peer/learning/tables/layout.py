@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
@@ -17,8 +18,8 @@ from peer.names import name_key
 Record = tuple[int, list[str]]
 """The line or row in which a record begins, and its cells."""
 
-INDEX = "Unnamed: 0"
-"""The name of a first column without one, as in pandas."""
+INDEX = re.compile(r"Unnamed: 0(\.[0-9]+)*")
+"""The names that pandas gives a first column without one, each time it reads its own file."""
 
 
 class Layout(NamedTuple):
@@ -79,6 +80,10 @@ def usual_width(rows: Sequence[Sequence[str]]) -> int:
 def named(names: Sequence[str], source: str) -> list[str]:
     """Return names with those of nameless columns filled in. Raises UserError for duplicates."""
     full = [name or f"Unnamed: {place}" for place, name in enumerate(names)]
+    if names and not names[0]:
+        taken = set(names)
+        while full[0] in taken:
+            full[0] += ".1"
     if len(set(full)) < len(full):
         name, count = Counter(full).most_common(1)[0]
         raise UserError(

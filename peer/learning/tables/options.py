@@ -29,7 +29,7 @@ ORDERS = ("dmy", "mdy", "ymd")
 
 @dataclass(frozen=True)
 class Options:
-    """The arguments of `reading.read_table`, validated, with names as `name_key`s."""
+    """The arguments of `reading.read_table`, validated; `expect` holds `name_key`s."""
 
     source: str
     dialect: Dialect
@@ -37,6 +37,16 @@ class Options:
     text: frozenset[str]
     skip: frozenset[str]
     expect: frozenset[str] = frozenset()
+
+    def among(self, header: Collection[str]) -> Options:
+        """Return the options with `text` and `skip` as a header spells them. A name that it has
+        exactly means that column alone: a table may have both x and X."""
+
+        def spelled(names: frozenset[str]) -> frozenset[str]:
+            loose = keys(names.difference(header))
+            return frozenset(n for n in header if n in names or (loose and name_key(n) in loose))
+
+        return replace(self, text=spelled(self.text), skip=spelled(self.skip))
 
     def found(self, **words: str | None) -> Options:
         """Return the options with more of the dialect known."""

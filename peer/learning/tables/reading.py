@@ -63,7 +63,12 @@ def read_table(
     Raises UserError for a file that is damaged, ambiguous or past a limit of `options`.
     """
     options = Options(
-        str(path), validated(dialect), validated(fallback), keys(text), keys(skip), keys(expect)
+        str(path),
+        validated(dialect),
+        validated(fallback),
+        frozenset(text),
+        frozenset(skip),
+        keys(expect),
     )
     try:
         return _read(path, options)
@@ -84,7 +89,9 @@ def from_frame(
 
     Every row is kept, and the index of pandas is ignored. Raises UserError.
     """
-    options = Options(source, validated(dialect), validated(fallback), keys(text), keys(skip))
+    options = Options(
+        source, validated(dialect), validated(fallback), frozenset(text), frozenset(skip)
+    )
     return read_frame(frame, options)
 
 

@@ -26,7 +26,6 @@ from peer.learning.tables.layout import (
 from peer.learning.tables.options import MARKS, Options, check_shape
 from peer.learning.tables.table import Column, Table
 from peer.learning.tables.totals import NO_SUMS, TOTAL, typed_without_totals
-from peer.names import name_key
 
 BATCH = 20_000
 """Cells that are converted together."""
@@ -66,7 +65,7 @@ class Rows:
         self.levels: dict[int, dict[str, int]] = {
             j: {}
             for j, name in enumerate(self.names)
-            if not self._is_plain[j] and name_key(name) not in options.skip
+            if not self._is_plain[j] and name not in options.skip
         }
         self.count = 0
         self.numbers = np.empty((len(plain), capacity))
@@ -74,6 +73,7 @@ class Rows:
         self.places = np.empty(capacity, np.int64)
         self.held: list[Record] = []  # a footer, unless data follow
         self._left_out: dict[str, tuple[Record, int]] = {}
+        self._empty_at: int | None = None
         self._needed = max((j + 1 for j, name in enumerate(layout.names) if name), default=0)
         self._word = next((j for j, name in enumerate(layout.names) if is_word(name)), None)
 
@@ -137,14 +137,21 @@ class Rows:
             more = f", and {times - 1} more" if times > 1 else ""
             shown = printable(clean(" ".join(row)))
             notes.append(f"{source}, {self.unit} {line}: left out as {what} ({shown!r}){more}")
+        # pandas keeps such a row, so the user's numbers of the later rows differ from ours.
+        if self._empty_at and count and self._empty_at < self.places[count - 1]:
+            notes.append(
+                f"{source}, {self.unit} {self._empty_at}: rows of empty cells are not counted"
+            )
         header = tuple(name for j, name in enumerate(names) if j not in gone)
         kept = tuple(columns[j] for j in sorted(columns) if j not in gone)
-        index = frozenset({INDEX}.intersection(header))
+        index = frozenset(filter(INDEX.fullmatch, header))
         return Table(source, header, kept, self.places[:count], self.unit, index, notes=(*notes,))
 
     def _is_kept(self, record: Record) -> bool:
         row, names, j = record[1], self.layout.names, self._word
         if is_blank(row):
+            if len(row) > 1 and self._empty_at is None:
+                self._empty_at = record[0]
             return False
         if is_comment(row) and (
             not self._needed <= len(row) <= self.layout.widest
@@ -262,6 +269,7 @@ def read_rows(
     """
     check_shape(options.source, capacity, len(layout.names))
     options = options.found(header=options.dialect.header or ("yes" if layout.headed else "no"))
+    options = options.among(named(layout.names, options.source))
     plain, decimal, witness = _plain_columns(sample, layout, options)
     sample.clear()  # the cells of a wide table take more memory than its numbers
     while True:
@@ -308,9 +316,7 @@ def _plain_columns(
     wanted = [
         j
         for j, name in enumerate(layout.names if rows else ())
-        if name
-        and not (special and name_key(name) in special)
-        and (layout.headed or not is_blank(cells[j::width]))
+        if name and name not in special and (layout.headed or not is_blank(cells[j::width]))
     ]
     given = options.dialect.decimal
     found = {}

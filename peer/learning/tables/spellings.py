@@ -30,6 +30,7 @@ _AMOUNT = re.compile(
     rf"'?([+-]?)(?:{_UNIT} ?|{_CODE} )?([+-]?)([0-9.,](?:[0-9.,' ]*[0-9.,])?)([eE][+-]?[0-9]+)?"
     rf"(?: ?(?:{_UNIT}|{_CODE}))?"
 )
+_ACCOUNTING_ZERO = re.compile(rf"(?!%){_UNIT} ?-|- ?(?!%){_UNIT}")
 _DIGITS = {
     mark: re.compile(
         rf"(?=.?\d)(\d*|[1-9]\d{{0,2}}(?:[{other}' ]\d{{3}})+{indian})(?:[{mark}](\d*))?"
@@ -49,6 +50,7 @@ _YEAR_LAST = re.compile(
     r"(\d\d?)(?:[-/]|\. ?)(\d\d?)(?:[-/]|\. ?)(\d{4})|(\d\d?)/(\d\d?)/(\d\d)"
     r"|(\d\d)[-.](\d\d)[-.](\d\d)"
 )
+_MONTH_YEAR = re.compile(r"(\d\d?)[-/]((?:19|20)\d\d)")
 _WEEKDAY = re.compile(r"^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*\.?,? ")
 _NAMED = [
     re.compile(pattern)
@@ -102,6 +104,10 @@ def number(cell: str) -> tuple[float, ...]:
     text = clean(cell).translate(_SIGNS)
     if "." not in text and is_numeric(text):
         return float(text), float(text)
+    if _ACCOUNTING_ZERO.fullmatch(text):
+        return 0.0, 0.0
+    if "(" in text:
+        text = re.sub(rf"^{_UNIT} ?(?=\()", "", text)
     if text.startswith("(") and text.endswith(")"):  # how accountants write a minus
         text = f"-{text[1:-1]}"
     elif text.endswith("-") and text[-2:-1].isdigit():
@@ -139,6 +145,11 @@ def date(cell: str) -> tuple[float, ...]:
     return tuple([(days * DAY + seconds) / DAY for days in _days(stamp[1])])
 
 
+def month_number(cell: str) -> float:
+    """Return the number, from 1, of the month that a cell names."""
+    return _MONTHS.get(cell.lower().rstrip("."), nan)
+
+
 def is_value(cell: str) -> bool:
     """Tell whether a cell is a number, a date or a time in some reading."""
     return is_numeric(cell) or any(
@@ -158,6 +169,8 @@ def _days(text: str) -> tuple[float, ...]:
     if found := _YEAR_LAST.fullmatch(text):
         a, b, c = filter(None, found.groups())
         return _day(c, b, a), _day(c, a, b), _day(a, b, c)
+    if found := _MONTH_YEAR.fullmatch(text):
+        return (_day(found[2], found[1]),) * 3
     text = _WEEKDAY.sub("", text.lower())
     for pattern in _NAMED:
         if (found := pattern.fullmatch(text)) and found["m"] in _MONTHS:

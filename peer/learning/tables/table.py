@@ -61,7 +61,7 @@ class Table:
 
     def find(self, name: str) -> Column | None:
         """Return the column of exactly this name, else the only one with its `name_key`."""
-        return self._by_name.get(name) or self._by_key.get(name_key(name))
+        return self._by_name[name] if name in self._by_name else self._by_key.get(name_key(name))
 
     def where(self, row: int) -> str:
         """Return where a row, from 0, was read, for people."""
@@ -73,8 +73,9 @@ class Table:
         return replace(self, columns=columns, places=self.places[rows])
 
     @cached_property
-    def _by_name(self) -> dict[str, Column]:
-        return {column.name: column for column in self.columns}
+    def _by_name(self) -> dict[str, Column | None]:
+        skipped: dict[str, Column | None] = dict.fromkeys(self.header)
+        return skipped | {column.name: column for column in self.columns}
 
     @cached_property
     def _by_key(self) -> dict[str, Column | None]:
