@@ -53,6 +53,11 @@ def is_yes_no(names: Collection[str]) -> bool:
     return bool(words) and words <= _TRUTH.keys() and any(letters <= set(p) for p in _PAIRS)
 
 
+def truth_of(name: str) -> str:
+    """Return "1" or "0" for a name among some that `is_yes_no` accepts."""
+    return name if name in ("0", "1") else str(int(_TRUTH[name.casefold()]))
+
+
 def as_numbers(column: Column, rows: Rows) -> tuple[npt.NDArray[Any], Rows]:
     """Return the numbers [m] of some rows, NaN where there is none, and the rows that hold words.
 

@@ -74,7 +74,8 @@ def run_sites(
         for seed in seeds:
             seeded = changed(plan, {"seed": seed})
             data = read_sites(spec, seeded, task)
-            trial = Trial(seeded, data.dataset(), compute, out, exports=results is None)
+            dialects = [site.table.dialect for site in data.sites]
+            trial = Trial(seeded, data.dataset(), compute, out, results is None, dialects)
             if results is None:
                 results = Results(trial, methods)
                 print(*_introduction(planned, trial), sep="\n", flush=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from safetensors.numpy import load_file
 from peer.learning.build import prepare, provide
 from peer.learning.datasets.dataset import Array, Dataset
 from peer.learning.datasets.loading import data_key
+from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import task_for
 from peer.methods import ALONE
 from peer.plan import Plan
@@ -46,6 +47,8 @@ class Trial:
     compute: ComputeOptions
     out: Path
     exports: bool = False
+    dialects: Sequence[Dialect] = ()
+    """How each site's file is written: its model reads new rows so."""
     scores: dict[str, Array] = field(default_factory=dict)
     chosen: list[str] = field(default_factory=list)
 
@@ -116,7 +119,7 @@ def _method(trial: Trial, method: str) -> list[Array]:
             load_file(folder / MODELS / f"peer-{index:03}.safetensors")
         )
         last = Checkpoint(plan.digest, index, plan.rounds, vector, vector, {}, {})
-        model = LearnedModel(learner, card, last)
+        model = LearnedModel(learner, replace(card, dialect=trial.dialects[index]), last)
         scores.append(model.scores_of(dataset.test_x[trial.asked_of(index)]))
         if trial.exports:
             (trial.out / MODELS / method).mkdir(parents=True, exist_ok=True)

@@ -189,3 +189,25 @@ def test_live_peers_with_keys_equal_the_laboratory(tmp_path, method, flags):
         )
         assert live.card.encoding == simulated.card.encoding
         np.testing.assert_array_equal(live.checkpoint.exported, simulated.checkpoint.exported)
+
+
+def test_each_sites_model_reads_new_rows_in_its_own_dialect(tmp_path):
+    files, out = clinics(tmp_path, 2), tmp_path / "out"
+    flags = ("--label", "cost", "--methods", "local", "--rounds", 1, "--out", out)
+    call(simulate, "sites", *files, *flags)
+    models = [load_model(file) for file in sorted(out.glob("models/local/*"))]
+    assert [model.card.dialect.decimal for model in models] == ["point", "comma"]
+
+
+@pytest.mark.parametrize("positive", [(), ("Y",), ("true",)])
+def test_yes_and_no_are_two_classes_in_any_spelling(tmp_path, positive):
+    frame = clinic(0)
+    for site, (no, yes) in enumerate([("N", "Y"), ("No", "Yes"), (False, True), (0, 1)]):
+        labels = np.where(frame.state == "ill", yes, no)
+        frame.assign(state=labels).to_csv(tmp_path / f"{site}.csv", index=False)
+    spec, roles = f"csv:{tmp_path}/*.csv", TablePlan(label="state", positive=positive)
+    plan, task, _ = plan_sites(spec, roles, None, ["fedavg"], {})
+    data = read_sites(spec, plan, task)
+    expected = np.concatenate([frame.state[site.train] == "ill" for site in data.sites])
+    assert len(plan.class_names) == 2
+    np.testing.assert_array_equal(data.dataset().train_y, expected)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 import numpy as np
@@ -10,11 +11,16 @@ from peer.data_plan import Encoding
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.tabular.labels import RowLabels
 from peer.learning.datasets.tabular.sites import Site
+from peer.learning.encoding.columns import MANY, is_yes_no
+from peer.learning.encoding.merging import category_key
 from peer.learning.encoding.summarising import summarise
-from peer.learning.encoding.summary import LEAST_ROWS
+from peer.learning.encoding.summary import LEAST_ROWS, Summary
 from peer.learning.schema import printable, shown
-from peer.learning.tables.table import Column
+from peer.learning.tables.cells import is_missing
+from peer.learning.tables.spellings import is_value
+from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
+from peer.names import name_key
 
 _ROWS_A_CLASS = 5
 """Of fewer rows, a column may have a value for each class by chance."""
@@ -74,9 +80,54 @@ def warn_of_units(source: str, x: Array, encoding: Encoding) -> None:
     if encoding.clip is None or not len(x):
         return
     numbers = [column for column in encoding.columns if not column.categories]
-    clipped = (np.abs(x[:: 1 + len(x) // 1000, : len(numbers)]) >= encoding.clip).mean(axis=0)
+    x = x[:: 1 + len(x) // 1000, : len(numbers)]
+    centre, scale = np.array([(c.centre, c.scale) for c in numbers]).reshape(-1, 2).T
+    raw = np.where(x == 0, 0, x * scale + centre)  # 0 stands for a missing cell
+    fractions = (np.abs(raw) < 1.001).all(axis=0) & ((raw > 0.001) & (raw < 0.999)).any(axis=0)
+    fractions &= (centre > 3) & (np.abs(100 * raw.mean(axis=0) - centre) < 2 * scale)
+    if len(x) > MANY and (shares := [numbers[at].name for at in np.flatnonzero(fractions)]):
+        warn_once(
+            f"{printable(source, 200)}: the values of {shown(shares)} are a hundredth of the "
+            "federation's; are they shares, where others have percent?"
+        )
+    clipped = (np.abs(x) >= encoding.clip).mean(axis=0)
     if far := [numbers[at].name for at in np.flatnonzero(clipped > 0.8)]:
         warn_once(
             f"{printable(source, 200)}: most values of {shown(far)} are far from the federation's "
             "scale, and are clipped; are they in the same unit? A plan's [encoding] sets the scale"
         )
+
+
+def warn_of_lost_values(table: Table, features: Sequence[Column], keep: set[str]) -> None:
+    """Warn of an index of dates, and of numbers that many words among them turn into text."""
+    for name in sorted(table.index - keep):
+        if (index := table.find(name)) is not None and index.kind == "date":
+            warn_once(f"left out {shown([name])}: the index (#keep=COLUMN keeps its dates)")
+    for column in features:
+        if len(column.levels) > MANY and column.name not in keep:
+            cells = [cell for cell in column.levels[:200] if not is_missing(cell)]
+            words = [cell for cell in cells if not is_value(cell)]
+            if 0 < 5 * len(words) <= len(cells):
+                warn_once(
+                    f"{table.source}: the numbers of {printable(column.name)!r} count as text, "
+                    f"because many cells say {shown(words, 3)}; replace or empty these"
+                )
+
+
+def warn_of_spellings(sites: Sequence[Site], summaries: Sequence[Summary]) -> None:
+    """Warn of a file whose labels or categories no other file has, where most share theirs."""
+    if len({id(site.table) for site in sites}) < 2:
+        return
+    found: dict[str, list[tuple[str, Sequence[str]]]] = defaultdict(list)
+    for site, summary in zip(sites, summaries, strict=False):
+        found[""].append((f"{printable(site.name)}: the labels", site.labels.names))
+        for column in summary.columns:
+            if column.categories:
+                what = f"{printable(site.name)}: in {printable(column.name)!r}, the categories"
+                found[name_key(column.name)].append((what, column.categories))
+    for lists in found.values():
+        counts = Counter(key for _, names in lists for key in set(map(category_key, names)))
+        alone = [own for own in lists if all(counts[category_key(n)] == 1 for n in own[1])]
+        if (len(lists) == 2 or 2 * len(alone) <= len(lists)) and not is_yes_no(counts):
+            for what, names in (own for own in alone if len(own[1]) > 1):
+                warn_once(f"{what} {shown(names)} occur at no other site; another spelling?")

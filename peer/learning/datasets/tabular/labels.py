@@ -5,6 +5,7 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Sequence
+from itertools import compress
 from typing import NamedTuple
 
 import numpy as np
@@ -14,7 +15,7 @@ from peer.errors import UserError
 from peer.learning.datasets.classes import MAX_CLASSES, REGRESSION, ClassPlan, is_sparse, numbered
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.tables import column_of
-from peer.learning.encoding.columns import as_numbers, distinct
+from peer.learning.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.learning.encoding.merging import category_key
 from peer.learning.schema import printable, shown
 from peer.learning.tables.cells import canonical, is_missing, is_numeric, whole
@@ -96,7 +97,7 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
         return table.where(int(np.argmax(values == place)))
 
     if roles.positive:
-        order = np.array([is_positive(name, roles.positive) for name in names], dtype=np.int64)
+        order = positives(names, roles.positive)
     else:
         # A plan with [table] or [task] takes a few numbers of any kind as names of classes.
         few = plan.describes_data and plan.classes is None and len(names) <= MANY_CLASSES
@@ -110,10 +111,12 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
 def one_spelling(
     names: Sequence[str], listed: Sequence[str] = (), what: str = "label"
 ) -> dict[str, str]:
-    """Return each name in the letter case that is listed, or else that comes first."""
-    first = {category_key(name): name for name in reversed((*listed, *names))}
+    """Return each name in the spelling that is listed, or else that comes first. Spellings differ
+    in letter case; where all labels say yes or no, also as Y, yes, true and 1."""
+    key = truth_of if what == "label" and is_yes_no((*names, *listed)) else category_key
+    first = {key(name): name for name in reversed((*listed, *names))}
     exact = set(listed)
-    alike = {name: name if name in exact else first[category_key(name)] for name in names}
+    alike = {name: name if name in exact else first[key(name)] for name in names}
     for name, other in alike.items():
         if name != other:
             warn_once(f"the {what} {printable(name)!r} counts as {printable(other)!r}")
@@ -141,7 +144,14 @@ def is_comparison(positive: Sequence[str]) -> bool:
     return any(map(_COMPARISON.fullmatch, positive))
 
 
-def is_positive(name: str, positive: Sequence[str]) -> bool:
+def positives(names: Sequence[str], positive: Sequence[str]) -> Array:
+    """Return 1 for each positive label, else 0. Yes and no count in any spelling."""
+    if is_yes_no((*names, *positive)):
+        names, positive = list(map(truth_of, names)), list(map(truth_of, positive))
+    return np.array([_is_positive(name, positive) for name in names], dtype=np.int64)
+
+
+def _is_positive(name: str, positive: Sequence[str]) -> bool:
     """Tell whether a label is one of `positive`, or a number that fulfils a comparison in it."""
     for rule in positive:
         if canonical(rule).casefold() == name.casefold():
@@ -186,7 +196,7 @@ class Classes(NamedTuple):
     def numbers(self, labels: Sequence[str]) -> Array:
         """Return the class number of each label; -1 where it is no class of the federation."""
         if self.positive:
-            return np.array([is_positive(name, self.positive) for name in labels], dtype=np.int64)
+            return positives(labels, self.positive)
         listed = {canonical(name): place for place, name in enumerate(self.names or ())}
         alike = one_spelling(labels, tuple(listed))
         return np.array([listed.get(alike[n], -1) if listed else self._place(n) for n in labels])
@@ -198,7 +208,7 @@ class Classes(NamedTuple):
 
 def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> tuple[str, ...]:
     """Return the names of the negative and the positive class: two labels keep theirs."""
-    hits = [name for name in labels if is_positive(name, positive)]
+    hits = list(compress(labels, positives(labels, positive)))
     if labels and len(hits) in (0, len(labels)):
         raise UserError(
             f"{'every' if hits else 'no'} label is positive ({shown(positive)})",

@@ -18,6 +18,7 @@ from peer.learning.datasets.tabular.labels import RowLabels, one_spelling
 from peer.learning.encoding.columns import Rows, distinct
 from peer.learning.schema import printable
 from peer.learning.tables.cells import canonical, is_missing
+from peer.learning.tables.spellings import month_number
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
 from peer.names import natural
@@ -120,10 +121,19 @@ def _in_time(values: Array) -> Array:
     return 12 * year + month if (dated | np.isnan(values)).all() else values
 
 
+def _numbered_months(column: Column) -> Column:
+    """Return a column of months' names as numbers, and any other as it is."""
+    named = (month_number(cell) > 0 or is_missing(cell) for cell in column.levels)
+    if column.kind != "text" or not all(named):
+        return column
+    months = np.array([month_number(cell) for cell in column.levels], dtype=np.float64)
+    return Column(column.name, "number", months[column.values])
+
+
 def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Rows:
     """Return the last share of the rows in time. Rows of one moment stay together, and rows
     without a time are for training."""
-    columns = [column_of(table, name) for name in names]
+    columns = [_numbered_months(column_of(table, name)) for name in names]
     for column in columns:
         if column.kind == "text":
             raise UserError(

@@ -22,6 +22,8 @@ from peer.learning.datasets.splits import shard_indices
 from peer.learning.datasets.tabular.advice import (
     warn_of_label,
     warn_of_leaks,
+    warn_of_lost_values,
+    warn_of_spellings,
     warn_of_units,
     why_left_out,
 )
@@ -98,6 +100,7 @@ class TableData(LocalData):
                 f"{shown(sorted(identifiers))}; #omit=COLUMN leaves a column out"
             )
             identifiers = frozenset()
+        warn_of_lost_values(table, features, keep)
         warn_of_leaks(self.name, features, labels)
         for own, groups in self._parts(table, name, rows).items():
             train, test = split_rows(table, labels, groups, roles, plan.seed)
@@ -184,6 +187,8 @@ class TableData(LocalData):
                 "peer inspect says why; most peers must have a column of the same name",
             )
         self._report_left_out(encoding)
+        if self._apart and self._open:
+            warn_of_spellings(self.sites, self.summaries)
         dataset = self._dataset(encoding, self._classes(encoding.classes))
         if encoding.clip is not None and all(column.is_plain for column in encoding.columns):
             if self._open and self.standardise is None and not self.plan.describes_data:
