@@ -83,7 +83,8 @@ def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
     if "+" in cells:
         listed.add("-")
     spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]
-    if plan.describes_data:
+    # Numbers alone are places in the plan's list, even if it begins with "yes".
+    if plan.describes_data and not all(map(is_numeric, filter(None, spelled))):
         frequent = [
             name for at in np.argsort(-np.bincount(places), kind="stable") if (name := spelled[at])
         ]

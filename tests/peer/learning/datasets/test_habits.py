@@ -76,3 +76,9 @@ def test_what_cannot_be_matched_is_told(change, warning, caplog):
     assert warning not in caplog.text
     sites(clinic(0), clinic(1), clinic(2).assign(**change)).dataset()
     assert warning in caplog.text
+
+
+def test_numbers_stay_places_in_a_list_of_yes_and_no():
+    clinic(0).assign(state=np.arange(80) % 2).to_csv("t.csv", index=False)
+    found = read_data("t.csv", Plan(n=2, class_names=("yes", "no"), table={"label": "state"}))
+    np.testing.assert_array_equal(found.dataset().train_y, found.sites[0].train % 2)
