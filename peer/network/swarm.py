@@ -621,6 +621,7 @@ class Swarm:
                     address, Announce(update=self.own), timeout=RENDEZVOUS_TIMEOUT
                 )
             except NotAdmittedError as error:
+                self._check_own_file()
                 # A node that was lost may refuse this peer once it is back: a person must act.
                 if not refused:
                     log.error("bootstrap node %s lost (%s); retrying", address, error)
@@ -695,10 +696,17 @@ class Swarm:
             else:
                 self._transport.blame(Fault.CONTENT, address, f"{address}: {error}")
         except NotAdmittedError:
+            self._check_own_file()
             return False
         except UnreachableError:
             pass
         return True
+
+    def _check_own_file(self) -> None:
+        """Raise UserError if this peer's file explains a refusal: others may have read it first."""
+        if self._credentials is not None:
+            self._credentials.refresh()
+            self._credentials.check()
 
     async def _misfit(
         self, refusal: RefusedError, who: str, address: str, *, fatal: bool = True

@@ -308,3 +308,28 @@ def test_settings_show_no_secret(file: Path) -> None:
     shown = command("--federation", str(file), "config", "show").stdout
     assert str(file) in shown
     assert token.get_secret_value() not in shown
+
+
+@pytest.mark.system
+async def test_a_refused_peer_reads_its_file_before_it_complains(
+    tmp_path: Path, file: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("peer.network.security.zap.REFRESH", 10 * PATIENCE)
+    credentials = Credentials(IdentityKey.load(file.with_name("bootstrap.pem")), file)
+    async with (
+        BootstrapNode(PLAN, listen="127.0.0.1:0", credentials=credentials) as node,
+        asyncio.timeout(PATIENCE),
+    ):
+        serving = asyncio.create_task(node.serve())
+        address, state = node.address.rpartition("@")[2], tmp_path / "peer"
+        settings = PeerSettings(bootstrap=[address], state=state, federation=file)
+        running = asyncio.create_task(Peer(settings).run())
+        while not node.registered:  # noqa: ASYNC110 - no event tells it
+            await asyncio.sleep(0.1)
+        revoked = IdentityKey.load(state / "identity.pem").peer
+        rewrite(file, MembershipFile.load(file).without(revoked))
+        assert credentials.refresh()
+        with pytest.raises(UserError, match=f"peer {revoked} is revoked"):
+            await running
+        serving.cancel()
+    assert not errors(caplog)
