@@ -10,8 +10,10 @@ _DIGITS = re.compile(r"([0-9]+)")
 
 
 def name_key(name: str) -> str:
-    """Return what names of columns are compared by: no letter case, blanks or underscores, and no
-    dots, which R writes for blanks, but between digits."""
+    """Return what names of columns are compared by: no letter case, blanks or underscores.
+
+    [choice] R writes dots for blanks, so a dot counts only between digits (PM2.5).
+    """
     if name.isascii() and name.isalnum():
         return name.lower()
     return _BLANKS.sub("", unicodedata.normalize("NFKC", name)).casefold()

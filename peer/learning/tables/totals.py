@@ -43,7 +43,7 @@ _COLUMNS = 50
 _FOOT = 8
 """The last rows, which may hold statistics."""
 _SUMMANDS = 10
-"""Rows whose sum no further sample equals by chance."""
+"""[choice] Rows whose sum no further sample equals by chance."""
 
 
 def typed_without_totals(raw: Table, options: Options, decimal: str | None) -> Table:
@@ -108,7 +108,7 @@ def _fits(values: Floats, named: Places, statistics: dict[int, str]) -> Places:
     if len(known := data[~np.isnan(data)]) < 2:
         return np.zeros_like(named)
     running = np.nancumsum(data)[named]
-    # The numbers may have been rounded when they were saved.
+    # [choice] The tolerances: the numbers may have been rounded when they were saved.
     fits = np.isclose([running, np.diff(running, prepend=0)], cells, rtol=0.01, atol=0).any(axis=0)
     for row, key in statistics.items():
         close = np.isclose(values[row], _STATISTICS[key](known), atol=0.1 * known.std())
