@@ -15,6 +15,7 @@ Family = Literal["alone", "gossip", "central"]
 
 _MIX = frozenset({"k", "weighting", "merge", "merge_rounds", "outer_momentum", "ema"})
 _SEARCH = _MIX | {"l", "t1"}
+_GRAPH = (_MIX - {"k", "weighting"}) | {"evidence", "sketch_buckets"}
 
 
 @dataclass(frozen=True)
@@ -127,10 +128,8 @@ METHODS = {
     "panm-loss": _gossip(
         "panm", _SEARCH | {"loss_samples", "tau"}, search="nsmc", chooses_by_loss=True
     ),
-    "pfedgraph": _gossip(
-        "rivals.pfedgraph",
-        (_MIX - {"k", "weighting"}) | {"alpha", "evidence", "fade", "sketch_buckets"},
-    ),
+    "pfedgraph": _gossip("rivals.pfedgraph", _GRAPH),
+    "pfedgraph-panm": _gossip("rivals.pfedgraph", _GRAPH | {"alpha", "fade"}),
     "pens": _gossip("rivals.pens", _SEARCH | {"loss_samples"}, search="pens", chooses_by_loss=True),
     "random": _gossip("baselines", _MIX),
     "fedavg": MethodTraits(
@@ -146,6 +145,9 @@ METHODS = {
     "cfl": MethodTraits("central", sends_updates=True),
 }
 """The built-in methods by name: those among peers in alphabetical order, then the central ones."""
+
+VARIANTS = frozenset({"dac", "ditto", "dpfl", "fedfomo", "pens", "pfedgraph", "pfedgraph-panm"})
+"""Rivals that differ from their authors' code, as docs/plans.md lists. Comparisons say so."""
 
 ALONE = "local"
 """The method without any exchange: what learning together is measured against."""

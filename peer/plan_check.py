@@ -11,7 +11,7 @@ from functools import cache
 from peer.catalog import CUSTOM, DATA_SETS, MODELS, OWN, model_of
 from peer.errors import UserError
 from peer.matching.registry import check_method
-from peer.plan import Plan, PrivacyPlan
+from peer.plan import MatchingPlan, Plan, PrivacyPlan
 from peer.task_check import check_learning
 
 log = logging.getLogger(__name__)
@@ -52,8 +52,16 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         )
     if plan.traits.is_central and (plan.network.quantisation or plan.matching.ema):
         _warn(f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator")
+    if plan.method == "pfedgraph" and _asks_for_cosine_of_g(plan.matching):
+        _warn("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
     if data is None and plan.data != OWN:
         _check_data(plan)
+
+
+def _asks_for_cosine_of_g(matching: MatchingPlan) -> bool:
+    """Written plans name every key, so a default value is no request."""
+    usual = MatchingPlan()
+    return matching.alpha > 0 and (matching.alpha, matching.fade) != (usual.alpha, usual.fade)
 
 
 def warn_of_choice(plan: Plan) -> None:

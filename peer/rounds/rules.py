@@ -106,6 +106,13 @@ def sketches(plan: Plan, evidence: Evidence) -> bool:
     return by_plan or evidence is Evidence.DIRECTION
 
 
+def alpha_and_fade(plan: Plan) -> tuple[float, float]:
+    """Return the numbers of `gradient_similarity`: a method that reads neither has h alone."""
+    if not plan.traits.reads("matching.alpha"):
+        return 0.0, 0.0
+    return plan.matching.alpha, plan.matching.fade
+
+
 def similarities(
     plan: Plan,
     evidence: Evidence,
@@ -122,7 +129,7 @@ def similarities(
         found = dict(others)
         table = direction_similarities(np.stack([own.h, *(other.h for other in found.values())]))
         return dict(zip(found, table[0, 1:].tolist(), strict=True))
-    alpha, fade = plan.matching.alpha, plan.matching.fade
+    alpha, fade = alpha_and_fade(plan)
     if plan.matching.evidence == "sketch":
         found = dict(others)
         values = gradient_similarities(own, [*found.values()], alpha, fade)

@@ -17,6 +17,7 @@ from peer.learning.learner import Manifest, Scores, Vector
 from peer.matching.similarity import GradientEvidence, gradient_similarity
 from peer.network.vectors import WIDTH, decode_vector, encode_vector, widen
 from peer.plan import Plan
+from peer.rounds.rules import alpha_and_fade
 from simulations.engine.pool import Engine
 from simulations.engine.worker import Lent, Mixture
 
@@ -146,7 +147,7 @@ class Shard:
         models = self._decoded(lent, sent[: len(lent)], self._engine.manifest.size)
         updates = self._decoded(lent, sent[len(lent) :], self._engine.manifest.trainable)
         own: dict[int, GradientEvidence] = {}
-        matching, found = self._plan.matching, list[float | None]()
+        (alpha, fade), found = alpha_and_fade(self._plan), list[float | None]()
         for i, j in pairs.tolist():
             if i not in own:
                 own[i] = self._own_evidence(i)
@@ -156,7 +157,7 @@ class Shard:
                 continue
             h = (model - self._engine.initial)[: len(g)]
             other = GradientEvidence(g, h)
-            found.append(gradient_similarity(own[i], other, matching.alpha, matching.fade))
+            found.append(gradient_similarity(own[i], other, alpha, fade))
         return found
 
     def prepare_mix(self, mixture: Mixture, lent: Sequence[Indices]) -> None:

@@ -234,10 +234,10 @@ class StackedPopulation:
         units, norms, heard = self._units_heard(asked)
         if self.evidence is Evidence.DIRECTION:
             return _compare_directions(self.engine.sketches[:, 1], heard)
-        matching, found = self.plan.matching, Similarities()
+        (alpha, fade), found = rules.alpha_and_fade(self.plan), Similarities()
         for i, own in heard.items():
             g, h = (units[own, place] @ units[i, place] for place in range(2))
-            weight = faded(matching.alpha, matching.fade, *norms[i].tolist())
+            weight = faded(alpha, fade, *norms[i].tolist())
             values = weight * g.clip(-1, 1) + (1 - weight) * h.clip(-1, 1)
             found[i] = dict(zip(own, values.tolist(), strict=True))
         return found
@@ -273,9 +273,9 @@ class StackedPopulation:
             cosines = dots / np.sqrt(own * other)
             arrives = np.isfinite(other[0]) & (other[0] <= limit**2)
         g, h = np.where(np.isfinite(cosines), cosines, 0.0).clip(-1, 1)
-        matching = self.plan.matching
+        alpha, fade = rules.alpha_and_fade(self.plan)
         norms = np.sqrt(own).T.tolist()
-        weight = np.array([faded(matching.alpha, matching.fade, *pair) for pair in norms])
+        weight = np.array([faded(alpha, fade, *pair) for pair in norms])
         values = (weight * g + (1 - weight) * h).tolist()
         heard = [arrives[place] and self._arrives(j) for place, (_, j) in enumerate(asked)]
         return _by_peer(

@@ -5,16 +5,19 @@ graphs", ICML 2023. Peer i's row of the collaboration graph is
 
     w_i = argmin over the simplex of  lambda ||w - p||^2 - sum_j w_j s_ij,
 
-p the shares of samples, here equal ones. Completing the square, it is the projection of
+where s_ij = cos(h_i, h_j), and a cosine above 0.9 counts as 1, as in the authors' code
+(github.com/MediaBrain-SJTU/pFedGraph). Completing the square, it is the projection of
 p + s_i / (2 lambda) onto the simplex.
 
-[choice] The paper compares h_i alone, which is alpha = 0 of the plan. A server holds all models
-there; here a peer hears all it knows (l does not matter), and averages with whoever has a weight.
-The paper's cosine term in local training is left out.
+[choice] p are equal shares. The authors take shares of samples, but a peer learns another's number
+of samples only with its model, and the weights decide which models it pulls. A server holds all
+models there; here a peer hears all it knows (l does not matter), and averages with whoever has a
+weight. The paper's cosine term in local training is left out.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
@@ -26,7 +29,9 @@ from peer.matching.registry import method
 from peer.matching.selection import check_keys, check_round, read_peers
 
 LAMBDA = 0.8
-"""lambda: the larger, the more equal the weights. [choice] 0.8."""
+"""lambda: the larger, the more equal the weights. The authors' default."""
+ALIKE = 0.9
+"""A cosine above this counts as 1."""
 
 
 def project(point: npt.ArrayLike) -> npt.NDArray[np.float64]:
@@ -54,6 +59,7 @@ class PFedGraph:
     """Averages with all others by their weights; the bag is whoever has one."""
 
     evidence: ClassVar[Evidence] = Evidence.GRADIENT
+    alike: ClassVar[float] = ALIKE
 
     def __init__(self, settings: MatcherSettings) -> None:
         self._settings = settings
@@ -75,7 +81,8 @@ class PFedGraph:
         """Return those of positive weight."""
         check_round(self._settings, t, known, similarities)
         heard = sorted(similarities)
-        own, *others = collaboration_weights([similarities[j] for j in heard]).tolist()
+        s = [1.0 if similarities[j] > self.alike else similarities[j] for j in heard]
+        own, *others = collaboration_weights(s).tolist()
         found = {j: weight for j, weight in zip(heard, others, strict=True) if weight > 0}
         self._neighbours = list(found)
         self._weights = {self._settings.index: own, **found}
@@ -104,3 +111,10 @@ class PFedGraph:
         """Take back N_i^t. Raises ValueError when the state is not of this method."""
         check_keys(state, "neighbours")
         self._neighbours = read_peers(state["neighbours"], self._settings)
+
+
+@method("pfedgraph-panm")
+class PFedGraphPanm(PFedGraph):
+    """The same programme over PANM-Grad's similarity, by the plan's alpha and fade, unrounded."""
+
+    alike: ClassVar[float] = math.inf

@@ -22,7 +22,7 @@ from peer.matching.rivals.pfedgraph import PFedGraph
 
 NAMES = [
     "dac", "ditto", "dpfl", "dpsgd", "epidemic", "fedfomo", "fixed", "kith", "local", "oracle",
-    "oracle-mean", "panm-grad", "panm-loss", "pens", "pfedgraph", "random",
+    "oracle-mean", "panm-grad", "panm-loss", "pens", "pfedgraph", "pfedgraph-panm", "random",
 ]  # fmt: skip
 FREE = OracleMean | Epidemic | PFedGraph | DPsgd | Dpfl | FedFomo
 """Methods that may pull more than k models."""
