@@ -141,10 +141,12 @@ def _study(
     table: PaperTable, *, full: bool, seeds: Sequence[int] | None, overrides: Sequence[str]
 ) -> Study:
     forced = dict(parse_single(text) for text in overrides)
-    own = table.settings(full)
+    own, variants = table.settings(full), table.variants
+    if forced.keys() & table.optional:
+        variants = [v for v in variants if v.changes.keys().isdisjoint(table.optional)]
     for key in forced:
         varied = len({setting.changes.get(key) for setting in own}) > 1
-        if varied or any(key in variant.changes for variant in table.variants):
+        if varied or any(key in variant.changes for variant in variants):
             raise UserError(f"{key} is what this table varies", "leave it out of --set")
     settings = [
         StudySetting(setting.labels, {**table.changes, **setting.changes, **forced})
@@ -153,7 +155,7 @@ def _study(
     return Study(
         base=paper_plan(full),
         settings=settings,
-        variants=table.variants,
+        variants=variants,
         seeds=seeds or (FULL_SEEDS if full else (0,)),
         baseline=table.baseline,
     )

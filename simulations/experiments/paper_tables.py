@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from peer.methods import traits_of
 from peer.plan import Plan
 from simulations.running.study import StudySetting, Variant
 
@@ -36,7 +37,10 @@ class PaperClaim:
 
 @dataclass(frozen=True)
 class PaperTable:
-    """A table or figure of the paper: its runs, and what the paper reads from them."""
+    """A table or figure of the paper: its runs, and what the paper reads from them.
+
+    `optional`: keys that a user may set for all runs; variants that set any are then left out.
+    """
 
     title: str
     settings: Callable[[bool], list[StudySetting]]
@@ -44,6 +48,7 @@ class PaperTable:
     claims: Sequence[PaperClaim]
     changes: Mapping[str, Any] = field(default_factory=dict)
     baseline: bool = True
+    optional: Sequence[str] = ()
 
 
 def paper_plan(full: bool) -> Plan:
@@ -284,11 +289,16 @@ TABLES: dict[str, PaperTable] = {
 
 OURS = "kith"
 _KEYS: Mapping[str, Any] = {"matching.merge": "bag", "matching.outer_momentum": 0.5}
-"""What kith has by default and others have not."""
+"""What kith has by default and others have not, beside quantisation."""
+_OPTIONS: Mapping[str, Mapping[str, Any]] = {
+    "-": {"matching.merge": "none", "matching.outer_momentum": 0.0, "network.quantisation": 0.0},
+    "+": _KEYS,
+    "++": {**_KEYS, "network.quantisation": traits_of(OURS).quantisation},
+}
 
 
-def _with_keys(*names: str) -> tuple[Variant, ...]:
-    return tuple(Variant(f"{name} +", name, _KEYS) for name in names)
+def _with_keys(mark: str, *names: str) -> tuple[Variant, ...]:
+    return tuple(Variant(f"{name} {mark}", name, _OPTIONS[mark]) for name in names)
 
 
 def _everywhere(full: bool) -> list[StudySetting]:
@@ -317,18 +327,23 @@ _RIVALS = (
     "local", "random", "epidemic", "dpsgd", "dac", "pfedgraph", "pens", "panm-loss", "panm-grad",
     "oracle", "oracle-mean", "ditto", "fedfomo", "dpfl",
 )  # fmt: skip
-_ARMED = ("panm-grad", "oracle", "oracle-mean")
+_ARMED = ("panm-grad", "pfedgraph", "oracle", "oracle-mean")
+_EQUAL = ("panm-grad", "pfedgraph", "oracle")
 
 TABLES["rivals"] = PaperTable(
-    "All methods among peers (+: merge = bag, outer_momentum = 0.5)",
+    "All methods among peers (+: merging and outer momentum; ++: and quantisation; -: none)",
     _everywhere,
-    (*_variants(*_RIVALS), *_with_keys(*_ARMED), *_variants(OURS)),
     (
-        *_above("accuracy", OURS, _RIVALS),
-        *_above("accuracy", OURS, [f"{name} +" for name in _ARMED], margin=0.001),
+        *_variants(*_RIVALS), *_with_keys("-", OURS), *_with_keys("+", *_ARMED),
+        *_with_keys("++", *_EQUAL), *_variants(OURS),
+    ),
+    (
+        *_above("without the options", f"{OURS} -", _RIVALS),
+        *_above("with all options", OURS, [f"{name} ++" for name in _EQUAL], margin=0.001),
     ),
     {
         "rounds": 40, "partition.train_per_peer": 300,
         "matching.l": 6, "matching.k": 3,
     },
+    optional=("network.quantisation", "network.precision"),
 )  # fmt: skip
