@@ -10,6 +10,7 @@ from pydantic import BaseModel
 
 from peer.learning.datasets.registry import SOURCES
 from peer.learning.datasets.spec import COMMON_OPTIONS
+from peer.methods import METHODS, VARIANTS
 from peer.plan import (
     CentralPlan,
     CflPlan,
@@ -36,6 +37,23 @@ def test_every_data_source_and_option_is_documented() -> None:
     )
     known = {option for source in SOURCES.values() for option in source.options}
     assert options == known | set(COMMON_OPTIONS)
+
+
+def test_every_method_and_the_differences_of_every_variant_are_documented() -> None:
+    text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
+    methods, _, variants = text[text.index("### Methods") : text.index("## `[task]`")].partition(
+        "### Variants"
+    )
+    first_cell = re.compile(r"^\| `([a-z-]+)`", flags=re.M)
+    assert set(first_cell.findall(methods)) == set(METHODS)
+    assert set(first_cell.findall(variants)) == VARIANTS
+
+
+def test_the_methods_that_privacy_refuses_are_documented() -> None:
+    text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
+    part = text[text.index("Methods and defences that choose") : text.index("Models with Batch")]
+    refused = {name for name, own in METHODS.items() if own.chooses_by_loss or own.proximal}
+    assert set(re.findall(r"`([a-z-]+)`", part)) == refused
 
 
 def documented(page: str, start: str, end: str) -> set[str]:

@@ -19,6 +19,7 @@ from rich.text import Text
 from peer.files.atomic import write_atomically
 from peer.formatting import CLUSTER_COLOURS, filled, human_bytes, ratio
 from peer.headline import common_headline
+from peer.methods import VARIANTS
 from simulations.reports.figures.single_run import METHOD_COLOURS, MUTED, STYLE, score_axis
 from simulations.running.study import SCORES, Line
 
@@ -41,6 +42,12 @@ def terminal_table(
     for texts, own in zip(labels, figures, strict=True):
         table.add_row(*map(Text, texts.values()), *(own[key] for key in keys))
     return table
+
+
+def variants_note(lines: Sequence[Line]) -> str:
+    """Return a sentence that names the methods which differ from their papers; "" if none does."""
+    names = ", ".join(sorted(VARIANTS & {line.variant.partition(" ")[0] for line in lines}))
+    return names and f"Variants of the published methods (see docs/plans.md): {names}."
 
 
 def study_table(lines: Sequence[Line], title: str = "") -> Table:
@@ -66,7 +73,8 @@ def study_table(lines: Sequence[Line], title: str = "") -> Table:
     for row, line, following in zip(table.rows, lines, lines[1:], strict=False):
         row.end_section = line.labels != following.labels
     options = dict.fromkeys(f"{line.variant}: {line.options}" for line in lines if line.options)
-    table.caption, table.caption_justify = "\n".join(options) or None, "left"
+    table.caption = "\n".join([*options, variants_note(lines)]).strip() or None
+    table.caption_justify = "left"
     return table
 
 
@@ -130,6 +138,8 @@ def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
             axes.set_xlim(-0.5, slots - 0.5)
         score_axis(axes, headline)
         axes.grid(axis="y")
+        if differing := variants_note(lines):
+            figure.supxlabel(differing, fontsize=8, color=MUTED, wrap=True)
         if numbers or len(names) > 1:
             figure.legend(loc="outside right center")
         return figure

@@ -10,10 +10,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer.matching.base import Matcher, MatcherSettings
+from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.registry import create_matcher
 from peer.matching.rivals.dac import TAU, temperature
 from peer.matching.rivals.pfedgraph import LAMBDA, collaboration_weights, project
+from peer.matching.similarity import GradientEvidence
 from peer.plan import Plan
 from peer.rounds import rules
 from simulations.engine.sharded import ShardedEngine
@@ -65,7 +66,34 @@ def test_pfedgraph_leaves_strangers_out() -> None:
     shares = shares_of(peer, [1, 2])
     assert shares is not None
     assert sum(shares.values()) == pytest.approx(1.0)
-    assert shares[rules.OWN_WEIGHT] > shares[1] > shares[2]
+    assert shares[rules.OWN_WEIGHT] == shares[1] > shares[2]  # 0.95 counts as 1, and 0.9 does not
+
+
+def test_pfedgraph_panm_rounds_no_similarity() -> None:
+    peer = create_matcher("pfedgraph-panm", SETTINGS)
+    peer.settle(1, [1, 2], {1: 0.95, 2: 0.9}, rng())
+    # 1 / 3 + (s - mean of s) / (2 lambda)
+    expected = {rules.OWN_WEIGHT: 1 / 3 + 1 / 32, 1: 1 / 3, 2: 1 / 3 - 1 / 32}
+    assert shares_of(peer, [1, 2]) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("evidence", ["sketch", "exact"])
+@pytest.mark.parametrize(("method", "expected"), [("pfedgraph", 0.6), ("pfedgraph-panm", -0.2)])
+def test_pfedgraph_compares_h_alone(method: str, expected: float, evidence: str) -> None:
+    x, y = np.array([[1, 0], [3, 4]], np.float32)
+    own, other = GradientEvidence(g=x, h=x), GradientEvidence(g=-x, h=y)
+    plan = make_plan(method, evidence=evidence)
+    found = rules.similarities(plan, Evidence.GRADIENT, own, [(1, other)])
+    assert found == {1: pytest.approx(expected)}
+
+
+def test_pfedgraph_has_the_digests_and_states_of_release_5db6c07() -> None:
+    plan = Plan(n=6, method="pfedgraph")
+    assert plan.digest == "e5aba12b1e11df6fb2a79480e73c62e1"
+    assert changed(plan, {"matching.alpha": 0.25}).digest == "e88188649595c41dab0e9a8e4d4c2e55"
+    peer = create_matcher("pfedgraph", SETTINGS)
+    peer.restore({"neighbours": [1, 4]})
+    assert peer.bag == {1, 4}
 
 
 def test_a_method_without_weights_has_no_shares() -> None:
@@ -160,7 +188,8 @@ def make_plan(method: str, **matching: Any) -> Plan:
     "plan",
     [
         make_plan("pfedgraph"),
-        make_plan("pfedgraph", merge="all", merge_rounds=1),
+        make_plan("pfedgraph", merge="all", merge_rounds=1, evidence="exact"),
+        make_plan("pfedgraph-panm"),
         make_plan("epidemic"),
         make_plan("panm-grad", merge="bag", merge_rounds=2, outer_momentum=0.5),
         changed(make_plan("kith"), {"network.quantisation": 0}),

@@ -21,6 +21,7 @@ from simulations.experiments.paper import _study, reading, run_paper, table_name
 from simulations.experiments.paper_tables import TABLES, PaperClaim
 from simulations.populations.reference import ReferencePopulation
 from simulations.reports.purity import purity_rows, share_pure
+from simulations.reports.study_tables import study_figure, study_table
 from simulations.running.run import ComputeOptions
 from simulations.running.study import Line, StudySetting
 
@@ -69,6 +70,31 @@ def test_the_tables_asked_for_are_there() -> None:
 def test_what_a_table_varies_is_not_set() -> None:
     with pytest.raises(UserError, match=r"matching\.l is what this table varies"):
         run_paper("vi", Path("out"), overrides=["matching.l=4"], compute=REFERENCE)
+
+
+def test_every_claim_about_the_rivals_compares_equal_options() -> None:
+    cells = _study(TABLES["rivals"], full=False, seeds=None, overrides=()).cells
+    options = {cell.variant.name: cell.plan.options for cell in cells}
+    assert options["kith"] == {"merge": "bag", "outer_momentum": 0.5, "quantisation": 4.0}
+    assert options["pfedgraph +"] == {"merge": "bag", "outer_momentum": 0.5}
+    assert TABLES["rivals"].claims
+    for claim in TABLES["rivals"].claims:
+        assert options[claim.better["method"]] == options[claim.worse["method"]], claim.text
+
+
+@pytest.mark.parametrize("override", ["network.quantisation=2", "network.precision=float16"])
+def test_the_rounding_of_all_rivals_can_be_set(override: str) -> None:
+    cells = _study(TABLES["rivals"], full=False, seeds=None, overrides=[override]).cells
+    assert len({cell.plan.network for cell in cells}) == 1
+    assert {"kith", "panm-grad +"} <= {cell.variant.name for cell in cells}
+
+
+def test_tables_and_figures_name_the_variants() -> None:
+    lines = [line(name, 0.8, data="digits") for name in ("kith", "pfedgraph ++", "dac")]
+    note = "Variants of the published methods (see docs/plans.md): dac, pfedgraph."
+    assert study_table(lines).caption == note
+    assert study_figure(lines, "title").get_supxlabel() == note
+    assert study_table(lines[:1]).caption is None
 
 
 def test_a_claim_is_seen_everywhere_somewhere_or_nowhere() -> None:
