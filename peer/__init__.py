@@ -16,6 +16,10 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from peer.platforms import refuse_windows
+
+refuse_windows()
+
 if TYPE_CHECKING:
     from peer.learning.training.tasks import Task
     from peer.plan import Plan
