@@ -2,16 +2,33 @@
 
 from __future__ import annotations
 
+import gc
+import inspect
+import os
+import random
 import signal
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import nullcontext
 
+import numpy as np
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from peer.logs import warn_once
+from tests.support.clocks import UnloadedClock
 
-# How long an example takes depends on what else the machine does.
-settings.register_profile("panmesh", deadline=None)
+# How long an example takes depends on what else the machine does. Every run tries the same
+# examples; --hypothesis-profile explore looks for new ones.
+settings.register_profile(
+    "explore", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=False
+)
+settings.register_profile("panmesh", settings.get_profile("explore"), derandomize=True)
 settings.load_profile("panmesh")
+
+# Before the product is imported: its classes take `time.monotonic` as a default argument.
+time.monotonic = CLOCK = UnloadedClock()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has its background jobs ignore Ctrl-C, and whatever they start: tests send it.
@@ -20,12 +37,44 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let `system` imply `slow`, before -m selects."""
+    """Let `system`, `soak` and `study` imply `slow`, before -m selects."""
     for item in items:
-        if item.get_closest_marker("system"):
+        if any(map(item.get_closest_marker, ("system", "soak", "study"))):
             item.add_marker(pytest.mark.slow)
+
+
+def pytest_collection_finish() -> None:
+    """Spare the collector all that was imported: a walk through it outlasts short timeouts."""
+    gc.collect()
+    gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _ports_of_its_own() -> None:
+    """Keep this worker off the ports of the others: a port is chosen long before it is bound."""
+    if name := os.environ.get("PYTEST_XDIST_WORKER"):
+        from simulations.running.launcher import _given_out
+
+        worker, workers = int(name.removeprefix("gw")), int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+        _given_out.update(port for port in range(0, 2**16, 2) if port // 2 % workers != worker)
 
 
 @pytest.fixture(autouse=True)
 def _no_warning_was_given():
     warn_once.cache_clear()
+
+
+@pytest.fixture(autouse=True)
+def _seeded() -> None:
+    """Let no draw depend on the tests that ran before."""
+    random.seed(0)
+    np.random.seed(0)
+    if torch := sys.modules.get("torch"):
+        torch.default_generator.manual_seed(0)
+
+
+@pytest.fixture(autouse=True)
+def _as_on_an_idle_machine(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Stop the clock of an asynchronous test while other processes have the cores."""
+    with CLOCK.running() if inspect.iscoroutinefunction(request.function) else nullcontext():
+        yield

@@ -74,7 +74,8 @@ def test_class_metrics_are_scikit_learns(classes: int) -> None:
     )
 
 
-@pytest.mark.filterwarnings("error")
+# What an earlier test left open may be collected during this one.
+@pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 def test_undefined_metrics_are_none_without_a_warning() -> None:
     found = CLASSIFICATION.metrics(np.array([0]), np.array([[0.9, 0.1]]))
     assert found == {"accuracy": 1, "balanced_accuracy": 1, "auc": None, "f1": None}
