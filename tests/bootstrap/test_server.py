@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from io import StringIO
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from rich.console import Console
@@ -43,6 +44,8 @@ from peer.network.messages import (
 )
 from peer.network.transport import Buffer, Transport
 from peer.plan import NetworkPlan, Plan
+from tests.support.clocks import ManualClock
+from tests.support.waiting import until
 
 PLAN = Plan(n=3, rounds=4)
 
@@ -98,6 +101,12 @@ async def asker(node: BootstrapNode, number: int) -> AsyncIterator[Asker]:
 
     async with Transport(listen="127.0.0.1:0", handler=refuse, counters=Counters()) as transport:
         yield Asker(transport, node, number)
+
+
+async def swept(node: BootstrapNode) -> None:
+    """Wait until a node that serves has looked at all that has happened, and acted on it."""
+    with mock.patch.object(node, "_sweep", wraps=node._sweep) as sweep:
+        await until(lambda: sweep.call_count > 1)
 
 
 @pytest.fixture
@@ -162,19 +171,25 @@ async def test_those_who_announce_themselves_hear_of_each_other(node: BootstrapN
 
 
 async def test_who_leaves_or_is_lost_is_not_named(
-    node: BootstrapNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(module, "LOST_AFTER", 0.3)
     monkeypatch.setattr(module, "SWEEP", 0.05)
-    serving = asyncio.create_task(node.serve())
-    async with asker(node, 1) as a, asker(node, 2) as b, asker(node, 3) as c:
+    clock = ManualClock()
+    async with (
+        BootstrapNode(PLAN, listen="127.0.0.1:0", clock=clock) as node,
+        asker(node, 1) as a,
+        asker(node, 2) as b,
+        asker(node, 3) as c,
+    ):
+        serving = asyncio.create_task(node.serve())
         for each in (a, b, c):
             await each.enrol()
             await each.announce()
         assert isinstance(await b.ask(Leave(update=b.update())), Done)
         assert await a.announce() == [2]
-        await asyncio.sleep(0.5)
+        clock.now += module.LOST_AFTER + 1
+        await swept(node)
         assert await a.announce() == []
         assert await b.announce() == [0]
         assert [registered.update.state for _, registered in sorted(node.registered.items())] == [
@@ -306,14 +321,14 @@ async def test_ends_when_all_are_done_and_have_left(
             await a.ask(Leave(update=a.update(finished=4, done=True)))
             # The last word of one that finishes and goes may be its goodbye.
             await b.ask(Leave(update=b.update(finished=4, done=True)))
-            await asyncio.sleep(0.2)
+            await swept(node)
             assert not serving.done()
             await c.announce(finished=4, done=True)
-            await asyncio.sleep(0.2)
+            await swept(node)
             assert not serving.done()
             assert not told
             await c.ask(Leave(update=c.update(finished=4, done=True)))
-            await asyncio.wait_for(serving, 2)
+            await asyncio.wait_for(serving, 20)
     assert told == [node.results]
     assert json.loads((tmp_path / "results.json").read_text())["finished"] == 3
     for number in range(3):
@@ -321,18 +336,20 @@ async def test_ends_when_all_are_done_and_have_left(
         assert f"peer {number} left" not in caplog.text
 
     # Started again, it knows, and waits a little for those who look for it.
-    monkeypatch.setattr(module, "RETURN", 0.3)
+    options["clock"] = clock = ManualClock()
     async with BootstrapNode(PLAN, listen="127.0.0.1:0", on_results=told.append, **options) as node:
         assert "has finished before; to begin anew" in caplog.text
         serving = asyncio.create_task(node.serve())
         async with asker(node, 1) as a:
-            await asyncio.sleep(0.15)
+            clock.now += module.RETURN - 1
+            await swept(node)
             assert await a.enrol() == 0
             await a.announce(finished=4)
-            await asyncio.sleep(0.4)
+            clock.now += 2
+            await swept(node)
             assert not serving.done()
             await a.ask(Leave(update=a.update(finished=4, done=True)))
-            await asyncio.wait_for(serving, 2)
+            await asyncio.wait_for(serving, 20)
     assert len(told) == 2
 
 
@@ -340,13 +357,11 @@ async def test_ends_without_those_who_died(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(module, "SWEEP", 0.05)
-    monkeypatch.setattr(module, "LOST_AFTER", 0.3)
-    monkeypatch.setattr(module, "FAREWELL", 0.5)
-    plan = PLAN.model_copy(update={"network": NetworkPlan(linger=2.0)})
+    plan, clock = PLAN.model_copy(update={"network": NetworkPlan(linger=30.0)}), ManualClock()
     told: list[Results] = []
     async with (
         BootstrapNode(
-            plan, listen="127.0.0.1:0", exit_when_done=True, on_results=told.append
+            plan, listen="127.0.0.1:0", exit_when_done=True, on_results=told.append, clock=clock
         ) as node,
         asker(node, 1) as a,
         asker(node, 2) as b,
@@ -361,15 +376,19 @@ async def test_ends_without_those_who_died(
         await b.announce(finished=2)
         await a.announce(finished=4, done=True)
         await a.ask(Leave(update=a.update(finished=4, done=True)))
-        await asyncio.sleep(0.6)  # b is lost by now, but may come back
+        clock.now += module.LOST_AFTER + 1
+        await swept(node)  # b is lost by now, but may come back
         assert await late.refusal(Enrol()) == Reason.FULL
         assert not serving.done()
         # One that came too late, and comes again, hears that it need not come any more.
         async with asyncio.timeout(20):
-            while (reason := await late.refusal(Enrol())) == Reason.FULL:  # noqa: ASYNC110
-                await asyncio.sleep(0.1)
+            while (reason := await late.refusal(Enrol())) == Reason.FULL:
+                clock.now += module.FAREWELL / 2
+                await swept(node)
         assert reason == Reason.GONE
+        await swept(node)
         assert not serving.done()
+        clock.now += module.FAREWELL
         await asyncio.wait_for(serving, 20)
     assert told[0].missing == [1, 2]
     assert "2 of 3 peers have not finished, and are gone: 1, 2" in caplog.text
@@ -387,9 +406,9 @@ async def test_without_the_wish_to_end_it_tells_the_results_once_and_serves_on(
                 await each.enrol()
                 await each.announce(finished=4, done=True)
                 await each.ask(Leave(update=each.update(finished=4, done=True)))
-            await asyncio.sleep(0.3)
+            await until(lambda: told)
             await a.announce(finished=4, done=True)
-            await asyncio.sleep(0.2)
+            await swept(node)
         assert not serving.done()
         assert len(told) == 1
         serving.cancel()
@@ -454,7 +473,7 @@ async def test_peer_health_tells_of_a_node_that_lives(
         async with asker(node, 1) as a:
             await a.enrol()
             await a.announce(finished=3)
-            await asyncio.sleep(0.3)
+            await until(lambda: "round 3" in _health(tmp_path, ready=True, finished=False)[1])
         serving.cancel()
     healthy, line = _health(tmp_path, ready=True, finished=False)
     assert healthy

@@ -14,6 +14,7 @@ import numpy.typing as npt
 import pytest
 import zmq.asyncio
 
+from bootstrap.coordination.exchanges import Answers, Exchange
 from bootstrap.coordinator.service import Coordinator
 from bootstrap.server import BootstrapNode
 from peer.learning.learner import Entry, Learner, Manifest, Scores, Vector
@@ -23,6 +24,7 @@ from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.settings import PeerSettings
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.running.launcher import free_port
+from tests.support.waiting import until
 
 SIZE, BUFFERS = 64, 3
 SECRET = "sixteen bytes or more"
@@ -168,11 +170,25 @@ class LiveCoordinatedFederation:
         with suppress(asyncio.CancelledError):
             await self.peers[name]
 
-    async def until(self, condition: Callable[[], bool], seconds: float = 30.0) -> None:
+    async def until(self, condition: Callable[[], bool], seconds: float = 60.0) -> None:
         """Wait until a condition holds."""
-        async with asyncio.timeout(seconds):
-            while not condition():  # noqa: ASYNC110 - of what no event tells
-                await asyncio.sleep(0.01)
+        await until(condition, seconds)
+
+    async def hold_after(self, t: int) -> asyncio.Event:
+        """Return when round t is finished. The next one goes on, but this coordinator ends none of
+        its exchanges until the returned event is set: rounds are quicker than a test can look."""
+        coordinator, released = self.coordinator, asyncio.Event()
+        carry = coordinator._carry
+
+        async def held(exchange: Exchange) -> Answers:
+            answers = await carry(exchange)
+            if coordinator.finished == t:
+                await released.wait()
+            return answers
+
+        coordinator._carry = held  # type: ignore[method-assign]
+        await until(lambda: coordinator.finished == t)
+        return released
 
     async def results(self) -> list[Result]:
         """Return what the peers end with, by index."""

@@ -45,6 +45,8 @@ from peer.network.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.storage.run_directory import read_metrics
+from tests.support.clocks import ManualClock
+from tests.support.waiting import until
 
 SIZE = 4
 MODEL = "e" * 32
@@ -111,7 +113,7 @@ class Puppet:
             await self.report(**more)
         return error.value
 
-    async def task(self, work: Work, seconds: float = 5.0) -> Task:
+    async def task(self, work: Work, seconds: float = 30.0) -> Task:
         """Report until there is a task of the work; close rounds on the way there."""
         async with asyncio.timeout(seconds):
             while True:
@@ -137,7 +139,7 @@ class Puppet:
             parcel.model_copy(update=changes), [content] if len(content) else []
         )  # fmt: skip
 
-    async def train(self, *values: float, seconds: float = 5.0) -> Task:
+    async def train(self, *values: float, seconds: float = 30.0) -> Task:
         """Do the next training."""
         task = await self.task(Work.TRAIN, seconds)
         self.offer(task, vector(*values))
@@ -146,13 +148,20 @@ class Puppet:
 
     async def close(self) -> tuple[Task, ClusterAssignment]:
         """Wait for the end of the round, and close it."""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             while True:
                 task, chunks = await self.report(wait=1.0)
                 if task is not None and task.work is Work.CLOSE:
                     break
         self.status = Status(finished=task.round, accuracy=0.5)
         return task, ClusterAssignment.decode(chunks, self.node.plan.n)
+
+    @property
+    def delivered(self) -> bool:
+        """Whether the coordinator has its answer to the exchange that is going on."""
+        assert self.node._coordinator is not None
+        opened = self.node._coordinator._decisions.opened
+        return opened is not None and self.index in opened.answers
 
     @property
     def faults(self) -> dict[str, int]:
@@ -174,12 +183,12 @@ async def puppet(node: BootstrapNode, number: int) -> AsyncIterator[Puppet]:
 
 @asynccontextmanager
 async def theatre(
-    plan: Plan, peers: int | None = None, state: Path | None = None
+    plan: Plan, peers: int | None = None, state: Path | None = None, **more: Any
 ) -> AsyncIterator[list[Puppet]]:
     """A coordinator at work and its puppets, by index."""
     async with AsyncExitStack() as stack:
         node = await stack.enter_async_context(
-            BootstrapNode(plan, listen="127.0.0.1:0", state=state)
+            BootstrapNode(plan, listen="127.0.0.1:0", state=state, **more)
         )
         serving = asyncio.create_task(node.serve())
         stack.push_async_callback(_end, serving)
@@ -380,39 +389,38 @@ async def test_models_and_secrets_must_agree() -> None:
 
 async def test_the_late_are_left_behind_at_the_deadline() -> None:
     slow = plan(n=4, network={"round_timeout": 0.5}, central={"quorum": 0.75})
-    async with theatre(slow) as peers:
+    clock = ManualClock()
+    async with theatre(slow, clock=clock) as peers:
         await asyncio.gather(*(peer.report() for peer in peers))
         *quick, late = peers
         await quick[0].train(1, 1, 1, 1)
         await quick[1].train(3, 3, 3, 3)
         # Two of four are no quorum, however late it is.
-        await asyncio.sleep(0.8)
-        assert (await quick[0].report())[0] is None
+        await until(lambda: quick[0].delivered and quick[1].delivered)
+        clock.now += 0.8
+        assert (await quick[0].report(wait=0.2))[0] is None
         await quick[2].train(5, 5, 5, 5)
         await quick[0].close()
         model = await quick[0].fetch(1, 0)
         assert model is not None
         assert model.tolist() == [3, 3, 3, 3]
         assert late.faults["overdue"] == 1
-        # From now on nobody waits for the late one.
-        began = asyncio.get_running_loop().time()
+        # From now on nobody waits for the late one: the round ends while the clock stands still.
         for peer in quick:
             await peer.train(1, 1, 1, 1)
         await quick[0].close()
-        assert asyncio.get_running_loop().time() < began + 0.4
         # It may take part all the same, and is waited for again once it did.
-        first = asyncio.create_task(late.train(9, 9, 9, 9))
-        await asyncio.sleep(0.1)
+        assert (await late.train(9, 9, 9, 9)).round == 3
+        await until(lambda: late.delivered)
         for peer in quick:
             await peer.train(1, 1, 1, 1)
-        assert (await first).round == 3
         model = await quick[0].fetch((await quick[0].close())[0].round, 0)
         assert model is not None
         assert model.tolist() == [3, 3, 3, 3]
 
 
 async def test_the_overdue_do_not_keep_those_who_deliver_waiting() -> None:
-    table = {"round_timeout": 0.5, "request_timeout": 20.0}
+    table = {"round_timeout": 0.5, "request_timeout": 600.0}
     crowd = plan(n=6, network=table, central={"quorum": 0.1})
     asked = 0
     first = asyncio.Event()
@@ -423,19 +431,20 @@ async def test_the_overdue_do_not_keep_those_who_deliver_waiting() -> None:
         first.set()
         return await asyncio.Future()
 
-    async with theatre(crowd) as (quick, *slow):
+    clock = ManualClock()
+    async with theatre(crowd, clock=clock) as (quick, *slow):
         await asyncio.gather(*(peer.report() for peer in (quick, *slow)))
         await quick.train(1, 1, 1, 1)
+        clock.now += 1
         await quick.close()
         # All five are overdue. Now they say that they have trained, and never hand it over.
         for peer in slow:
             peer.transport._handler = never
             await peer.report(await peer.task(Work.TRAIN))
-        await asyncio.wait_for(first.wait(), 2)
-        began = asyncio.get_running_loop().time()
+        await asyncio.wait_for(first.wait(), 30)
+        # Neither the round's deadline nor that of a request passes in this test.
         await quick.train(3, 3, 3, 3)
         await quick.close()
-        assert asyncio.get_running_loop().time() < began + 2
         assert asked == 1
 
 
@@ -460,7 +469,7 @@ async def test_a_coordinator_ends_only_when_all_have_closed_the_last_round(
             await asyncio.gather(a.report(), b.report())
             for each in (a, b):
                 await each.ask(Leave(update=each.update()))
-            await asyncio.wait_for(serving, 2)
+            await asyncio.wait_for(serving, 30)
     assert [row.accuracy for row in read_metrics(tmp_path)] == [0.5, 0.5]
     summary = json.loads((tmp_path / "summary.json").read_text())
     assert summary["finished"] == 2
@@ -517,17 +526,16 @@ async def test_peers_that_are_ahead_are_told_that_the_state_is_lost(
         assert a.node._coordinator.method is None
 
 
-async def test_nothing_is_started_over_while_a_peer_is_ahead(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(module, "AHEAD", 0.5)
-    async with theatre(plan(n=3, min_peers=2)) as (a, b, ahead):
+async def test_nothing_is_started_over_while_a_peer_is_ahead() -> None:
+    clock = ManualClock()
+    async with theatre(plan(n=3, min_peers=2), clock=clock) as (a, b, ahead):
         ahead.status = Status(finished=1)
         assert (await ahead.refusal()).reason == Reason.BEHIND
         # Two are all that a start needs.
         await asyncio.gather(a.report(), b.report())
         assert (await a.report(wait=0.2))[0] is None
         # It came for the last time: the others begin.
+        clock.now += module.AHEAD
         assert (await a.task(Work.TRAIN)).round == 1
 
 

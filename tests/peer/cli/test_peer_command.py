@@ -29,7 +29,7 @@ def waiting(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ManagedProcess
     (folder / "address").write_text(address)
     worker = alone(plan, 0, folder / "state", "--listen", address)
     worker.start()
-    wait_for(lambda: worker.log.exists() and "waiting for the start" in log(worker), 30)
+    wait_for(lambda: worker.log.exists() and "waiting for the start" in log(worker), 90)
     yield worker
     assert worker.running, log(worker)
     worker.kill()
@@ -164,10 +164,8 @@ def joining(
 
 @pytest.mark.system
 def test_an_index_that_another_holds_is_refused(waiting: ManagedProcess, tmp_path: Path) -> None:
-    begun = time.monotonic()
-    message = mistake(*joining(waiting, PLAN, tmp_path, 0))
-    assert "index" in message
-    assert time.monotonic() - begun < 20
+    # The words of a refusal at once; after `CLASH_PATIENCE` they are others.
+    assert "has this peer's index itself" in mistake(*joining(waiting, PLAN, tmp_path, 0))
 
 
 @pytest.mark.system
@@ -213,7 +211,7 @@ def test_a_flag_beats_the_environment_which_beats_the_file(tmp_path: Path) -> No
 
 @pytest.mark.system
 def test_health_is_that_of_the_event_loop(waiting: ManagedProcess, tmp_path: Path) -> None:
-    wait_for((waiting.directory / "health.json").exists, 10)
+    wait_for((waiting.directory / "health.json").exists, 60)
     alive = command("health", "--state", str(waiting.directory))
     assert (alive.returncode, alive.stdout.split(":")[0]) == (0, "alive")
     assert command("health", PANMESH_STATE=str(waiting.directory)).returncode == 0

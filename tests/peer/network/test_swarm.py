@@ -40,6 +40,7 @@ from peer.network.messages import (
 from peer.network.swarm import Swarm, _Contact
 from peer.network.transport import Buffer, Transport
 from peer.plan import NetworkPlan, Plan
+from simulations.running.launcher import free_port
 
 FAST = NetworkPlan(probe_interval=0.2, probe_timeout=0.15, suspicion=0.8)
 UNHURRIED = FAST.model_copy(update={"probe_timeout": 30.0})
@@ -157,7 +158,7 @@ async def context() -> AsyncIterator[zmq.asyncio.Context]:
         yield shared
 
 
-async def eventually(reached: Callable[[], bool], seconds: float = 10.0) -> None:
+async def eventually(reached: Callable[[], bool], seconds: float = 60.0) -> None:
     async with asyncio.timeout(seconds):
         while not reached():  # noqa: ASYNC110 - several swarms are waited for at once
             await asyncio.sleep(0.02)
@@ -422,8 +423,8 @@ async def test_what_is_at_a_bootstrap_address_is_told(
     async def serve(_: asyncio.StreamReader, __: asyncio.StreamWriter) -> None:
         pass
 
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, plain() as transport:
-        port = server.sockets[0].getsockname()[1]
+    port = free_port()
+    async with await asyncio.start_server(serve, "127.0.0.1", port) as server, plain() as transport:
         if greeting is None:
             server.close()
         address = f"127.0.0.1:{port}"
@@ -443,7 +444,7 @@ async def test_bootstrap_may_go_and_come_back(caplog: pytest.LogCaptureFixture) 
     caplog.set_level(logging.INFO)
     plan = Plan(n=3)
     async with AsyncExitStack() as stack:
-        async with BootstrapNode(plan, listen="127.0.0.1:0") as bootstrap:
+        async with BootstrapNode(plan, listen=f"127.0.0.1:{free_port()}") as bootstrap:
             address = bootstrap.address
             a = await stack.enter_async_context(node(0, plan=plan.digest, bootstrap=[address]))
             b = await stack.enter_async_context(node(1, plan=plan.digest, bootstrap=[address]))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-import os
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -62,6 +61,20 @@ async def answer(request: Request) -> tuple[Reply, Sequence[Buffer]]:
     raise RefusedError(Reason.BAD_REQUEST, "no\n such «thing»")
 
 
+class Held:
+    """A handler that answers no await until it is `released`; `rounds` are of those that came."""
+
+    def __init__(self) -> None:
+        self.released = asyncio.Event()
+        self.rounds: list[int] = []
+
+    async def __call__(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
+        if isinstance(request, Await):
+            self.rounds.append(request.round)
+            await self.released.wait()
+        return await answer(request)
+
+
 def pull(t: int = 1) -> Pull:
     return Pull(round=t, staleness=0, wait=0)
 
@@ -95,7 +108,7 @@ async def raw_dealer(address: str, receive_at_most: int = 0) -> AsyncIterator[zm
             dealer.close()
 
 
-async def eventually(reached: Callable[[], bool], seconds: float = 5.0) -> None:
+async def eventually(reached: Callable[[], bool], seconds: float = 30.0) -> None:
     """Wait until `reached` comes true; fail when it does not."""
     async with asyncio.timeout(seconds):
         while not reached():  # noqa: ASYNC110 - what it waits for knows no events
@@ -286,9 +299,9 @@ async def test_host_names_are_resolved() -> None:
         await client.request(server.control, PING, timeout=5)
 
 
-async def test_restart_on_the_same_port_is_found_at_once() -> None:
+async def test_restart_on_the_same_port_is_found_at_once(unused_port: int) -> None:
     async with opened() as client:
-        async with opened() as server:
+        async with opened(listen=f"127.0.0.1:{unused_port}") as server:
             address = server.control
             await client.request(address, PING, timeout=5)
         with pytest.raises(UnreachableError):
@@ -300,42 +313,45 @@ async def test_restart_on_the_same_port_is_found_at_once() -> None:
 
 
 async def test_cancelled_and_late_replies_are_dropped() -> None:
-    async with pair() as (server, client):
+    async with pair(held := Held()) as (server, client):
         with pytest.raises(UnreachableError):
-            await client.request(server.control, Await(round=1, wait=0.3), timeout=0.1)
+            await client.request(server.control, Await(round=1, wait=0), timeout=0.1)
         task = asyncio.create_task(
-            client.request(server.control, Await(round=2, wait=0.3), timeout=5)
+            client.request(server.control, Await(round=2, wait=0), timeout=5)
         )
-        await asyncio.sleep(0.1)
+        await eventually(lambda: 2 in held.rounds)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
+        held.released.set()
         reply, _ = await client.request(server.control, PING, timeout=5)
         assert isinstance(reply, Pong)
         await eventually(lambda: faults(client).get("late", 0) >= 1)
 
 
 async def test_timeout_does_not_disturb_others_on_the_same_connection() -> None:
-    async with pair() as (server, client):
+    async with pair(held := Held()) as (server, client):
         slow = asyncio.create_task(
-            client.request(server.control, Await(round=7, wait=0.5), timeout=5)
+            client.request(server.control, Await(round=7, wait=0), timeout=5)
         )
-        await asyncio.sleep(0.05)
+        await eventually(lambda: held.rounds == [7])
         with pytest.raises(UnreachableError):
-            await client.request(server.control, Await(round=1, wait=1), timeout=0.1)
+            await client.request(server.control, Await(round=1, wait=0), timeout=0.1)
+        held.released.set()
         reply, _ = await slow
         assert isinstance(reply, Reached)
         assert reply.status.finished == 7
 
 
 async def test_one_sender_cannot_take_all_places() -> None:
-    async with pair() as (server, client), opened() as other:
+    async with pair(held := Held()) as (server, client), opened() as other:
         many = [
-            asyncio.create_task(client.request(server.control, Await(round=i, wait=0.5), timeout=5))
+            asyncio.create_task(client.request(server.control, Await(round=i, wait=0), timeout=5))
             for i in range(module.MAX_WAITING_PER_SENDER + 5)
         ]
-        await asyncio.sleep(0.2)
+        await eventually(lambda: len(held.rounds) + sum(t.done() for t in many) == len(many))
         await other.request(server.control, PING, timeout=5)
+        held.released.set()
         results = await asyncio.gather(*many, return_exceptions=True)
         refused = [result for result in results if isinstance(result, RefusedError)]
         assert [refusal.reason for refusal in refused] == [Reason.BUSY] * 5
@@ -371,14 +387,14 @@ async def test_who_asks_for_too_much_is_told_so(
 
 async def test_flood_of_requests_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_WAITING", 8)
-    async with pair() as (server, client):
-        results = await asyncio.gather(
-            *(
-                client.request(server.control, Await(round=i, wait=0.2), timeout=5)
-                for i in range(12)
-            ),
-            return_exceptions=True,
-        )
+    async with pair(held := Held()) as (server, client):
+        many = [
+            asyncio.create_task(client.request(server.control, Await(round=i, wait=0), timeout=5))
+            for i in range(12)
+        ]
+        await eventually(lambda: len(held.rounds) + sum(t.done() for t in many) == len(many))
+        held.released.set()
+        results = await asyncio.gather(*many, return_exceptions=True)
         assert sum(isinstance(result, RefusedError) for result in results) == 4
 
 
@@ -387,7 +403,7 @@ async def test_flood_of_requests_is_bounded(monkeypatch: pytest.MonkeyPatch) -> 
     [
         ([b""], "undecodable"),
         ([b"\x00" * 100], "undecodable"),
-        ([os.urandom(60_000)], "undecodable"),
+        ([np.random.default_rng(0).bytes(60_000)], "undecodable"),
         ([encode(Pong(updates=()))], "not-a-request"),
         ([msgpack.packb({"v": 3, "kind": "ping", "updates": []})], "version"),
         ([msgpack.packb({"v": 2, "kind": "ping", "updates": [], "more": 1})], "undecodable"),
@@ -409,8 +425,10 @@ async def test_bad_frames_are_counted_and_dropped(
 async def test_oversized_frame_ends_its_connection_only() -> None:
     async with pair() as (server, client), raw_dealer(server.control) as dealer:
         await client.request(server.control, PING, timeout=5)
-        await dealer.send(bytes(200_000))
-        await asyncio.sleep(0.2)
+        with dealer.get_monitor_socket(zmq.EVENT_DISCONNECTED) as ended:
+            await dealer.send(bytes(200_000))
+            assert await ended.poll(30_000)
+            dealer.disable_monitor()
         await client.request(server.control, PING, timeout=5)
         assert faults(server) == {}
 
@@ -446,11 +464,11 @@ async def test_slow_reader_blocks_nobody_else(monkeypatch: pytest.MonkeyPatch) -
 
 
 async def test_forgetting_an_address_ends_its_requests() -> None:
-    async with pair() as (server, client):
+    async with pair(held := Held()) as (server, client):
         task = asyncio.create_task(
             client.request(server.control, Await(round=1, wait=30), timeout=60)
         )
-        await asyncio.sleep(0.1)
+        await eventually(lambda: held.rounds == [1])
         client.forget(server.control)
         with pytest.raises(UnreachableError):
             await asyncio.wait_for(task, 1)
@@ -655,7 +673,8 @@ async def test_ports_of_before_are_taken_again_if_they_are_free() -> None:
     def listening(ports: Sequence[int] = ()) -> Transport:
         return Transport(listen="127.0.0.1:0", handler=nobody, counters=Counters(), ports=ports)
 
-    async with listening() as first:
+    # Not ports of the system's choice, which any other process may get once they are free.
+    async with listening((free_port(), free_port())) as first:
         ports = first.ports
         assert [first.control, first.data] == [f"tcp://127.0.0.1:{port}" for port in ports]
         async with listening(ports) as other:

@@ -145,7 +145,7 @@ async def test_everything_restarted_in_mid_run_ends_the_same(tmp_path: Path, met
         names = [f"peer-{i}" for i in range(plan.n)]
         for name in names:
             made.join(name)
-        await made.until(lambda: made.coordinator.finished == 2)
+        await made.hold_after(2)
         await made.shut()
         await asyncio.gather(*map(made.part, names[:3]))
         await made.open()
@@ -170,7 +170,7 @@ async def test_peers_wait_for_a_coordinator_that_lost_its_state(
         await made.open()
         for name in ("a", "b"):
             made.join(name)
-        await made.until(lambda: made.coordinator.finished == 2)
+        await made.hold_after(2)
         await made.shut()
         await made.open(state=tmp_path / "another")
         await made.until(lambda: caplog.text.count("does not know of round") == 2)
@@ -197,7 +197,7 @@ async def test_newcomers_find_their_clusters(tmp_path: Path) -> None:
         await made.open()
         for number in range(8):
             made.join(f"peer-{number}")
-        await made.until(lambda: made.coordinator.finished == 5)
+        (await made.hold_after(5)).set()
         during = await made.join("during")
         first = await made.results()
         # All rounds are over by now, and those who ran them are gone.
@@ -242,12 +242,13 @@ async def test_a_cluster_whose_members_are_gone_keeps_its_model(tmp_path: Path) 
         await made.open()
         for number in range(plan.n):
             made.join(f"peer-{number}")
-        await made.until(lambda: made.coordinator.finished == 4)
+        released = await made.hold_after(4)
         method = made.coordinator.method
         assert isinstance(method, ClusterRounds)
         odd = [name for name in made.peers if indices(made)[name] % 2]
         await asyncio.gather(*map(made.part, odd))
         t = made.coordinator.finished
+        released.set()
         await made.until(lambda: made.coordinator.finished >= t + 1)
         tree = method.server.tree
         left = next(v for v in tree.leaves if all(i % 2 for i in tree.members(v)))

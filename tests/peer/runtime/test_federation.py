@@ -76,8 +76,8 @@ def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
     plan = small(n=3, rounds=60)
     run = federation(plan)
     victim = run.peers[1]
-    run.wait_for((victim.directory / "identity.json").exists, 30)
-    kill_at_random(run, victim, 3, random.Random(time.time_ns()))
+    run.wait_for((victim.directory / "identity.json").exists, 90)
+    kill_at_random(run, victim, 3, random.Random(0))
     run.wait(90)
     assert all(finished(worker) == plan.rounds for worker in run.peers)
     assert (victim.directory / "summary.json").exists()
@@ -95,7 +95,7 @@ def test_sigterm_ends_a_peer_that_trains_and_the_others_know_at_once(tmp_path: P
     try:
         stays.start()
         goes.start()
-        wait_for(lambda: stays.log.exists() and "peer 1 joined" in log(stays), 30)
+        wait_for(lambda: stays.log.exists() and "peer 1 joined" in log(stays), 90)
         time.sleep(1)  # both are in the middle of round 1, which takes minutes
         asked = time.monotonic()
         for worker, number in ((goes, signal.SIGTERM), (stays, signal.SIGINT)):

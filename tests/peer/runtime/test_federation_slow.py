@@ -46,7 +46,7 @@ def test_killed_at_fifty_moments_it_resumes(federation: Start) -> None:
     run = federation(plan)
     victim = run.peers[1]
     run.wait_for((victim.directory / "identity.json").exists, 30)
-    killed = kill_at_random(run, victim, 50, random.Random(time.time_ns()))
+    killed = kill_at_random(run, victim, 50, random.Random(0))
     assert killed == 50
     run.wait(600)
     assert all(finished(worker) == plan.rounds for worker in run.peers)
