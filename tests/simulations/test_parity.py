@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import numpy.typing as npt
@@ -21,6 +22,7 @@ from torch import nn
 from peer import Plan, Result, run
 from peer.metrics import MetricRow
 from peer.plan import PrivacyPlan
+from peer.rounds import rules
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.reference import ReferencePopulation, Row, make_learners
 from simulations.populations.stacked import StackedPopulation
@@ -68,11 +70,43 @@ def check(plan: Plan, state: Path, model: str | None = None) -> None:
         np.testing.assert_array_equal(result.model, models[result.index])
     check_virtual(plan, results, model)
     if plan.quantisation:
-        return  # in stacks other roundings move single values by a whole step, and change the bytes
+        check_quantised(plan, model)
+        return
     rows, models = simulated(plan, model, exact=False)
     for result in results:
         check_choices(result.state, rows[result.index])
         np.testing.assert_allclose(models[result.index], result.model, rtol=0, atol=1e-3)
+
+
+def check_quantised(plan: Plan, model: str | None = None, workers: int = 0) -> None:
+    """Compare the stacked engine with the reference in every round of a plan that quantises.
+
+    Both round by the same draws, so nearly all values land on the same step. Stacks add in another
+    order; one value in a million lies so near a threshold that it lands a step away, and training
+    spreads that. So the tolerance is in steps: 0.05 as a root mean square. Other draws or no
+    rounding give about 0.4, and the last bits alone about 0.01 after ten rounds.
+    """
+    reference = ReferencePopulation(plan, plan.method, learners=make_learners(plan, model=model))
+    with (
+        StackedPopulation(plan, plan.method, model=model, workers=workers) as laboratory,
+        mock.patch.object(rules, "quantise", wraps=rules.quantise) as quantise,
+    ):
+        assert laboratory.engine.stacked
+        for _ in range(plan.rounds):
+            quantise.reset_mock()
+            expected = reference.step()
+            step = max(call.args[2] for call in quantise.call_args_list)
+            for one, other in zip(expected, laboratory.step(), strict=True):
+                assert (other["neighbours"], other["bag"]) == (one["neighbours"], one["bag"])
+                # A value on another step changes the code by a byte or two, of thousands.
+                assert other["payload_received"] == pytest.approx(one["payload_received"], 0.005)
+            for own, right in (
+                (laboratory.engine.trained, reference._own),
+                (laboratory.exported, reference.exported),
+            ):
+                apart = (own - np.stack(right)) / step
+                assert np.sqrt(np.square(apart).mean()) < 0.05
+                assert np.abs(apart).max() < 3
 
 
 def check_virtual(
@@ -242,6 +276,28 @@ def test_every_rule_is_the_same_everywhere(tmp_path: Path, rule: str) -> None:
         Plan.model_validate(plan.model_dump(exclude_none=True) | {"defence": {"rule": rule}}),
         tmp_path,
     )
+
+
+@pytest.mark.parametrize(
+    ("method", "changes", "workers"),
+    [
+        ("kith", {}, 0),
+        ("panm-grad", {"network.quantisation": 2}, 0),
+        ("random", {"network.quantisation": 0.25}, 0),
+        pytest.param("kith", {}, 2, marks=pytest.mark.system),
+    ],
+)
+def test_the_engine_quantises_as_the_reference_does(
+    method: str, changes: dict[str, Any], workers: int
+) -> None:
+    plan = changed(eight(method), {"rounds": 6, **changes})
+    assert plan.quantisation
+    check_quantised(plan, workers=workers)
+    reference = ReferencePopulation(plan, method)
+    expected = [list(own) for own in zip(*reference.run(), strict=True)]
+    rows, models = simulated(plan, None, exact=True)
+    assert rows == expected
+    np.testing.assert_array_equal(models, np.stack(reference.exported))
 
 
 def test_the_engine_defends_by_its_own_sums() -> None:
