@@ -2,3 +2,8 @@
 
 Imports `peer` and `bootstrap`; nothing imports it.
 """
+
+from panmesh import _import_own
+
+# With `peer`, which panmesh imports: a user's bootstrap.py must not take its place later.
+_import_own("bootstrap")

@@ -17,6 +17,8 @@ MORE_OF_A_REPLICA: Final = 16
 OF_ANOTHER: Final = 6
 """For every other peer: two connections to it, which are two files each, and two from it."""
 MOST_CONNECTED: Final = 512
+_OPEN_MAX: Final = 10_240
+"""What macOS grants, where it calls the hard limit infinite and refuses to set that."""
 _HINT: Final = "ulimit -n 4096, LimitNOFILE= of a service, --ulimit of a container"
 
 
@@ -26,9 +28,11 @@ def allow_open_files(replicas: int = 1) -> None:
 
     Raises UserError if that is too few for the peers of this process.
     """
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    now, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in (most, max(now, _OPEN_MAX)):
+        with suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, most))
+            break
     needed = FEWEST + MORE_OF_A_REPLICA * (replicas - 1)
     if (allowed := _allowed()) is not None and allowed < needed:
         raise UserError(

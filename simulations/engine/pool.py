@@ -10,7 +10,6 @@ from __future__ import annotations
 import itertools
 import os
 import subprocess
-import sys
 import weakref
 from collections.abc import Mapping, Sequence
 from multiprocessing import Pipe
@@ -19,7 +18,6 @@ from typing import Any, NamedTuple, Self
 
 import numpy as np
 import numpy.typing as npt
-import psutil
 
 from peer.catalog import model_of
 from peer.errors import FederationError, UserError
@@ -35,8 +33,10 @@ from peer.learning.trial import check_samples
 from peer.metrics import METRICS
 from peer.plan import Plan
 from peer.rounds.rules import OWN_WEIGHT
+from simulations.engine import children
 from simulations.engine.estimate import check_memory
 from simulations.engine.layers import Stack
+from simulations.engine.machine import cores, memory_of_process
 from simulations.engine.shares import Arena, Array, Holding, Shares, lay_out, memory_of
 from simulations.engine.worker import Job, Lent, Mixture, Pairs, Worker, stackable
 
@@ -124,7 +124,7 @@ class Engine:
         if shard is not None:
             fields["lent"] = ((max(LENT, e),), "<f4")
         if workers is None:
-            workers = min(len(os.sched_getaffinity(0)), n) if device == "cpu" else 0
+            workers = min(cores(), n) if device == "cpu" else 0
         if workers and device != "cpu":
             raise UserError(f"a {device} is worked by one process", "use 0 workers with it")
         layout = lay_out(fields)
@@ -475,12 +475,12 @@ class _Processes(_Crew):
         self.count = len(jobs)
         self._connections: list[Connection] = []
         self._processes: list[subprocess.Popen[bytes]] = []
-        environment = os.environ | _ENVIRONMENT | {"PYTHONPATH": os.pathsep.join(sys.path)}
+        environment = children.environment() | _ENVIRONMENT
         # Whatever happens, also to this object's constructor, the workers end with it.
         self._end = weakref.finalize(self, _end, self._connections, self._processes)
         for job in jobs:
             ours, theirs = Pipe()
-            command = [sys.executable, "-m", "simulations.engine.worker"]
+            command = children.python("simulations.engine.worker")
             self._processes.append(
                 subprocess.Popen(
                     [*command, str(theirs.fileno()), str(memory)],
@@ -607,4 +607,4 @@ def _ranges(loads: npt.NDArray[Any], count: int) -> list[tuple[int, int]]:
 
 def _mebibytes(pid: int) -> float:
     """Return the proportional set size: shared pages count in parts."""
-    return float(psutil.Process(pid).memory_full_info().pss) / 2**20
+    return memory_of_process(pid)[0] / 2**20

@@ -10,7 +10,6 @@ import csv
 import io
 import itertools
 import math
-import os
 import subprocess
 import sys
 import time
@@ -37,6 +36,8 @@ from peer.files.atomic import write_atomically
 from peer.formatting import human_bytes, ratio
 from peer.headline import common_headline, headline_in, scores_in
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
+from simulations.engine import children
+from simulations.engine.machine import cores
 from simulations.running.run import ComputeOptions
 from simulations.running.study import check_collection, check_count, toml_value
 from simulations.scenarios.run_scenario import run_scenario
@@ -101,11 +102,15 @@ def make_cells(
 ) -> list[SweepCell]:
     """Return every combination. Raises UserError when one of them makes no scenario."""
     check_count(math.prod(len(values) for _, values in grid))
+    # By content: the digests in the names differ between releases.
+    done = (file.with_name(SCENARIO) for file in sorted((out / CELLS).glob(f"*/{SUMMARY}")))
+    kept = {load(file).digest: file.parent for file in done if file.is_file()}
     cells = []
     for chosen in itertools.product(*(values for _, values in grid)):
         labels = dict(zip((key for key, _ in grid), chosen, strict=True))
         own = scenario.changed({key: toml_value(text) for key, text in labels.items()})
-        cells.append(SweepCell(labels, own, out / CELLS / f"{own.plan.method}-{own.digest}"))
+        folder = kept.get(own.digest, out / CELLS / f"{own.plan.method}-{own.digest}")
+        cells.append(SweepCell(labels, own, folder))
     return cells
 
 
@@ -131,7 +136,7 @@ def run_sweep(
     check_collection(out)
     wanted = [cell for cell in cells if overwrite or not cell.finished]
     pending = [*{cell.folder: cell for cell in wanted}.values()]
-    at_once = processes or max(1, len(os.sched_getaffinity(0)))
+    at_once = processes or cores()
     columns = (
         TextColumn("{task.description}"), BarColumn(), TaskProgressColumn(), TimeElapsedColumn(),
         TextColumn("left"), TimeRemainingColumn(elapsed_when_finished=False),
@@ -161,7 +166,7 @@ def _run_all(cells: Sequence[SweepCell], at_once: int, show: Callable[[int, int]
     """Run cells in processes of their own; whatever ends this ends them."""
     running: dict[Path, tuple[SweepCell, subprocess.Popen[bytes]]] = {}
     waiting, finished, done = [*cells], 0, 0
-    environment = os.environ | {"OMP_NUM_THREADS": "1", "PYTHONPATH": os.pathsep.join(sys.path)}
+    environment = children.environment() | {"OMP_NUM_THREADS": "1"}
     with ExitStack() as stack:
         while waiting or running:
             while waiting and len(running) < at_once:
@@ -227,7 +232,7 @@ def _start(
     write_atomically(wanted, cell.scenario.to_toml())
     with _log(cell).open("wb") as log:
         process = subprocess.Popen(
-            [sys.executable, "-m", "simulations.experiments.sweep", str(wanted), str(cell.folder)],
+            [*children.python("simulations.experiments.sweep"), str(wanted), str(cell.folder)],
             env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
         )  # fmt: skip
 

@@ -13,7 +13,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -40,6 +39,8 @@ from peer.storage.run_directory import (
     read_json,
     read_metrics,
 )
+from simulations.engine import children
+from simulations.engine.machine import memory_of_process
 
 POLL_SECONDS = 0.2
 MEMORY_SECONDS = 3.0
@@ -99,11 +100,10 @@ class Memory:
     def sample(self, pid: int) -> int:
         """Look at a process and return its PSS now; 0 for one that is gone."""
         try:
-            info = psutil.Process(pid).memory_full_info()
+            pss, uss = memory_of_process(pid)
         except psutil.Error:
             return 0
-        pss: int = getattr(info, "pss", info.uss)
-        self.uss = max(self.uss, info.uss)
+        self.uss = max(self.uss, uss)
         self.pss = max(self.pss, pss)
         return pss
 
@@ -154,7 +154,7 @@ class ManagedProcess:
                 stdin=subprocess.DEVNULL if line is None else line,
                 stdout=log if line is None else line,
                 stderr=log,
-                env={**os.environ, "OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1"},
+                env=children.environment() | {"OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1"},
                 # A group of its own: Ctrl-C reaches the launcher only, which then ends all.
                 process_group=0,
             )
@@ -163,7 +163,8 @@ class ManagedProcess:
     def send(self, number: signal.Signals) -> None:
         """Send a signal to the process and what it has started, if it lives."""
         if self.process is not None and self.process.poll() is None:
-            with suppress(ProcessLookupError):
+            # For a group that has just ended, macOS answers EPERM.
+            with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self.process.pid, number)
 
     def kill(self) -> None:
@@ -259,7 +260,7 @@ class FederationProcesses:
 
     def _worker(self, name: str, module: list[str]) -> ManagedProcess:
         state = self.directory / name
-        command = [sys.executable, "-m", *module, "--state", str(state)]
+        command = [*children.python(module[0]), *module[1:], "--state", str(state)]
         return ManagedProcess(name=name, command=command, directory=state)
 
     @property

@@ -12,16 +12,16 @@ import asyncio
 import math
 import re
 from collections.abc import Callable
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peer.cli.display import RoundLog
 from peer.cli.process import end_on_signal, run_command
 from peer.logs import configure_logging
-from peer.runtime.lean_torch import return_freed_memory
+from peer.runtime.allocator import return_freed_memory
 from peer.runtime.node import Peer
 from peer.runtime.settings import PeerSettings
 from peer.storage.run_directory import write_json
+from simulations.engine.machine import peak_memory
 
 if TYPE_CHECKING:
     from torch import nn
@@ -57,15 +57,9 @@ def _perceptron(shape: tuple[int, ...], classes: int, values: int) -> nn.Module:
     )
 
 
-def peak_memory() -> int:
-    """Return this process's peak memory, bytes (VmHWM, with mapped files and shared memory)."""
-    status = Path("/proc/self/status").read_text(encoding="ascii")
-    return int(status.partition("VmHWM:")[2].split()[0]) * 1024
-
-
 async def measured(settings: PeerSettings) -> None:
     """Run one peer to its end, and write the measurements, from when others can know the peer."""
-    peer = Peer(settings, on_round=RoundLog().update, traces=False)
+    peer = Peer(settings, on_round=RoundLog().update)
     longest = 0.0
 
     async def watch() -> None:

@@ -13,8 +13,11 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import psutil
 
-from peer.errors import UserError
+from peer.errors import UserError, pip_install
+from simulations.engine import children
+from simulations.engine.machine import peak_memory
 
 TableRow = dict[str, Any]
 """One reader on one file, JSON-able: see `run_tables`."""
@@ -37,7 +40,7 @@ def run_tables(
     time for a tenth of the rows, None unless that came before. Raises UserError without pandas.
     """
     if importlib.util.find_spec("pandas") is None:
-        raise UserError("this benchmark compares with pandas", "pip install pandas")
+        raise UserError("this benchmark compares with pandas", pip_install("pandas"))
     times: dict[tuple[float, int, str], float] = {}
     for rows, columns in shapes:
         progress(f"{rows:,} rows, {columns:,} columns")
@@ -83,13 +86,8 @@ def _write(path: Path, rows: int, columns: int) -> None:
 
 
 def _in_process(reader: str, path: Path) -> list[float]:
-    command = [sys.executable, "-m", __name__, reader, str(path)]
-    return list(json.loads(subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout))
-
-
-def _memory(key: str) -> int:
-    status = Path("/proc/self/status").read_text(encoding="ascii")
-    return int(status.partition(f"{key}:")[2].split()[0]) * 1024
+    command = [*children.python(__name__), reader, str(path)]
+    return list(json.loads(subprocess.check_output(command, env=children.environment())))
 
 
 def _reading(reader: str, path: Path) -> Callable[[], object]:
@@ -120,6 +118,6 @@ def _reading(reader: str, path: Path) -> Callable[[], object]:
 
 if __name__ == "__main__":
     read = _reading(sys.argv[1], Path(sys.argv[2]))
-    before, start = _memory("VmRSS"), time.perf_counter()
+    before, start = psutil.Process().memory_info().rss, time.perf_counter()
     read()
-    print(json.dumps([time.perf_counter() - start, _memory("VmHWM") - before]))
+    print(json.dumps([time.perf_counter() - start, peak_memory() - before]))

@@ -6,6 +6,7 @@ import logging
 import multiprocessing
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, as_completed
@@ -13,6 +14,8 @@ from typing import Any, Self
 
 from peer.errors import FederationError
 from peer.learning.local_import import import_module
+from simulations.engine.children import search_path
+from simulations.engine.machine import cores
 
 MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
@@ -25,12 +28,12 @@ class Workers:
     """
 
     def __init__(self, modules: Sequence[str]) -> None:
-        affinity = getattr(os, "sched_getaffinity", None)
-        count = min(len(affinity(0)) if affinity else os.cpu_count() or 1, MOST_WORKERS)
+        count = min(cores(), MOST_WORKERS)
         self._pool = None
         if count > 1:
             # Libraries read these when a worker imports them.
             os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS="1")
+            sys.path[:] = search_path()  # workers get a copy
             context = multiprocessing.get_context("spawn")
             self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
         self._others = set(multiprocessing.active_children())

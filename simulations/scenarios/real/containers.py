@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -42,8 +43,11 @@ class Container(ManagedProcess):
 
     @property
     def pid(self) -> int | None:
-        """The container's first process, as the engine's machine numbers it."""
-        if not self.first_process:
+        """The container's first process, as the engine's machine numbers it.
+
+        None on macOS: there the engine has a virtual machine, and its ids mean other processes.
+        """
+        if sys.platform == "linux" and not self.first_process:
             form = "{{.State.Pid}}"
             with suppress(FederationError):
                 self.first_process = int(_docker("inspect", "--format", form, self.container))

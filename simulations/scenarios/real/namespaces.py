@@ -15,6 +15,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import islice
@@ -124,9 +125,9 @@ class Namespaces:
 
 def check_possible(n: int) -> None:
     """Raise UserError unless n namespaces can be made here."""
-    if os.geteuid() != 0:
+    if sys.platform != "linux" or os.geteuid() != 0:
         raise UserError(
-            "--netns makes network namespaces, which takes root",
+            "--netns makes network namespaces, which takes root on Linux",
             "leave it out: the same links are then emulated, without root",
         )
     if missing := [tool for tool in TOOLS if shutil.which(tool) is None]:

@@ -16,6 +16,7 @@ from peer.errors import FederationError, UserError
 from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan
+from simulations.engine import children
 from simulations.running.launcher import FederationProcesses, free_port
 
 PLAN = Plan(n=3, rounds=2)
@@ -44,12 +45,12 @@ BOOTSTRAP = "import time; time.sleep(600)"
 
 @pytest.fixture(autouse=True)
 def stand_ins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Put packages named peer and bootstrap where `python -m` looks first; no process may stay."""
+    """Put packages named peer and bootstrap in place of panmesh's; no process may stay."""
     for package, program in (("peer", PEER), ("bootstrap", BOOTSTRAP)):
         (tmp_path / package).mkdir()
         (tmp_path / package / "__init__.py").touch()  # or a package on PYTHONPATH would win
         (tmp_path / package / "__main__.py").write_text(program)
-    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(children, "ROOT", tmp_path)
     yield
     left = [child for child in psutil.Process().children() if child.is_running()]
     for child in left:
@@ -86,7 +87,9 @@ def test_a_peer_that_does_not_end_is_named_and_killed(tmp_path: Path) -> None:
     flags = {2: ["--data", "stubborn"]}
     federation = FederationProcesses(PLAN, tmp_path / "run", one_peer_flags=flags)
     with pytest.raises(FederationError, match=r"still running: peer-2"), federation:
-        federation.wait_for(lambda: not federation.peers[1].running, 30)
+        # Its first row comes after it has begun to ignore SIGTERM.
+        federation.wait_for((tmp_path / "run" / "peer-2" / "metrics.jsonl").exists, 30)
+        federation.wait_for(lambda: not any(own.running for own in federation.peers[:2]), 30)
         federation.wait(0.5)
     assert federation.peers[2].process is not None
     assert federation.peers[2].process.returncode == -signal.SIGKILL
