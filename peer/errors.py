@@ -7,6 +7,12 @@ the network and is counted, logged once a peer and dropped.
 
 from __future__ import annotations
 
+import shlex
+import sys
+from pathlib import Path
+
+_ROOT = Path(__file__).parents[1]
+
 
 class PanmeshError(Exception):
     """Base of all errors that panmesh raises on purpose."""
@@ -25,8 +31,33 @@ class UserError(PanmeshError):
 
 
 def install(extra: str) -> str:
-    """Return the hint how an extra of panmesh is installed."""
-    return f"pip install 'panmesh[{extra}]'; in a checkout: .venv/bin/pip install -e '.[{extra}]'"
+    """Return the command that installs an extra of panmesh for this interpreter.
+
+    It never asks an index for panmesh, which is on none. It names the checkout, or without one the
+    packages that the installed wheel lists for the extra.
+    """
+    from importlib.metadata import distributions
+
+    if _constraints():
+        return pip_install("-e", f"{_ROOT}[{extra}]")
+    needed = [
+        requirement.partition(";")[0].strip()
+        for wheel in distributions(name="panmesh", path=[str(_ROOT)])
+        for requirement in wheel.requires or ()
+        if f'extra == "{extra}"' in requirement
+    ]
+    return pip_install(*needed) if needed else pip_install(f"PATH-OF-THE-CHECKOUT[{extra}]")
+
+
+def pip_install(*arguments: str) -> str:
+    """Return the shell command by which this interpreter's pip installs `arguments`."""
+    return shlex.join([sys.executable, "-m", "pip", "install", *_constraints(), *arguments])
+
+
+def _constraints() -> list[str]:
+    """Return pip's option for the constraints of the checkout, nothing without a checkout."""
+    file = _ROOT / "constraints.txt"
+    return ["-c", str(file)] if file.exists() and (_ROOT / "pyproject.toml").exists() else []
 
 
 class ProtocolError(PanmeshError):
@@ -34,7 +65,15 @@ class ProtocolError(PanmeshError):
 
 
 class VersionError(ProtocolError):
-    """A message of another version of the protocol."""
+    """A message of another `version` of the protocol; `plan` is the digest that it names.
+
+    The version is None where the message states none.
+    """
+
+    def __init__(self, message: str, version: int | None = None, plan: object = None) -> None:
+        super().__init__(message)
+        self.version = version
+        self.plan = plan
 
 
 class ForgedError(ProtocolError):
@@ -83,6 +122,10 @@ class StateError(PanmeshError):
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+
+class NewerReleaseError(UserError, StateError):
+    """A file that a newer release wrote, in a version of its format that this one does not know."""
 
 
 class FederationError(PanmeshError):
