@@ -504,7 +504,7 @@ class Worker:
                 [arrived[mixture.columns[place]] for place in others],
                 [float(mixture.weights[place]) for place in (mine, *others)],
             )
-        return torch.from_numpy(mixed)
+        return self._tensor(mixed)
 
     # Evaluating
 
