@@ -17,6 +17,8 @@ from typing import Any, NoReturn
 from unicodedata import category
 
 import typer
+from rich.markup import escape
+from typer.core import TyperGroup
 
 from peer.errors import StateError, UserError
 from peer.files.user_files import user_path
@@ -45,8 +47,26 @@ _EXHAUSTED = (errno.EMFILE, errno.ENFILE)
 VERSION_HELP = "--version prints the version."
 
 
+class _PlainHelp(TyperGroup):
+    """Commands whose help is shown as written: rich would drop [defence] as a tag of markup."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        if self.rich_markup_mode != "rich":
+            return
+        leaves = [own for own in self.commands.values() if not isinstance(own, _PlainHelp)]
+        for command in (self, *leaves):
+            parts: list[Any] = [command, *command.params]
+            for part in parts:
+                if getattr(part, "help", None):
+                    part.help = escape(part.help)
+
+
 class Commands(typer.Typer):
     """Commands whose paths, wherever they come from, are those that people write: ~ is expanded."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**{"cls": _PlainHelp, **options})
 
     def command(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
         """Register a function as `typer.Typer.command` does."""
