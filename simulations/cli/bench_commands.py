@@ -10,7 +10,15 @@ from typing import Annotated
 import typer
 
 from peer.errors import UserError
-from simulations.cli.options import ComputeDevice, OnDevice, Precision, RayAddress, RayCores, app
+from simulations.cli.options import (
+    ComputeDevice,
+    OnDevice,
+    Precision,
+    RayAddress,
+    RayCores,
+    RayWait,
+    app,
+)
 
 
 @app.command()
@@ -55,6 +63,7 @@ def bench(
     ] = False,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
+    ray_wait: RayWait = 0,
 ) -> None:
     """Measure the laboratory's speed against a naive loop and the machine's own peak, and rules."""
     if tables:
@@ -64,7 +73,7 @@ def bench(
         _bench_peers(large, large_k, large_method, table)
         return
     if ray is not None:
-        _bench_ray(ray, ray_cores, table)
+        _bench_ray(ray, ray_cores, ray_wait, table)
         return
     from peer.catalog import model_of
     from peer.learning.training.models import MODELS
@@ -127,7 +136,7 @@ def _bench_tables(repeats: int, table: Path | None) -> None:
     print(reading_table(rows))
 
 
-def _bench_ray(address: str, cores: int, table: Path | None) -> None:
+def _bench_ray(address: str, cores: int, wait: int, table: Path | None) -> None:
     """Print how many runs a minute a Ray cluster makes, by its number of nodes."""
     from peer.storage.run_directory import write_json
     from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
@@ -135,7 +144,7 @@ def _bench_ray(address: str, cores: int, table: Path | None) -> None:
     if table is not None:
         table.touch()
     told = partial(print, file=sys.stderr, flush=True)
-    rows = list(run_scaling(address, cores=cores, progress=told))
+    rows = list(run_scaling(address, cores=cores, wait=wait, progress=told))
     if table is not None:
         write_json(table, rows)
     print(scaling_table(rows))

@@ -133,6 +133,15 @@ RayAddress = Annotated[
     ),
 ]
 RayCores = Annotated[int, typer.Option("--ray-cores", min=1, help="With --ray: cores of each run.")]
+RayWait = Annotated[
+    int,
+    typer.Option(
+        "--ray-wait",
+        min=0,
+        help="With --ray: how long a cluster that scales up may take to add the nodes it needs.",
+        metavar="SECONDS",
+    ),
+]
 Track = Annotated[
     list[str] | None,
     typer.Option(
@@ -155,6 +164,7 @@ def ray_options(
     address: str | None,
     cores: int,
     *,
+    wait: float = 0.0,
     gpu: bool = False,
     modules: list[str] | None = None,
     model: str | None = None,
@@ -166,7 +176,7 @@ def ray_options(
     if address is None:
         return None
     own = [*(modules or []), *(path.partition(":")[0] for path in (model, task) if path)]
-    return RayOptions(address, cores, gpus=int(gpu), modules=tuple(own))
+    return RayOptions(address, cores, gpus=int(gpu), modules=tuple(own), wait=wait)
 
 
 def task_option(task: str | None) -> tuple[str | None, str | None]:

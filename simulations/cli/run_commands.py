@@ -40,6 +40,7 @@ from simulations.cli.options import (
     RayAddress,
     RayCores,
     RayShards,
+    RayWait,
     Rounds,
     Seed,
     TaskName,
@@ -118,6 +119,7 @@ def run(
     feign: Feign = False,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
+    ray_wait: RayWait = 0,
     ray_shards: RayShards = None,
     track: Track = None,
     out: Annotated[
@@ -141,7 +143,13 @@ def run(
     changes = {"method": method, "seed": seed, "rounds": rounds, "n": peers, "task.kind": kind}
     changes["data"] = None if data is None else OWN  # no run says that it had the plan's
     cluster = ray_options(
-        ray, ray_cores, gpu=device is ComputeDevice.CUDA, modules=modules, model=model, task=task
+        ray,
+        ray_cores,
+        wait=ray_wait,
+        gpu=device is ComputeDevice.CUDA,
+        modules=modules,
+        model=model,
+        task=task,
     )
     if is_scenario(found := find(plan)):
         if cluster is not None:

@@ -12,6 +12,7 @@ from simulations.cli.options import (
     Peers,
     RayAddress,
     RayCores,
+    RayWait,
     Rounds,
     ScenarioFile,
     app,
@@ -68,6 +69,7 @@ def sweep(
     ] = None,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
+    ray_wait: RayWait = 0,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/NAME-sweep if not given.")
     ] = None,
@@ -79,5 +81,5 @@ def sweep(
 
     sweep_scenario(
         find(scenario), grid, {"plan.rounds": rounds}, out,
-        processes=processes, overwrite=overwrite, ray=ray_options(ray, ray_cores),
+        processes=processes, overwrite=overwrite, ray=ray_options(ray, ray_cores, wait=ray_wait),
     )  # fmt: skip

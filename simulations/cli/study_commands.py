@@ -31,6 +31,7 @@ from simulations.cli.options import (
     Precision,
     RayAddress,
     RayCores,
+    RayWait,
     Seeds,
     TaskName,
     Track,
@@ -86,6 +87,7 @@ def compare(
     evaluate_every: EvaluateEvery = None,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
+    ray_wait: RayWait = 0,
     track: Track = None,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/NAME-compare if not given.")
@@ -119,7 +121,7 @@ def compare(
         grid = [f"plan.method={named}", f"plan.seed={listed}", *(variations or [])]
         sweep_scenario(
             found, grid, {}, out,
-            processes=None, overwrite=overwrite, ray=ray_options(ray, ray_cores),
+            processes=None, overwrite=overwrite, ray=ray_options(ray, ray_cores, wait=ray_wait),
         )  # fmt: skip
         return
     chosen = changed(Plan.load(plan), {"data": None if data is None else OWN, "task.kind": kind})
@@ -138,6 +140,7 @@ def compare(
         ray=ray_options(
             ray,
             ray_cores,
+            wait=ray_wait,
             gpu=device is ComputeDevice.CUDA,
             modules=modules,
             model=model,
@@ -179,6 +182,7 @@ def attacks(
     evaluate_every: EvaluateEvery = None,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
+    ray_wait: RayWait = 0,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/NAME-attacks if not given.")
     ] = None,
@@ -207,7 +211,7 @@ def attacks(
         compute=ComputeOptions(device=device.value, precision=precision.value),
         evaluate_every=evaluate_every,
         overwrite=overwrite,
-        ray=ray_options(ray, ray_cores, gpu=device is ComputeDevice.CUDA),
+        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device is ComputeDevice.CUDA),
     )
 
 
@@ -228,6 +232,7 @@ def paper(
     precision: InPrecision = Precision.FLOAT32,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
+    ray_wait: RayWait = 0,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/paper-TABLE if not given.")
     ] = None,
@@ -252,5 +257,5 @@ def paper(
         overrides=overrides or [],
         compute=ComputeOptions(False, exact, device.value, precision=precision.value),
         overwrite=overwrite,
-        ray=ray_options(ray, ray_cores, gpu=device is ComputeDevice.CUDA),
+        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device is ComputeDevice.CUDA),
     )

@@ -10,9 +10,12 @@ from __future__ import annotations
 import hashlib
 import importlib.util
 import logging
+import os
 import shutil
 import socket
+import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields
@@ -31,6 +34,7 @@ from peer.learning.local_import import import_module
 from peer.learning.user_code import first_line
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
+from simulations.engine.children import NAMES, hides_panmesh
 from simulations.running.run import clear_run
 
 RETRIES = 3
@@ -49,7 +53,7 @@ class RayOptions:
     `address`: of a cluster, HOST:PORT or ray://HOST:PORT; "auto" takes the one of RAY_ADDRESS or of
     this machine, else starts one here. `cores`: of a run. `gpus`: of a run. `modules`: to import
     before a run, for methods and metrics of one's own. `nodes`: the ids of those to use, in turn;
-    any if not given.
+    any if not given. `wait`: seconds for which the cluster may grow until it has room.
     """
 
     address: str = "auto"
@@ -57,6 +61,7 @@ class RayOptions:
     gpus: int = 0
     modules: tuple[str, ...] = ()
     nodes: tuple[str, ...] = ()
+    wait: float = 0.0
 
     @property
     def workers(self) -> int:
@@ -104,6 +109,9 @@ class RayCluster:
 
     def __enter__(self) -> Self:
         address = None if self.options.address == "auto" else self.options.address
+        named = address or os.environ.get("RAY_ADDRESS", "")
+        if named.startswith("ray://") and importlib.util.find_spec("grpc") is None:
+            raise UserError(f"{named} needs Ray's client, which is not installed", install("ray"))
         try:
             if address is not None:
                 _look(address)
@@ -158,20 +166,59 @@ class RayCluster:
                 with suppress(ray.exceptions.RayError):
                     ray.cancel(task)
 
-    def check_resources(self) -> None:
-        """Raise UserError when no node has what a run asks for: Ray would wait for one for ever."""
-        asked = {"CPU": self.options.cores, "GPU": self.options.gpus}
-        nodes = [node["Resources"] for node in self.ray.nodes() if node["Alive"]]
-        if not any(all(own.get(name, 0) >= n for name, n in asked.items()) for own in nodes):
-            most = max((int(own.get("CPU", 0)) for own in nodes), default=0)
-            raise UserError(
-                f"no node of the cluster has {asked['CPU']} cores and {asked['GPU']} GPUs",
-                f"the largest has {most} cores: give --ray-cores {most} or fewer",
-            )
+    def check_resources(self, shards: int = 1) -> None:
+        """Raise UserError unless a run, or so many shards at once, fit into the cluster's nodes.
+
+        Ray would wait for room for ever; this waits for `options.wait` seconds.
+        """
+        if self.options.wait and self._room() < shards:
+            self._let_grow(shards)
+        if (room := self._room()) >= shards:
+            return
+        cores, gpus = self.options.cores, self.options.gpus
+        asked = f"{cores} cores" + (f" and {gpus} GPUs" if gpus else "")
+        able = [own for own in self._resources().values() if own.get("GPU", 0) >= gpus]
+        most = max((int(own.get("CPU", 0)) for own in able), default=0)
+        problem = f"no node of the cluster has {asked}"
+        if room:
+            problem = f"the cluster has room for {room} of {shards} shards, each with {asked}"
+            remedy = f"give --ray-shards {room} or fewer"
+        elif gpus and not able:
+            problem, remedy = f"no node of the cluster has {gpus} GPUs", "leave out --device cuda"
+        else:
+            remedy = f"give --ray-cores {most} or fewer" if most else "add a node with cores"
+        raise UserError(problem, f"{remedy}; --ray-wait SECONDS waits for a cluster that scales up")
 
     def nodes(self) -> list[str]:
-        """Return the ids of the cluster's nodes that live."""
-        return [node["NodeID"] for node in self.ray.nodes() if node["Alive"]]
+        """Return the ids of the live nodes that have room for a run; a head often has no cores."""
+        return [node for node, own in self._resources().items() if self._fitting(own)]
+
+    def _resources(self) -> dict[str, dict[str, float]]:
+        return {node["NodeID"]: node["Resources"] for node in self.ray.nodes() if node["Alive"]}
+
+    @property
+    def _asked(self) -> dict[str, int]:
+        """What a run or a shard takes, by Ray's names."""
+        asked = {"CPU": self.options.cores, "GPU": self.options.gpus}
+        return {name: amount for name, amount in asked.items() if amount}
+
+    def _fitting(self, resources: Mapping[str, float]) -> int:
+        """Return how many runs fit into a node at once."""
+        counts = (int(resources.get(name, 0) // amount) for name, amount in self._asked.items())
+        return min(counts, default=sys.maxsize)
+
+    def _room(self) -> int:
+        return sum(map(self._fitting, self._resources().values()))
+
+    def _let_grow(self, shards: int) -> None:
+        """Wait for room. An autoscaler adds nodes only for a demand: a pending placement group."""
+        demand = self.ray.util.placement_group([self._asked] * shards)
+        deadline = time.monotonic() + self.options.wait
+        try:
+            while self._room() < shards and time.monotonic() < deadline:
+                time.sleep(POLL_SECONDS)
+        finally:
+            self.ray.util.remove_placement_group(demand)
 
     def place(self, number: int) -> dict[str, Any]:
         """Return on which node a run must be made."""
@@ -286,8 +333,8 @@ def key_of(plan: Plan, data: str | None, task: str | None = None) -> tuple[Any, 
 
 
 def versions() -> dict[str, str]:
-    """The versions on which the numbers of a run depend."""
-    return {name: version(name) for name in ("panmesh", "torch", "numpy")}
+    """The releases on which the numbers of a run depend, without the build (+cpu, +cu128)."""
+    return {name: version(name).partition("+")[0] for name in ("panmesh", "torch", "numpy")}
 
 
 def _digest(dataset: Dataset) -> str:
@@ -302,17 +349,44 @@ def _digest(dataset: Dataset) -> str:
 
 
 def _environment(modules: Sequence[str], folder: Path) -> dict[str, Any]:
-    """Return Ray's runtime environment: one's own modules of this folder are sent to the nodes."""
+    """Return Ray's runtime environment, whose `folder` takes the user's modules to the nodes.
+
+    These are all that this process has imported from the working directory, `modules` and what
+    they import among them. Installed packages are not, even where an environment lies inside it.
+    """
+    for name in modules:
+        import_module(name, "--import")
     here = Path.cwd()
-    tops = sorted({name.partition(".")[0] for name in modules})
-    for top in tops:
-        import_module(top, "--import")
-        found = importlib.util.find_spec(top)
-        origin = Path(found.origin) if found and found.origin else None
-        if origin is None or not origin.is_relative_to(here) or ".venv" in origin.parts:
+    # Without a folder of its own, Ray puts these first on its workers' search path.
+    first = (here, Path(sys.argv[0]).resolve().parent)
+    if not modules and not any(hides_panmesh(str(place)) for place in first):
+        return {}
+    for name, module in [*sys.modules.items()]:
+        top = name.partition(".")[0]
+        # Not getattr: lazy modules of libraries answer it by importing.
+        file = getattr(module, "__dict__", {}).get("__file__")
+        if not isinstance(file, str) or top in (*NAMES, "__main__", "__mp_main__"):
             continue
-        if origin.name == "__init__.py":
-            shutil.copytree(origin.parent, folder / top)
+        source = Path(file)
+        if not source.is_relative_to(here) or _installed(source, here):
+            continue
+        package = source.stem == "__init__"
+        # The folder of sys.path in which it was found: `here`, or such as here/src.
+        place = Path(*source.parts[-(name.count(".") + 1 + package) :])
+        if place.parts[0].partition(".")[0] != top or (folder / place).exists():
+            continue
+        (folder / place).parent.mkdir(parents=True, exist_ok=True)
+        if package:  # whole, with its data files and the modules that it imports later
+            shutil.copytree(source.parent, (folder / place).parent, dirs_exist_ok=True)
         else:
-            shutil.copy(origin, folder / origin.name)
-    return {"working_dir": str(folder)} if any(folder.iterdir()) else {}
+            shutil.copy(source, folder / place)
+    (folder / "panmesh.txt").write_text("The user's modules.\n")  # Ray sends no empty folder
+    return {"working_dir": str(folder)}
+
+
+def _installed(file: Path, here: Path) -> bool:
+    """Tell whether a file belongs to Python or to an environment, and not to the user."""
+    homes = [Path(prefix) for prefix in (sys.prefix, sys.base_prefix)]
+    return not {"site-packages", "dist-packages"}.isdisjoint(file.parts) or any(
+        file.is_relative_to(home / "lib" if here.is_relative_to(home) else home) for home in homes
+    )

@@ -22,9 +22,10 @@ from simulations.running.run import ComputeOptions
 def sharded_engine(
     cluster: RayCluster, plan: Plan, compute: ComputeOptions, shards: int | None = None
 ) -> ShardedEngine:
-    """Start the shards of a population of `plan`, one a node of the cluster if not given.
+    """Start the shards of a population of `plan`, one a node that has room if not given.
 
-    Raises UserError for a plan or options that shards do not run, before anything starts.
+    Raises UserError for a plan or options that shards do not run, and for more shards than fit,
+    before anything starts.
     """
     check(plan)
     if compute.reference or compute.threat_to(plan) is not None:
@@ -32,6 +33,7 @@ def sharded_engine(
             "several nodes share a population in the laboratory, without attackers",
             "leave out --attack and --backend one-process",
         )
+    cluster.check_resources()
     count = min(shards or len(cluster.nodes()), plan.n)
     calls = RayShards(cluster, plan, count, compute)
     try:
@@ -50,7 +52,7 @@ class RayShards:
         """Start them. Raises UserError when a node cannot run its shard."""
         self.count = count
         self._ray, options = cluster.ray, cluster.options
-        cluster.check_resources()
+        cluster.check_resources(count)
         dataset = cluster.send(plan, compute.data, compute.task)
         engine = {
             "data": compute.data,

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from peer.plan import Plan
+from simulations.engine import machine
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.run import ComputeOptions, PopulationMaker
 from simulations.running.run_tasks import RunTask, remote_runs, run_one
@@ -40,18 +41,20 @@ PLAN = Plan.model_validate(
 
 
 def run_scaling(
-    address: str, *, cores: int = 1, progress: Callable[[str], None]
+    address: str, *, cores: int = 1, wait: float = 0.0, progress: Callable[[str], None]
 ) -> Iterator[ScalingRow]:
     """Yield a row without Ray, and one for 1, 2, ... nodes of the cluster.
 
-    `cores`: of a run. `efficiency` is the share of nodes x the rate of one node. Raises UserError.
+    `cores`: of a run. `wait`: see `RayOptions`. `efficiency` is the share of nodes x the rate of
+    one node. Raises UserError.
     """
     with ExitStack() as stack:
-        options = RayOptions(address, cores)
+        options = RayOptions(address, cores, wait=wait)
         RayCluster(options)  # without Ray this is where it is said
         if address == "auto":
             options = replace(options, address=stack.enter_context(_nodes_here()))
         with RayCluster(options) as cluster:
+            cluster.check_resources()
             nodes = cluster.nodes()
         progress("without Ray")
         yield _row(0, RUNS, _seconds_here(cores), None)
@@ -122,10 +125,14 @@ def _nodes_here() -> Iterator[str]:
     """Yield the address of a cluster of one-core nodes on this machine, one for each core."""
     from ray.cluster_utils import Cluster
 
+    # Unlike that of `ray.init`, this cluster sends usage statistics, or a report that it does not.
+    os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
+    if os.environ["RAY_USAGE_STATS_ENABLED"] == "0":
+        os.environ.setdefault("RAY_USAGE_STATS_REPORT_URL", "")
     given = {"num_cpus": 1, "object_store_memory": STORE}
     cluster = Cluster(initialize_head=True, head_node_args=given)
     try:
-        for _ in range(len(os.sched_getaffinity(0)) - 1):
+        for _ in range(machine.cores() - 1):
             cluster.add_node(**given)
         cluster.wait_for_nodes()
         yield cluster.address

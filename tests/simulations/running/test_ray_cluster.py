@@ -8,14 +8,14 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from peer.errors import FederationError, UserError
+from peer.errors import FederationError, UserError, install
 from peer.learning.datasets.loading import load_dataset
 from peer.plan import Plan
 from peer.storage.run_directory import METRICS, SUMMARY, TOPOLOGY
@@ -46,13 +46,8 @@ STUDY = Study(
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Any]:
-    cluster_utils = pytest.importorskip("ray.cluster_utils")
-    made = cluster_utils.Cluster(
-        initialize_head=True, head_node_args={"num_cpus": 1, "object_store_memory": 100_000_000}
-    )
-    yield made
-    made.shutdown()
+def cluster(start_cluster: Callable[..., Any]) -> Any:
+    return start_cluster(num_cpus=1)
 
 
 def rows(run: Path) -> list[dict[str, Any]]:
@@ -242,7 +237,7 @@ def test_without_ray_the_message_names_the_extra(monkeypatch: pytest.MonkeyPatch
         RayCluster(RayOptions())
     with pytest.raises(UserError, match="needs Ray"):
         next(ray_scaling.run_scaling("auto", progress=lambda _: None))
-    assert "panmesh[ray]" in raised.value.hint
+    assert raised.value.hint == install("ray")
 
 
 def test_the_option_takes_an_address_or_none() -> None:
