@@ -583,7 +583,7 @@ def test_any_sequence_of_messages_is_survived(siege: Siege) -> None:
     try_sequences(siege, 200)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.timeout(1200)
 def test_after_ten_thousand_sequences_training_goes_on_under_garbage(tmp_path: Path) -> None:
     """Fourteen rounds are run while garbage arrives, and then the rest."""

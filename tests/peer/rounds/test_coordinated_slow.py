@@ -79,6 +79,7 @@ def tree_of(worker: ManagedProcess) -> TreeRecord:
     return read_index(worker.directory / TREE / INDEX)
 
 
+@pytest.mark.soak
 def test_twenty_peers_with_kills_and_twenty_newcomers(
     federation: Start, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -211,7 +211,7 @@ def test_a_damaged_file_is_no_fresh_start(
     check_damages(finished, tmp_path / "state", harms)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.timeout(900)
 @settings(calm, max_examples=1500)
 @given(harms=st.one_of(one_file, two_files))
@@ -378,7 +378,7 @@ def life_until(plan: Path, state: Path, **moment: Any) -> int:
     return ended.returncode
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_a_process_killed_fifty_times_over_its_whole_run_ends_the_same(tmp_path: Path) -> None:
     plan, state, rng = tmp_path / "plan.toml", tmp_path / "ill", random.Random(7)
@@ -577,7 +577,7 @@ def opened(plan: Plan, directory: Path) -> tuple[Registry, Saved | None]:
     return registry, saved
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
 def test_killed_before_any_file_operation_a_coordinator_goes_on(
     tmp_path: Path, method: str

@@ -95,7 +95,7 @@ def test_nodes_get_data_that_this_machine_alone_has(
     assert line.accuracy_mean is not None
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_a_sweep_of_a_scenario_has_the_rows_of_this_machine(cluster: Any, tmp_path: Path) -> None:
     scenario, grid = Scenario(plan=PLAN), [("plan.seed", ["0", "1"])]
     there = run_sweep(scenario, grid, tmp_path / "ray", ray=RayOptions(cluster.address))
@@ -196,7 +196,7 @@ def test_ctrl_c_keeps_what_is_finished_and_the_same_command_goes_on(
     assert sum(file.stat().st_mtime < began for file in summaries) == finished
 
 
-@pytest.mark.slow
+@pytest.mark.system
 def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
     cluster: Any, tmp_path: Path
 ) -> None:

@@ -234,7 +234,7 @@ def test_what_the_command_refuses(
     assert not (tmp_path / "runs").exists()
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_a_healed_partition_is_made_good_within_ten_rounds(tmp_path: Path) -> None:
     parted = load(find("partition-heals"))
     whole = Scenario.model_validate({**parted.model_dump(), "script": []})
@@ -253,7 +253,7 @@ def test_a_healed_partition_is_made_good_within_ten_rounds(tmp_path: Path) -> No
     assert gap[31] < 0.003
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_stragglers_hold_up_lockstep_alone(tmp_path: Path) -> None:
     scenario = load(find("stragglers"))
     free = scenario.changed({"plan.network.staleness": "async"})
@@ -266,7 +266,7 @@ def test_stragglers_hold_up_lockstep_alone(tmp_path: Path) -> None:
     assert ends[1] < ends[0] / 3
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_a_drifted_peer_changes_its_bag_by_panm_loss(tmp_path: Path) -> None:
     scenario = load(find("drift"))
     run_scenario(scenario, tmp_path / "run", evaluate_every=50)
@@ -276,7 +276,7 @@ def test_a_drifted_peer_changes_its_bag_by_panm_loss(tmp_path: Path) -> None:
     assert sum(j % 2 for j in own) >= 0.9 * len(own)
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_one_coordinator_for_all_sets_the_pace(tmp_path: Path) -> None:
     def seconds(method: str, **coordinator: float) -> float:
         changes: dict[str, Any] = {"plan.method": method, "plan.rounds": 4, "plan.matching.t1": 4}
@@ -292,7 +292,7 @@ def test_one_coordinator_for_all_sets_the_pace(tmp_path: Path) -> None:
     assert seconds("cfl", upload=50, download=50, latency=0) < 0.7 * led
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_peers_learn_as_well_as_if_they_knew_their_like(tmp_path: Path) -> None:
     small = {"plan.n": 16, "plan.rounds": 24, "plan.partition.clusters": 2}
     small |= {"plan.matching.l": 6, "plan.matching.k": 3}
@@ -307,7 +307,7 @@ def test_peers_learn_as_well_as_if_they_knew_their_like(tmp_path: Path) -> None:
     assert accuracy["random"] < accuracy["panm-grad"] - 0.02
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_a_peer_must_reach_k_of_its_own(tmp_path: Path) -> None:
     small = {"plan.n": 20, "plan.rounds": 20}
     scenario = load(find("sparse")).changed(small)
@@ -320,7 +320,7 @@ def test_a_peer_must_reach_k_of_its_own(tmp_path: Path) -> None:
     assert found[4] < 0.8
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_churn_costs_time_but_no_bag(tmp_path: Path) -> None:
     stirred = load(find("churn"))
     calm = Scenario.model_validate({**stirred.model_dump(), "script": []})
@@ -333,7 +333,7 @@ def test_churn_costs_time_but_no_bag(tmp_path: Path) -> None:
     assert ends[0]["accuracy_mean"] > ends[1]["accuracy_mean"] - 0.015
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_sketches_pay_where_links_are_slow(tmp_path: Path) -> None:
     scenario = load(find("slow-links")).changed({"plan.rounds": 16})
     ends = {}

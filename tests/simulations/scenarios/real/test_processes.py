@@ -132,7 +132,7 @@ def test_peers_are_killed_and_leave_and_come_in_a_network_that_parts(tmp_path: P
     assert any(sides[j] != sides[row.index] for row in last for j in row.neighbours)
 
 
-@pytest.mark.slow
+@pytest.mark.study
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("netns", [False, True])
 def test_twelve_peers_take_as_long_as_on_the_virtual_network(tmp_path: Path, netns: bool) -> None:
