@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -148,14 +149,32 @@ def test_alone_means_alone_for_a_late_one_too(tmp_path: Path) -> None:
         address = asyncio.get_running_loop().create_future()
         ahead = [asyncio.Event() for _ in range(3)]
 
+        joined = threading.Event()
+
         def on_round(_plan: Plan, row: MetricRow) -> None:
             if row.t == 10:
                 ahead[row.index].set()
+            if row.index == 2:
+                joined.set()
+
+        def staying(plan: Plan, index: int) -> Learner:
+            """Return a learner that does not finish before the late one is there."""
+            learner = prepare(plan, index)[0]
+            fit = learner.fit
+
+            def held(model: Vector, t: int) -> Vector:
+                assert t < plan.rounds or joined.wait(100)
+                return fit(model, t)
+
+            learner.fit = held  # type: ignore[method-assign]
+            return learner
 
         async def peer(index: int, others: list[str]) -> Result:
             settings = PeerSettings(state=tmp_path / str(index), index=index, peer=others)
             listening = None if index else address.set_result
-            member = Peer(settings, plan=plan, on_listening=listening, on_round=on_round)
+            member = Peer(
+                settings, plan=plan, make_learner=staying, on_listening=listening, on_round=on_round
+            )
             return await member.run()
 
         async with asyncio.TaskGroup() as group:

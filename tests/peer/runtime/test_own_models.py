@@ -73,7 +73,7 @@ def test_a_peer_that_is_killed_and_started_again_learns_the_same(name: str, tmp_
 
 @pytest.mark.parametrize("name", ["cumulative_batchnorm", "assigned_buffer"])
 def test_live_peers_and_the_laboratory_reach_the_same_weights(name: str, tmp_path: Path) -> None:
-    plan = make_plan(method="random", rounds=3)
+    plan = make_plan(method="random", rounds=3, network={})  # no model may come too late
     path = f"tests.support.odd_models:{name}"
     results = run(plan, state=tmp_path, model=path)
     torch.set_num_threads(1)  # as a device does
