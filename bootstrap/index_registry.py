@@ -157,8 +157,11 @@ class Registry:
         ).write(directory / FILE)
         self.changed = False
 
-    def load(self, directory: Path, now: float) -> None:
+    def load(self, directory: Path, now: float, former: tuple[str, ...] = ()) -> None:
         """Take over what `save` wrote, if there is anything; all holders count as seen now.
+
+        `former` are the digests that release f270cb2 gave the plan. Its digests of models differ,
+        so the first announcer's counts again.
 
         Raises StateError when the file is damaged, lost, or belongs to another plan.
         """
@@ -173,10 +176,10 @@ class Registry:
                     "restore it from a copy, or begin anew, every node with another --state",
                 ) from None
             return
-        if saved.plan != self._plan:
+        if saved.plan not in (self._plan, *former):
             raise StateError(f"{path} belongs to a federation of another plan")
         self._holders = {
             peer: _Holder(index, now, announced=True) for peer, index in saved.holders.items()
         }
-        self._model = self._fixed_model or saved.model
+        self._model = self._fixed_model or ("" if saved.plan in former else saved.model)
         self.schema = saved.schema_digest

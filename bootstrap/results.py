@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, SerializerFunctionWrapHandler, model_serializer
+from pydantic import BaseModel, ConfigDict
 
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
@@ -22,17 +22,7 @@ RESULTS = "results.json"
 """The file of a bootstrap node's state directory that holds them."""
 
 
-class _WithScores(BaseModel):
-    """Omits the headline's keys while they are empty: release 5db6c07 refuses a file with them."""
-
-    @model_serializer(mode="wrap")
-    def _without_empty(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        later = ("score", "metric", "direction", "score_mean", "score_worst")
-        fields: dict[str, Any] = serialise(self)
-        return {k: value for k, value in fields.items() if value is not None or k not in later}
-
-
-class PeerResult(_WithScores):
+class PeerResult(BaseModel):
     """A peer's progress, as it reports; `accuracy` and `precision` in [0, 1], None if not told.
 
     `score` is the headline metric, unless that is accuracy.
@@ -48,7 +38,7 @@ class PeerResult(_WithScores):
     score: float | None = None
 
 
-class _Saved(Checksummed, _WithScores):
+class _Saved(Checksummed):
     """What the state directory holds: the results, and what they were of, as in a summary.json."""
 
     plan: Digest

@@ -22,9 +22,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 import zmq.asyncio
 
 from bootstrap.encoding_store import EncodingStore
+from bootstrap.index_registry import FILE as REGISTRY
 from bootstrap.index_registry import Registry
 from bootstrap.reachability import Reachability
 from bootstrap.results import Results
+from peer.compat.digests import former_digests
+from peer.compat.formats import STATE
+from peer.compat.originals import keep_original
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
 from peer.files.atomic import hold_directory
 from peer.headline import mean_reported
@@ -210,7 +214,8 @@ class BootstrapNode:
             if self._state is not None:
                 entered.enter_context(hold_directory(self._state))
                 try:
-                    self._registry.load(self._state, self._clock())
+                    self._registry.load(self._state, self._clock(), former_digests(self.plan))
+                    keep_original(self._state / REGISTRY)
                     self._registry.save(self._state)
                     self.results.load(self._state)
                 except OSError as error:
@@ -281,6 +286,12 @@ class BootstrapNode:
                     task.cancel()
         except BaseExceptionGroup as failures:
             raise first_failure(failures) from None
+
+    @property
+    def done(self) -> bool:
+        """Whether all n peers have finished their last round, and a coordinator has summed up."""
+        summed_up = self._coordinator is None or self._coordinator.summed_up
+        return summed_up and not self.results.missing
 
     @property
     def ending(self) -> bool:
@@ -372,7 +383,7 @@ class BootstrapNode:
             reached = max((self.registered[i].update.status.finished for i in here), default=0)
             report = {"time": time.time(), "ready": bool(here), "status": {"finished": reached}}
             with suppress(OSError):  # a full disk is told of where a promise cannot be kept
-                await asyncio.to_thread(write_json, state / HEALTH, report)
+                await asyncio.to_thread(write_json, state / HEALTH, STATE.fields | report)
             await asyncio.sleep(HEALTH_INTERVAL)
 
     async def _try_addresses(self) -> None:

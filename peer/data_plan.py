@@ -10,6 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, field_validat
 MAX_COLUMNS = 100_000
 MAX_CATEGORIES = 1000
 MAX_NAME = 1000
+METRIC_NAME = r"^[A-Za-z][A-Za-z0-9_-]{0,63}$"
 
 Text = Annotated[str, Field(min_length=1, max_length=MAX_NAME)]
 Finite = Annotated[float, Field(ge=-1e100, le=1e100)]
@@ -21,7 +22,7 @@ the label columns as they are, float32 [m, labels]."""
 class PlanTable(BaseModel):
     """A table of the plan: immutable, and a key it does not know is an error."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    model_config = ConfigDict(extra="forbid", frozen=True, protected_namespaces=())
 
 
 class TaskPlan(PlanTable):
@@ -32,7 +33,7 @@ class TaskPlan(PlanTable):
     )
     metric: str | None = Field(
         default=None,
-        pattern=r"^[A-Za-z][A-Za-z0-9_-]{0,63}$",
+        pattern=METRIC_NAME,
         description="the headline metric; accuracy, rmse (regression) or loss (custom) if not "
         "given",
     )

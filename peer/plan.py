@@ -6,9 +6,6 @@ import path, so that taking a stranger's plan is no more than taking numbers.
 
 from __future__ import annotations
 
-import hashlib
-import json
-import tomllib
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
@@ -18,10 +15,12 @@ import tomli_w
 from pydantic import Field, ValidationError, model_validator
 
 from peer.catalog import OWN
-from peer.data_plan import Encoding, TablePlan, TaskPlan
+from peer.compat.digests import digest_of, without_new_defaults
+from peer.compat.formats import RUN
+from peer.data_plan import METRIC_NAME, Encoding, TablePlan, TaskPlan
 from peer.data_plan import PlanTable as _Table
 from peer.errors import UserError
-from peer.files.user_files import text_of
+from peer.files.user_files import parse_toml, text_of
 from peer.methods import USUAL_GATE, Gate, MethodTraits, traits_of
 
 MAX_PEERS = 100_000
@@ -34,17 +33,17 @@ _OPTIONAL_KEYS = (
     ("network", "quantisation"),
 )
 """Keys that are no part of a plan's digest while they are off: older plans keep their digests."""
-_LATER_KEYS = (
-    "task",
-    "table",
-    "encoding",
-    "partition.names",
-    "training.optimiser",
-    "training.steps",
-)
-"""Keys that release 5db6c07 refuses. At their defaults they are in neither digest nor TOML."""
 ClassName = Annotated[str, Field(min_length=1, max_length=200)]
-Name = Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9_-]{0,63}$")]
+_NAME, _DIGEST = r"^[a-z0-9][a-z0-9_-]{0,63}$", r"^[0-9a-f]{32}$"
+Name = Annotated[str, Field(pattern=_NAME)]
+_IN_WORDS = {
+    _NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
+    _DIGEST: "32 hexadecimal digits in small letters",
+    r"^[a-z0-9][a-z0-9_-]{0,31}$": "at most 32 small letters, digits, - and _, not - or _ first",
+    r"^[0-9a-f]{64}$": "64 hexadecimal digits in small letters",
+    METRIC_NAME: "at most 64 letters, digits, - and _, with a letter first",
+}
+"""The patterns of texts that people write."""
 
 
 class MatchingPlan(_Table):
@@ -466,7 +465,7 @@ class Plan(_Table):
         default="mlp", description="a built-in model, or custom: every peer names its own factory"
     )
     model_digest: str | None = Field(
-        default=None, pattern=r"^[0-9a-f]{32}$", description="digest of the model's layout and w_0"
+        default=None, pattern=_DIGEST, description="digest of the model's layout and w_0"
     )
     data: Name = Field(
         default="digits", description="a built-in data set, or own: every peer names its own"
@@ -687,17 +686,9 @@ class Plan(_Table):
         return not self.traits.is_central and self.traits.reads(key)
 
     def _dump(self, *, exclude_none: bool = False) -> dict[str, Any]:
-        """Return the plan's keys, of `_LATER_KEYS` only those that differ from their defaults."""
+        """Return the plan's keys, of those after release 5db6c07 only the ones not at a default."""
         table = self.model_dump(mode="json", exclude_none=exclude_none)
-        given = self.model_dump(mode="json", exclude_defaults=True)
-        for dotted in _LATER_KEYS:
-            part, _, key = dotted.rpartition(".")
-            target, source = (table[part], given.get(part, {})) if part else (table, given)
-            if key in source:
-                target[key] = source[key]
-            else:
-                target.pop(key, None)
-        return table
+        return without_new_defaults(table, self.model_dump(mode="json", exclude_defaults=True))
 
     @property
     def digest(self) -> str:
@@ -710,7 +701,7 @@ class Plan(_Table):
             "sketch_buckets": self.matching.sketch_buckets or self.traits.sketch_buckets,
             "merge": self.merge,
         }
-        table["defence"] = self.defence_in_use.model_dump(mode="json")
+        table["defence"] = self.defence_in_use.model_dump(mode="json", include={*table["defence"]})
         if self.defence_in_use.gate_share == USUAL_GATE.share:
             del table["defence"]["gate_share"]
         if self.merge is None:
@@ -719,8 +710,7 @@ class Plan(_Table):
             table[part][key] = getattr(self, key)
             if not table[part][key]:
                 del table[part][key]
-        canonical = json.dumps(table, sort_keys=True, separators=(",", ":"))
-        return hashlib.sha256(canonical.encode()).hexdigest()[:32]
+        return digest_of(table)
 
     def to_toml(self) -> str:
         """Return the plan as TOML that `from_toml` reads back."""
@@ -729,16 +719,18 @@ class Plan(_Table):
     @classmethod
     def from_toml(cls, text: str, *, source: str = "the plan") -> Self:
         """Parse a plan. Raises UserError that names the key and what is wrong with it."""
+        RUN.check_text(text, source)
         try:
-            table: dict[str, Any] = tomllib.loads(text)
-        except tomllib.TOMLDecodeError as error:
+            table = parse_toml(text)
+        except ValueError as error:
             raise UserError(f"{source} is not valid TOML: {error}") from None
         try:
             return cls.model_validate(table)
         except ValidationError as error:
-            raise UserError(
-                f"{source}: {describe(error)}", "docs/plans.md lists every key"
-            ) from None
+            hint = "docs/plans.md lists every key"
+            if any(item["type"] == "extra_forbidden" for item in error.errors()):
+                hint += "; for a key of a newer release, upgrade panmesh on this machine"
+            raise UserError(f"{source}: {describe(error)}", hint) from None
 
     @classmethod
     def load(cls, path: Path) -> Self:
@@ -752,6 +744,8 @@ def describe(error: ValidationError) -> str:
     for item in error.errors(include_url=False):
         key = ".".join(str(part) for part in item["loc"]) or "plan"
         message = item["msg"].removeprefix("Value error, ")
+        if rule := _IN_WORDS.get(item.get("ctx", {}).get("pattern", "")):
+            message = f"write {rule}"
         parts.append(
             "unknown key " + key if item["type"] == "extra_forbidden" else f"{key}: {message}"
         )

@@ -7,12 +7,13 @@ crash too, the directory holds the whole tree of one round.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from bootstrap.coordination.tensor_store import TensorDigest, TensorFiles
 from bootstrap.coordination.tree import Edge, Node, ParameterTree
+from peer.compat import formats
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
 from peer.plan import MAX_PEERS
@@ -53,7 +54,8 @@ class NodeRecord(_Record):
 class TreeRecord(Checksummed):
     """A tree as `tree.json` has it, after round `t`."""
 
-    version: Literal[1] = 1
+    FORMAT = formats.TREE
+
     plan: str
     t: _Count
     size: _Count
@@ -63,11 +65,15 @@ class TreeRecord(Checksummed):
 
 
 class TreeStore:
-    """The directory of one tree of one federation, whose plan has the digest `plan`."""
+    """The directory of one tree of one federation, whose plan has the digest `plan`.
 
-    def __init__(self, directory: Path, plan: str) -> None:
+    `former` are the digests that earlier releases gave that plan.
+    """
+
+    def __init__(self, directory: Path, plan: str, former: tuple[str, ...] = ()) -> None:
         self.directory = directory
         self._plan = plan
+        self._former = former
         self._tensors = TensorFiles(directory)
         self._edges: dict[int, str] = {}  # an edge never changes: what it holds is hashed once
 
@@ -100,7 +106,8 @@ class TreeStore:
         if not path.exists():
             return None
         record = read_index(path)
-        if (record.plan, record.size, record.trainable) != (self._plan, size, trainable):
+        known = record.plan in (self._plan, *self._former)
+        if not known or (record.size, record.trainable) != (size, trainable):
             raise StateError(f"the tree {path} is of another plan or model")
         tree = ParameterTree(
             trainable, [self._read_node(node, size, trainable) for node in record.nodes]

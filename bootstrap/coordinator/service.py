@@ -214,6 +214,8 @@ class Coordinator:
             trainable=request.trainable,
             fingerprint=request.fingerprint,
         )
+        if said.model_copy(update={"model": ""}) == self._layout:
+            self._layout = said
         if said == self._layout:
             return
         if said.size > MAX_VALUES or said.trainable > said.size:

@@ -16,6 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from bootstrap.coordination.exchanges import ClusterRounds, Method, ModelRounds
 from bootstrap.coordination.tensor_store import TensorDigest, TensorFiles
 from bootstrap.coordination.tree_store import TREE, TreeStore
+from peer.compat.digests import former_digests
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
 from peer.network.messages import Digest, Index, ModelNumber, PeerId, Round
@@ -31,7 +32,8 @@ _Size = Annotated[int, Field(ge=1, le=2**40)]
 
 class Layout(BaseModel):
     """What all peers must agree on: the model's digest, its numbers of values and of trained
-    values, and the permutation's fingerprint, "" without one."""
+    values, and the permutation's fingerprint, "" without one. The digest is "" until the first
+    report after an upgrade from release f270cb2, whose digests of models differ."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -76,7 +78,8 @@ class CoordinatorStore:
         self._directory = directory
         self._plan = plan
         self._tensors = TensorFiles(directory / MODELS)
-        self._tree = TreeStore(directory / TREE, plan.digest)
+        self._former = former_digests(plan)
+        self._tree = TreeStore(directory / TREE, plan.digest, self._former)
 
     def save(self, saved: Saved) -> None:
         """Write all of it. Raises StateError when that cannot be done."""
@@ -116,7 +119,10 @@ class CoordinatorStore:
                     "restore it from a copy, or begin anew, every node with another --state",
                 ) from None
             return None
-        if record.plan != self._plan.digest:
+        if record.plan in self._former:
+            layout = record.layout.model_copy(update={"model": ""})
+            record = record.model_copy(update={"layout": layout})
+        elif record.plan != self._plan.digest:
             raise StateError(f"{path} belongs to a federation of another plan")
         if record.t == 0:
             return None

@@ -25,7 +25,7 @@ from peer.logs import configure_logging
 from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.plan_check import check_plan
-from peer.runtime.lean_torch import return_freed_memory
+from peer.runtime.allocator import return_freed_memory
 from peer.runtime.settings import PeerSettings
 from peer.storage.run_directory import HEALTH, replica_states
 from peer.tracking.targets import Target
@@ -215,10 +215,10 @@ async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
     if settings.log == "json" or settings.replicas > 1 or not sys.stdout.isatty():
         tell = _log_round if settings.log == "json" else RoundLog().update
         on_round = _last(tell) if settings.quiet else tell
-        results = await host(settings, on_round=tracked(on_round), traces=False)
+        results = await host(settings, on_round=tracked(on_round))
     else:
         with PeerView() as view:
-            results = await host(settings, on_round=tracked(view.update), traces=False)
+            results = await host(settings, on_round=tracked(view.update))
     await asyncio.to_thread(trackers.close)
     check_trained(results)
     if settings.stay:

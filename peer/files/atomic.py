@@ -63,7 +63,12 @@ def write_atomically(
             temporary.unlink(missing_ok=True)
         # A full disk has no name by itself, and the temporary one says nothing to a person.
         raise OSError(error.errno, error.strerror, os.fspath(path)) from None
-    directory = os.open(path.parent, os.O_RDONLY)
+    sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Put the names in a directory on the disk. Raises OSError."""
+    directory = os.open(path, os.O_RDONLY)
     try:
         os.fsync(directory)
     finally:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import hashlib
 import json
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, ClassVar, Self
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 from pydantic_core import from_json
 
+from peer.compat.formats import STATE, Format
 from peer.errors import StateError
 from peer.files.atomic import write_atomically
 
@@ -17,13 +18,15 @@ _CHECKSUM = "checksum"
 
 
 class Checksummed(BaseModel):
-    """What one JSON file holds; in the file, a field `checksum` stands beside the others."""
+    """What one JSON file holds; the file also has the version of its `FORMAT`, and a checksum."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
+    FORMAT: ClassVar[Format] = STATE
+
     def write(self, path: Path, *, mode: int = 0o644) -> None:
         """Replace `path`, atomically. Raises OSError."""
-        fields = self.model_dump(mode="json")
+        fields = self.FORMAT.fields | self.model_dump(mode="json")
         content = {**fields, _CHECKSUM: _checksum(fields)}
         write_atomically(path, json.dumps(content, indent=1), mode=mode)
 
@@ -43,8 +46,10 @@ class Checksummed(BaseModel):
             fields: Any = from_json(content)
             if not isinstance(fields, dict):
                 raise ValueError("not an object")
+            cls.FORMAT.check(fields, path)  # first: a later version may have another checksum
             if fields.pop(_CHECKSUM, None) != _checksum(fields):
                 raise ValueError("its checksum does not fit")
+            fields.pop(cls.FORMAT.key, None)
             return cls.model_validate(fields)
         except ValidationError:
             raise StateError(f"{path} is damaged: it lacks what belongs into it") from None

@@ -8,6 +8,7 @@ nobody inside can change the mode. [choice] On a read-only mount the mode does n
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
@@ -42,6 +43,18 @@ def _is_exposed(file: IO[bytes]) -> bool:
     if not os.fstat(file.fileno()).st_mode & 0o077:
         return False
     return not os.fstatvfs(file.fileno()).f_flag & os.ST_RDONLY
+
+
+def close_to_group(path: Path) -> None:
+    """Give a key that this process made its mode 0600 back, if only its group has gained access.
+
+    Kubernetes opens every file of a volume to the pod's `fsGroup` when it mounts the volume. A key
+    that all users can read is left as it is, and refused.
+    """
+    with suppress(OSError):  # reading the key reports it
+        mode = path.stat().st_mode
+        if mode & 0o070 and not mode & 0o007:
+            path.chmod(0o600)
 
 
 def read_secret(path: Path) -> bytes:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import stat
+import tomllib
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator
 
@@ -59,6 +60,14 @@ def decode_text(content: bytes, source: str) -> str:
         where = f" (line {line})" if b"\0" not in content else ""
         raise UserError(f"{source} is not UTF-8 text{where}", "save it as UTF-8") from None
     raise UserError(f"{source} is {known} text, not UTF-8", "save it as UTF-8")
+
+
+def parse_toml(text: str) -> dict[str, Any]:
+    """Return the table of a TOML text. Raises ValueError, also where Python's limits are passed."""
+    try:
+        return tomllib.loads(text)
+    except RecursionError:
+        raise ValueError("its values are nested too deeply") from None
 
 
 def text_of(path: Path, kind: str, *, limit: int | None = None) -> str:

@@ -83,6 +83,7 @@ def prepare(
         schema=dataset.schema,
         left_out=dataset.left_out,
         with_identifiers=dataset.with_identifiers,
+        data_version=dataset.data_version,
         statistics=dataset.statistics,
         encoding=dataset.encoding,
         dialect=dataset.dialect,

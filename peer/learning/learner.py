@@ -103,14 +103,14 @@ class Manifest:
         """Return all tensors of a model by name: those of `vector` [e], and the local ones."""
         return self.unflatten(vector) | {name: state[name] for name in self.local if name in state}
 
-    def digest(self, initial: Vector, state: LocalState) -> str:
-        """Return 32 hex digits of the layout, w_0 [e] and the initial local tensors."""
+    def digest(self, initial: Vector, state: LocalState | None = None) -> str:
+        """Return 32 hex digits of the layout, w_0 [e] and the initial local tensors; without a
+        `state`, the digest of release f270cb2."""
         layout = json.dumps([[e.name, list(e.shape), e.trainable] for e in self.entries])
         sha = hashlib.sha256(layout.encode())
         sha.update(np.ascontiguousarray(initial, dtype="<f4").data)
-        for name in self.local:
-            value = state[name]
-            value = value.astype(value.dtype.newbyteorder("<"))
+        for name, tensor in [] if state is None else [(name, state[name]) for name in self.local]:
+            value = tensor.astype(tensor.dtype.newbyteorder("<"))
             sha.update(json.dumps([name, value.dtype.str, value.shape]).encode())
             sha.update(value.tobytes())
         return sha.hexdigest()[:32]
@@ -125,7 +125,8 @@ class ModelCard:
     inputs' standardisation, if any. `encoding`: how rows become inputs and labels. `dialect`: how
     the training's file was written. `labels`: its label columns. `task`: classification,
     regression, or the import path of a custom task. `with_identifiers`: the columns of an array
-    that still holds the identifiers which training left out.
+    that still holds the identifiers which training left out. `data_version`: 1 where inputs are
+    read as release f270cb2 read them.
     """
 
     model: str
@@ -139,6 +140,7 @@ class ModelCard:
     labels: tuple[str, ...] = ()
     task: str = "classification"
     with_identifiers: tuple[str, ...] = ()
+    data_version: int | None = None
 
 
 class _ScoreFields(NamedTuple):

@@ -17,6 +17,8 @@ import numpy.typing as npt
 
 from peer.errors import UserError
 
+COLOURS = {1: "grey", 3: "rgb", 4: "rgba"}
+"""The colour mode of images by their channels."""
 MAX_SHOWN = 12
 """Names that a message shows of a long list."""
 
@@ -122,7 +124,11 @@ def _features(theirs: tuple[str, ...] | None, ours: tuple[str, ...] | None) -> D
     if theirs is None or ours is None:
         said = ("a table with named columns", "inputs without names")
         theirs_said, ours_said = said if ours is None else said[::-1]
-        return Difference(theirs_said, ours_said, "give all peers tables, or all peers arrays")
+        return Difference(
+            theirs_said, ours_said,
+            "give all peers tables, or all peers arrays; where release f270cb2 began the "
+            "federation, add &version=1 to a new peer's table",
+        )  # fmt: skip
     return Difference(
         f"the columns {only(theirs, ours)}", f"the columns {only(ours, theirs)}",
         "give the tables of all peers the same columns; #omit=COLUMN leaves one out",

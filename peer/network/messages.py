@@ -82,7 +82,7 @@ class Reason(StrEnum):
 
 
 class _Part(BaseModel):
-    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
+    model_config = ConfigDict(extra="forbid", frozen=True, strict=True, protected_namespaces=())
 
 
 class PeerRecord(_Part):
@@ -637,8 +637,12 @@ def decode(header: bytes | memoryview) -> Message:
         raise ProtocolError(f"not MessagePack: {type(error).__name__}") from None
     if not isinstance(fields, dict):
         raise ProtocolError("the header is not a map")
-    if fields.get("v") != PROTOCOL:
-        raise VersionError(f"protocol version {fields.get('v')!r:.20}, not {PROTOCOL}")
+    if (version := fields.get("v")) != PROTOCOL:
+        found = f"protocol version {version!r:.20}, not {PROTOCOL}"
+        if type(version) is not int or version < 1:
+            raise VersionError(found)
+        where = "there" if version < PROTOCOL else "on this machine"
+        raise VersionError(f"{found}: upgrade panmesh {where}", version, fields.get("plan"))
     try:
         return _ADAPTER.validate_python(fields)
     except (ValidationError, RecursionError) as error:

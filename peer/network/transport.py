@@ -79,6 +79,7 @@ from peer.network.security.zap import (
     observe,
     present,
 )
+from peer.network.versions import VersionWatch
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -211,6 +212,7 @@ class Transport:
         self._wanted = ports
         self._handler = handler
         self.counters = counters
+        self.versions = VersionWatch()
         self._shared_context = None if credentials is not None else context
         self._with_data = data
         self._shaper = shaper
@@ -464,6 +466,8 @@ class Transport:
             request = decode(header)
         except VersionError as error:
             self.blame(Fault.VERSION, host, f"{host}: {error}")
+            now = asyncio.get_running_loop().time()
+            self.versions.note(error, f"a peer at {host}", now, dialled=False)
             # Of use to whoever reads the sender's log: it cannot decode this either, and says why.
             refused = Refused(reason=Reason.VERSION, detail=f"protocol {PROTOCOL} is spoken here")
             self._spawn(self._reply(router, routing_id, 0, refused, patience=0), "refuse-version")
@@ -658,8 +662,13 @@ class Transport:
         except ProtocolError as error:
             # It cannot be told whose reply this was meant to be: trust none of this connection's.
             self.counters.fault(Fault.BAD_REPLY)
+            if isinstance(error, VersionError):
+                who = f"the node at {link.address}"
+                self.versions.note(error, who, link.heard, dialled=True)
             link.fail(error)
             return
+        if not reply.sender or reply.sender != self._sender:
+            self.versions.understood()
         payload = sum(map(len, chunks))
         self.counters.received(reply.kind, len(header), payload)
         if isinstance(reply, Refused) and reply.reason is Reason.NOT_ADMITTED:

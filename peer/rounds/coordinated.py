@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from peer.errors import (
@@ -86,6 +86,7 @@ class Coordinated:
         coordinator: str,
         coordinator_peer: str | None,
         permutation: Permutation | None,
+        former_permutations: Iterable[Permutation] = (),
     ) -> None:
         plan = context.plan
         self.plan = plan
@@ -102,6 +103,7 @@ class Coordinated:
         self._coordinator_peer = coordinator_peer
         self._data = self._coordinator_id = ""
         self._p = permutation
+        self._former_p = iter(former_permutations)
         self._c = plan.c
         self._initial = self.learner.initial()
         size = self._initial.size * WIDTH[plan.network.precision]
@@ -280,6 +282,10 @@ class Coordinated:
     async def _refused(self, refusal: RefusedError) -> None:
         """Wait after a refusal. Raises UserError when a person must act."""
         if refusal.reason == Reason.PERMUTATION_MISMATCH and not self._accepted:
+            # P derives from the plan's digest, and a tree keeps the P that it was begun with.
+            if (former := await self._in_worker(next, self._former_p, None)) is not None:
+                self._p = former
+                return
             raise UserError(
                 f"the coordinator refuses this peer's secret: {refusal.detail}",
                 "give every peer the same secret: --secret FILE",

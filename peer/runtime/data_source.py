@@ -4,6 +4,8 @@ at its last start."""
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peer.data_plan import Encoding
@@ -12,6 +14,7 @@ from peer.learning.datasets.dataset import Dataset
 from peer.learning.datasets.sides import Sides, keep_sides
 from peer.learning.encoding.summary import Summary
 from peer.learning.learner import ModelCard
+from peer.learning.schema import Schema, difference
 from peer.plan import Plan
 from peer.runtime.settings import PeerSettings
 from peer.storage.state import CARD_COPY, MODEL_CARD, Checkpoint, StateDirectory
@@ -20,6 +23,17 @@ if TYPE_CHECKING:
     from peer.learning.datasets.local_data import LocalData
 
 log = logging.getLogger(__name__)
+
+
+AS_BEFORE = "give the data and the model of before, or another --state"
+
+
+def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
+    """Raise StateError when the data's `schema` is not that of the model in `state`."""
+    if (parted := difference(stored, schema)) is not None:
+        raise StateError(
+            f"the model in {state} has {parted.theirs}, the data now have {parted.ours}", AS_BEFORE
+        )
 
 
 class DataSource:
@@ -45,14 +59,22 @@ class DataSource:
         plan, settings = self._plan, self._settings
         check_model(plan, settings.model)
         targets = task_for(plan, settings.task).targets
-        card = None if checkpoint is None else self._stored_card(checkpoint)
+        card = self._card_of_version_1() if checkpoint is None else self._stored_card(checkpoint)
         spec = settings.data or plan.data
-        bound = card and (card.encoding or card.schema.standardised or card.schema.features)
+        bound = card and (
+            card.encoding or card.schema.standardised or card.schema.features or card.data_version
+        )
         if spec == "own" or not (self.is_own or bound):
             return None  # `prepare` loads them, once for all peers of the process
+        if card is None and checkpoint is not None and checkpoint.is_version_1:
+            spec += "&version=1" if "#" in spec else "#version=1"
         local = read_data(spec, plan, targets, dealt=not self.is_own, index=index, card=card)
         if (summary := local.summary()) is None:
             self.dataset = local.dataset()
+            if card is not None and checkpoint is not None and checkpoint.is_version_1:
+                # That checkpoint has no schema of its own; its card only guesses the colour mode.
+                schema = self.dataset.schema
+                check_schema(replace(card.schema, colour=schema.colour), schema, self._state.path)
             self._sides = None if checkpoint is None else self._state.sides()
         elif checkpoint is None:
             self._local = local
@@ -79,6 +101,11 @@ class DataSource:
         if dataset is None or not self.is_own:
             return dataset, None
         return keep_sides(dataset, self._sides)
+
+    def _card_of_version_1(self) -> ModelCard | None:
+        """Return a card that release f270cb2 left in round 1: others may have finished it."""
+        card = self._state.card()
+        return card if card is not None and card.data_version is not None else None
 
     def _stored_card(self, checkpoint: Checkpoint) -> ModelCard | None:
         """Return the card of a checkpoint's model; None where its encoding is lost."""

@@ -11,11 +11,12 @@ from typing import Any
 
 import psutil
 
-from peer.errors import StateError
+from peer.compat.formats import STATE
+from peer.errors import StateError, UserError
 from peer.metrics import MetricRow
 from peer.network.messages import Status
-from peer.storage.run_directory import HEALTH
-from peer.storage.state import StateDirectory
+from peer.storage.run_directory import HEALTH, read_json
+from peer.storage.state import Checkpoint, StateDirectory
 
 HEALTH_INTERVAL = 2.0
 """Seconds between two health files, and so the grain of what they say of the event loop."""
@@ -26,6 +27,7 @@ class Health:
     """A peer at one moment.
 
     Attributes:
+        index: -1 before the peer has one.
         known: indices of the present others. left_out: those that it leaves out of exchanges.
         row: its last finished round since its start, without private figures.
         traffic: `peer.network.counters.Counters.snapshot`.
@@ -44,6 +46,17 @@ class Health:
         return bool(self.known)
 
 
+def stored_status(state: StateDirectory, checkpoint: Checkpoint | None) -> Status:
+    """Return the status of a peer that is starting: it stays finished if it was."""
+    if checkpoint is None:
+        return Status()
+    try:
+        done = read_json(state.path / HEALTH)["status"]["done"] is True
+    except (UserError, KeyError, TypeError):
+        done = False
+    return Status(finished=checkpoint.t, done=done)
+
+
 async def report_health(state: StateDirectory, look: Callable[[], Health]) -> None:
     """Write a health file at intervals: its age tells whether the event loop runs."""
     process = psutil.Process()
@@ -51,6 +64,7 @@ async def report_health(state: StateDirectory, look: Callable[[], Health]) -> No
     def report() -> dict[str, Any]:
         seen = look()
         return {
+            **STATE.fields,
             "time": time.time(),
             "ready": seen.ready,
             "known": seen.known,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
@@ -18,12 +18,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import zmq.asyncio
 
+from peer.compat.checkpoints import completed
+from peer.compat.digests import former_digests, is_digest_of
 from peer.data_plan import Encoding
 from peer.errors import PanmeshError, RefusedError, StateError, UserError, first_failure
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Learner, ModelCard, digest, local_state
-from peer.learning.schema import Schema, difference
+from peer.learning.schema import Schema
 from peer.learning.trial import try_learner
 from peer.metrics import MetricRow
 from peer.network.address import (
@@ -61,10 +63,9 @@ from peer.rounds.coordinated import Coordinated
 from peer.rounds.gossip import GossipRounds, Result
 from peer.rounds.hooks import Hooks
 from peer.rounds.permutation import Permutation
-from peer.runtime.data_source import DataSource
+from peer.runtime.data_source import AS_BEFORE, DataSource, check_schema
 from peer.runtime.file_limit import warn_of_few_files
-from peer.runtime.health import Health, report_health
-from peer.runtime.lean_torch import torch_without_tracing
+from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.settings import PeerSettings
 from peer.storage.journal import Journal
 from peer.storage.recorder import Recorder
@@ -93,8 +94,7 @@ class Peer:
     and the state directory holds the last finished round. `plan` replaces the settings' plan file,
     `make_learner` the learner of plan and settings (for data or models in memory). `on_listening`
     is called with the peer's address, `on_round` with the plan and the metrics of every finished
-    round. Without `traces`, torch is imported without its tracing parts, if this peer imports it.
-    `hooks` are an experiment's.
+    round. `hooks` are an experiment's; `surroundings` is their former name. `traces` has no effect.
     """
 
     def __init__(
@@ -105,17 +105,18 @@ class Peer:
         make_learner: LearnerFactory | None = None,
         on_listening: Callable[[str], None] | None = None,
         on_round: Callable[[Plan, MetricRow], None] | None = None,
-        traces: bool = True,
+        traces: bool = True,  # noqa: ARG002 - earlier releases took it
         worker: ThreadPoolExecutor | None = None,
         context: zmq.asyncio.Context | None = None,
         hooks: Hooks | None = None,
+        surroundings: Hooks | None = None,
     ) -> None:
+        hooks = hooks or surroundings
         self._settings = settings
         self._plan = plan
         self._on_listening = on_listening
         self._make_learner = make_learner
         self._on_round = on_round
-        self._traces = traces
         self._worker = worker or ThreadPoolExecutor(1, thread_name_prefix="train")
         self._context = context
         self._hooks = hooks
@@ -123,7 +124,6 @@ class Peer:
         self._counters = Counters()
         self._rounds: GossipRounds | Coordinated | None = None
         self._agreement: Agreement | None = None
-        self._reports_health = False
         self._row: MetricRow | None = None
         self._journal: Journal | None = None
 
@@ -142,6 +142,7 @@ class Peer:
                 key = state.key()
             identity = state.identity(None if key is None else key.peer)
             checkpoint = state.newest()
+            before_start = stored_status(state, checkpoint)
             transport = Transport(
                 listen=settings.listen,
                 advertise=self._advertised(),
@@ -161,10 +162,14 @@ class Peer:
                 self._discovery(key, credentials, identity, transport) as discovery,
                 _background() as start,
             ):
+                start(transport.versions.run(), "versions")
+                # From the start: probes must not kill a peer that waits for a node, or reads data.
+                start(report_health(state, partial(self._health_so_far, before_start)), "health")
                 if self._on_listening is not None:
                     self._on_listening(transport.control)
                 plan, index = await self._enrol(transport, discovery, identity, checkpoint)
                 self._check(plan, index, checkpoint)
+                transport.versions.plans = (plan.digest, *former_digests(plan))
                 budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None
                 before = identity
                 identity = identity.model_copy(update={"index": index, "ports": transport.ports})
@@ -195,7 +200,7 @@ class Peer:
                 record = record.model_copy(
                     update={
                         "first_round": 1,
-                        "model": await self._in_worker(digest, learner),
+                        "model": await self._in_worker(_model_digest, learner, plan),
                         "schema_digest": "" if schema is None else schema.digest,
                     }
                 )
@@ -222,11 +227,10 @@ class Peer:
                     )
                 )
                 if checkpoint is not None:
-                    rounds.restore(checkpoint)
+                    rounds.restore(completed(checkpoint, learner))
                     del checkpoint  # its model is large, and will soon be an old one
                 self._rounds = rounds
                 contacts.join(swarm)
-                self._report_health(state, contacts, start)
                 try:
                     return await self._live(swarm, rounds, state)
                 finally:
@@ -258,15 +262,14 @@ class Peer:
         meets = source.is_own and self._make_learner is None and not planned
         if meets:
             self._meet(agreement, state, discovery, start)
-        if meets and checkpoint is None:  # it may wait for long
-            self._report_health(state, contacts, start)
         if summary is not None:
             encode = partial(self._in_worker, source.encode)
             await encode(await agreement.reach(encode))
         dataset, sides = await self._in_worker(source.take)
         learner, card = await self._in_worker(self._learner, plan, index, budget, dataset)
         if checkpoint is not None:
-            _check_learner(checkpoint, learner, card.schema if card else None, state.path)
+            schema = card.schema if card else None
+            _check_learner(completed(checkpoint, learner), learner, schema, state.path)
         if card is not None:
             state.keep_card(card)
         if sides is not None:
@@ -292,25 +295,24 @@ class Peer:
             discovery.meet(contacts)
         start(contacts.run(), "contacts")
 
-    def _report_health(self, state: StateDirectory, contacts: Contacts, start: Start) -> None:
-        if not self._reports_health:  # two writers would take each other's temporary file
-            self._reports_health = True
-            start(report_health(state, partial(self._health_so_far, contacts)), "health")
-
     def health(self) -> Health | None:
         """Return this peer's health, None before it has a plan, an index and its data."""
-        if self._rounds is not None:
-            return self._health(self._rounds)
-        return None if self._agreement is None else self._health_so_far(self._agreement.contacts)
+        if self._rounds is None and self._agreement is None:
+            return None
+        return self._health_so_far(Status())
 
-    def _health_so_far(self, contacts: Contacts) -> Health:
+    vitals = health  # the name in release f270cb2
+
+    def _health_so_far(self, status: Status) -> Health:
+        """Return this peer's health, with `status` until its rounds begin."""
         if self._rounds is not None:
             return self._health(self._rounds)
+        contacts = None if self._agreement is None else self._agreement.contacts
         return Health(
-            index=contacts.own.record.index,
-            known=sorted(contacts.answering()),
+            index=-1 if contacts is None else contacts.own.record.index,
+            known=[] if contacts is None else sorted(contacts.answering()),
             left_out=[],
-            status=Status(),
+            status=status,
             row=None,
             traffic=self._counters.snapshot(),
         )
@@ -394,13 +396,16 @@ class Peer:
         if not plan.traits.is_central:
             return GossipRounds(context, self._hooks)
         permutation, secret = None, self._settings.shared_secret()
+        former: Iterable[Permutation] = ()
         if plan.permutes and secret is not None:
             permutation = Permutation(secret, plan.digest, learner.manifest)
+            former = (Permutation(secret, old, learner.manifest) for old in former_digests(plan))
         return Coordinated(
             context,
             coordinator=dial_address(self._settings.bootstrap[0]),
             coordinator_peer=None if credentials is None else credentials.federation.bootstrap.peer,
             permutation=permutation,
+            former_permutations=former,
         )
 
     def _swarm(
@@ -602,21 +607,18 @@ class Peer:
         from peer.learning.build import prepare
 
         settings = self._settings
-        # A person's own model or task may use anything of torch's.
-        lean = not self._traces and settings.model is None and plan.task.kind != "custom"
-        with torch_without_tracing() if lean else nullcontext():
-            return prepare(
-                plan,
-                index,
-                data=settings.data,
-                dealt=settings.dealt,
-                model=settings.model,
-                device=settings.device,
-                threads=settings.threads,
-                task=settings.task,
-                dataset=dataset,
-                budget=budget,
-            )
+        return prepare(
+            plan,
+            index,
+            data=settings.data,
+            dealt=settings.dealt,
+            model=settings.model,
+            device=settings.device,
+            threads=settings.threads,
+            task=settings.task,
+            dataset=dataset,
+            budget=budget,
+        )
 
     async def _in_worker(self, work: Callable[..., Item], *arguments: Any) -> Item:
         """Run long work in a thread, so that the event loop answers pings meanwhile."""
@@ -651,29 +653,31 @@ async def _background() -> AsyncIterator[Start]:
         raise first_failure(failures) from None
 
 
+def _model_digest(learner: Learner, plan: Plan) -> str:
+    """Return the digest of an unused model; that of release f270cb2 where the plan names it."""
+    if plan.model_digest and plan.model_digest == learner.manifest.digest(learner.initial()):
+        return plan.model_digest
+    return digest(learner)
+
+
 def _check_learner(
     checkpoint: Checkpoint, learner: Learner, schema: Schema | None, path: Path
 ) -> None:
     """Raise StateError when the checkpoint's model is not one for these data, or this model."""
-    hint = "give the data and the model of before, or another --state"
     if checkpoint.schema is not None and schema is not None:
-        parted = difference(checkpoint.schema, schema)
-        if parted is not None:
-            raise StateError(
-                f"the model in {path} has {parted.theirs}, the data now have {parted.ours}", hint
-            )
+        check_schema(checkpoint.schema, schema, path)
     if checkpoint.model.size != learner.manifest.size:
         raise StateError(
             f"the model in {path} has {checkpoint.model.size} values, the model now "
             f"{learner.manifest.size}",
-            hint,
+            AS_BEFORE,
         )
     layouts = [
         {name: (value.shape, value.dtype) for name, value in state.items()}
         for state in (checkpoint.local, local_state(learner))
     ]
     if layouts[0] != layouts[1]:
-        raise StateError(f"the model in {path} has other integers or buffers than now", hint)
+        raise StateError(f"the model in {path} has other integers or buffers than now", AS_BEFORE)
 
 
 async def _remember(state: StateDirectory, swarm: Swarm) -> None:
@@ -690,7 +694,7 @@ async def _remember(state: StateDirectory, swarm: Swarm) -> None:
 
 
 def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path) -> None:
-    if checkpoint.plan != plan.digest:
+    if not is_digest_of(checkpoint.plan, plan):
         raise StateError(
             f"{path} belongs to a run of another plan ({checkpoint.plan})",
             "give another --state, or remove this one",

@@ -7,7 +7,6 @@ capitals), else the file given by `--config`, else its default here.
 from __future__ import annotations
 
 import difflib
-import tomllib
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
@@ -31,7 +30,7 @@ from pydantic_settings import (
 from peer.errors import UserError
 from peer.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREFIX
 from peer.files.secrets import read_secret
-from peer.files.user_files import UserPath, decode_text, text_of, user_text
+from peer.files.user_files import UserPath, decode_text, parse_toml, text_of, user_text
 from peer.network.address import (
     EVERYWHERE,
     check_ports,
@@ -281,8 +280,8 @@ def _table(config: Path) -> dict[str, Any]:
     """Return what a configuration file says. Raises UserError."""
     text = text_of(config, "the configuration")
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        return parse_toml(text)
+    except ValueError as error:
         raise UserError(f"cannot read the configuration {config}: {error}") from None
 
 

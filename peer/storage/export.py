@@ -15,10 +15,12 @@ from typing import Any, cast
 
 import numpy as np
 import numpy.typing as npt
-from pydantic import TypeAdapter, ValidationError
+from pydantic import ValidationError
 from safetensors import SafetensorError, safe_open
 from safetensors.numpy import save
 
+from peer.compat.cards import card_text, read_card
+from peer.compat.checkpoints import completed
 from peer.errors import UserError, install
 from peer.files.user_files import unwritable, user_path, write_output
 from peer.learning.datasets.prediction import model_inputs, read_inputs
@@ -33,7 +35,6 @@ from peer.storage.state import MODEL_CARD, Checkpoint, newest_checkpoint
 from peer.task_check import TASK_METRICS
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
-_CARD = TypeAdapter(ModelCard)
 
 
 class LearnedModel:
@@ -170,7 +171,7 @@ class LearnedModel:
 
     @property
     def _card(self) -> str:
-        return _CARD.dump_json(self.card).decode()
+        return card_text(self.card)
 
     def _traceable(self) -> tuple[Any, Any, Any]:
         """Return a torch module with the weights, an example batch, and its free dimension."""
@@ -228,7 +229,7 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
             "give its --state directory, or an exported .safetensors file",
         )
     try:
-        card = _CARD.validate_json((state / MODEL_CARD).read_bytes())
+        card = read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)
     except OSError as error:
         raise UserError(
             f"cannot read {state / MODEL_CARD}: {error.strerror}",
@@ -239,6 +240,7 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
             f"{state / MODEL_CARD} does not say what the model is: {_line(error)}"
         ) from None
     learner = rebuild(card)
+    checkpoint = completed(checkpoint, learner)
     try:
         restore(learner, checkpoint.local)
         fits = learner.manifest.size == checkpoint.model.size
@@ -256,7 +258,7 @@ def _load_export(path: Path, task: str | None) -> LearnedModel:
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
             arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
-        card = _CARD.validate_json(metadata["card"])
+        card = read_card(metadata["card"], path)
         # An export may come from anybody, so it must not choose what is imported.
         if card.factory is not None or card.task not in (*TASK_METRICS, task):
             raise UserError(

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import math
 import platform
+import re
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -25,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from pydantic import ValidationError
 
 from peer.catalog import model_of
+from peer.compat.formats import RUN
 from peer.errors import StateError, UserError
 from peer.files.atomic import write_atomically
 from peer.headline import headline_of
@@ -45,6 +47,9 @@ INTERRUPTED = "interrupted"
 """Key of a summary that says that the run was ended before its last round."""
 MODELS = "models"
 REPLICA = "replica-"
+_MARK = f'"{RUN.key}":{RUN.version}'
+"""The first field of a row in a file."""
+_ANY_MARK = re.compile(rf'"{RUN.key}": ?(\d+)'.encode())
 
 
 RowT = TypeVar("RowT", MetricRow, TopologyRow)
@@ -93,14 +98,14 @@ class RunWriter:
         rows = [path for name in (METRICS, TOPOLOGY) if (path := self.path / name).exists()]
         if file.exists() and any(path.stat().st_size for path in rows):
             raise StateError(f"{self.path} holds a run of another plan")
-        write_atomically(file, _provenance() + self.plan.to_toml())
+        write_atomically(file, RUN.comment + _provenance() + self.plan.to_toml())
 
     def append(self, metric: MetricRow, topology: TopologyRow) -> None:
         """Add a finished round of one peer. Raises StateError when the disk does not take it."""
         try:
             # Topology first: a metrics row says that the round is complete.
             for file, row in ((self._topology, topology), (self._metrics, metric)):
-                file.write(row.model_dump_json() + "\n")
+                file.write(f"{{{_MARK},{row.model_dump_json()[1:]}\n")
                 file.flush()
         except OSError as error:
             raise StateError(f"cannot write to {self.path}: {error}") from None
@@ -115,7 +120,7 @@ class RunWriter:
         path = self.path / MODELS / f"peer-{index:03}.safetensors"
         try:
             path.parent.mkdir(exist_ok=True)
-            write_atomically(path, tensor_file(tensors, {"plan": self.plan.digest}))
+            write_atomically(path, tensor_file(tensors, RUN.metadata | {"plan": self.plan.digest}))
         except OSError as error:
             raise StateError(f"cannot write {path}: {error.strerror}") from None
 
@@ -211,6 +216,7 @@ def read_json(path: Path) -> dict[str, Any]:
         raise UserError(f"cannot read {path}: {error}") from None
     if not isinstance(table, dict):
         raise UserError(f"{path} does not hold a JSON object")
+    RUN.check(table, path)
     return table
 
 
@@ -301,6 +307,7 @@ class RunTally:
             "untrained_peers": sum(self._untrained.values()),
             "wall_s": round(wall_s, 3),
             "version": panmesh_version(),
+            **RUN.fields,
             **(extra or {}),
         }
 
@@ -476,6 +483,8 @@ def _read(path: Path, kind: type[RowT]) -> list[RowT]:
         raise UserError(f"cannot read {path}: {error}") from None
     rows: dict[tuple[int, int], RowT] = {}
     for number, line in enumerate(block[: block.rfind(b"\n") + 1].splitlines(), start=1):
+        if mark := _ANY_MARK.match(line, 1):
+            RUN.check({RUN.key: mark[1].decode()}, path)
         try:
             row = kind.model_validate_json(line)
         except ValidationError as error:

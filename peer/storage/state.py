@@ -25,11 +25,17 @@ from typing import TYPE_CHECKING, Annotated, Any, Self
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
+from pydantic_core import from_json
 from safetensors import SafetensorError, safe_open
 
-from peer.errors import StateError
+from peer.compat.cards import card_fields, read_card
+from peer.compat.checkpoints import is_version_1
+from peer.compat.formats import STATE
+from peer.compat.originals import keep_original
+from peer.errors import NewerReleaseError, StateError
 from peer.files.atomic import Part, hold_directory, remove_unfinished, write_atomically
 from peer.files.checksummed import Checksummed
+from peer.files.secrets import close_to_group
 from peer.files.tensor_file import raw, tensor_file
 from peer.learning.budget import Spent
 from peer.learning.datasets.sides import Sides
@@ -95,6 +101,7 @@ class Checkpoint:
     `own` [e] is the last model that it trained itself, for `peer.rounds.rules.train`; the same
     array as `model` where there is no other. `previous` [e] is w^{t-1}, where outer momentum needs
     it. `personal` [e] is the `peer.rounds.rules.personal_model`, where the plan has one.
+    `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`.
     """
 
     plan: str
@@ -108,6 +115,7 @@ class Checkpoint:
     local: LocalState = field(default_factory=dict)
     previous: Vector | None = None
     personal: Vector | None = None
+    is_version_1: bool = False
 
     @property
     def exported(self) -> Vector:
@@ -163,6 +171,7 @@ class StateDirectory:
             if (self.path / IDENTITY).exists() and Identity.load(self.path / IDENTITY).keyed:
                 raise StateError(f"{self.path} holds a run but no {KEY_FILE}", RESTORE_OR_LEAVE)
             IdentityKey.generate().save(path)
+        close_to_group(path)
         return IdentityKey.load(path)
 
     def identity(self, peer: str | None = None) -> Identity:
@@ -185,6 +194,7 @@ class StateDirectory:
                 ) from None
             identity = Identity(peer=secrets.token_hex(16), incarnation=now)
         else:
+            keep_original(self.path / IDENTITY)
             incarnation = min(max(old.incarnation + 1, now), old.incarnation + STRIDE)
             identity = old.model_copy(update={"incarnation": incarnation})
         if peer is not None:
@@ -217,7 +227,8 @@ class StateDirectory:
             if vector is not None:
                 tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
         tensors |= {f"{_LOCAL}{name}": value for name, value in checkpoint.local.items()}
-        content = tensor_file(tensors, {"meta": meta, "sha256": _checksum(meta, tensors)})
+        metadata = STATE.metadata | {"meta": meta, "sha256": _checksum(meta, tensors)}
+        content = tensor_file(tensors, metadata)
         self._write(f"checkpoint-{checkpoint.t % GENERATIONS}.safetensors", content)
         if self._identity is not None and not self._identity.learned:
             self.keep_identity(self._identity.model_copy(update={"learned": True}))
@@ -250,16 +261,16 @@ class StateDirectory:
             return []
 
     def keep_card(self, card: ModelCard) -> None:
-        """Write the model's card, and a copy of one that holds a scale."""
+        """Write the model's card, and a copy of one that says more than the data do."""
         path = self.path / CARD_COPY
         try:
-            if card.encoding is None and card.statistics is None:
+            if card.encoding is None and card.statistics is None and card.data_version is None:
                 path.unlink(missing_ok=True)
             else:
                 _CardCopy(card=card).write(path)
         except OSError as error:
             raise StateError(f"cannot write {path}: {error.strerror}") from None
-        self.write_json(MODEL_CARD, _CARD.dump_python(card, mode="json"))
+        self.write_json(MODEL_CARD, card_fields(card))
 
     def card(self) -> ModelCard | None:
         """Return the last of `keep_card`; None where neither file is whole."""
@@ -267,17 +278,21 @@ class StateDirectory:
             return _CardCopy.load(self.path / CARD_COPY).card
         except FileNotFoundError:
             pass
+        except NewerReleaseError:
+            raise
         except StateError as error:
             log.warning("%s", error)
         try:
-            return _CARD.validate_json((self.path / MODEL_CARD).read_bytes())
+            return read_card((self.path / MODEL_CARD).read_bytes(), self.path / MODEL_CARD)
         except (OSError, ValidationError):
             return None
 
     def keep_sides(self, sides: Sides) -> None:
         """Write which rows are for training and which for testing."""
         tensors = sides._asdict()
-        self._write(SIDES, tensor_file(tensors, {"sha256": _checksum("", tensors)}))
+        self._write(
+            SIDES, tensor_file(tensors, STATE.metadata | {"sha256": _checksum("", tensors)})
+        )
 
     def sides(self) -> Sides | None:
         """Return the last of `keep_sides`; None without it, or when it is damaged."""
@@ -288,23 +303,29 @@ class StateDirectory:
             suppress(OSError, SafetensorError, TypeError, ValueError),
             safe_open(path, framework="numpy") as file,
         ):
+            metadata = file.metadata() or {}
+            STATE.check(metadata, path)
             tensors = {name: file.get_tensor(name) for name in Sides._fields}
-            if file.metadata() == {"sha256": _checksum("", tensors)}:
+            if metadata.get("sha256") == _checksum("", tensors):
                 return Sides(**tensors)
         log.warning("%s is damaged; if the data have changed, rows may change sides", path)
         return None
 
     def remember(self, records: Sequence[PeerRecord]) -> None:
         """Write the peers to look for after a restart."""
-        self._write(PEERS, _RECORDS.dump_json(list(records)))
+        self.write_json(PEERS, STATE.fields | {"peers": [r.model_dump() for r in records]})
 
     def remembered(self) -> list[PeerRecord]:
         """Return the peers of the last `remember`; a damaged list is as good as none."""
         try:
-            return _RECORDS.validate_json((self.path / PEERS).read_bytes())
+            found = from_json((self.path / PEERS).read_bytes())
+            if isinstance(found, dict):  # before version 3, the file was the list itself
+                STATE.check(found, self.path / PEERS)
+                found = found.get("peers")
+            return _RECORDS.validate_python(found)
         except FileNotFoundError:
             return []
-        except (OSError, ValidationError):
+        except (OSError, ValueError):
             log.warning("%s is damaged; no peers are remembered", self.path / PEERS)
             return []
 
@@ -313,14 +334,13 @@ class StateDirectory:
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
 
 
-_CARD = TypeAdapter(ModelCard)
 _RECORDS = TypeAdapter(list[PeerRecord])
 
 
 def newest_checkpoint(path: Path) -> Checkpoint | None:
     """Return the newest whole checkpoint in a state directory; None where there has never been one.
 
-    Raises StateError when there are some and none is whole.
+    Raises StateError when there are some and none is whole, or one is of a newer release.
     """
     files = sorted(path.glob(_CHECKPOINTS), key=_claimed_round, reverse=True)
     for file in files:  # one after the other: models may be large
@@ -335,7 +355,9 @@ def _claimed_round(path: Path) -> int:
     """Return of which round the checkpoint in `path` says it is, -1 where it is damaged."""
     try:
         with safe_open(path, framework="numpy") as file:
-            return _Meta.model_validate_json((file.metadata() or {})["meta"]).t
+            metadata = file.metadata() or {}
+        STATE.check(metadata, path)
+        return _Meta.model_validate_json(metadata["meta"]).t
     except (OSError, SafetensorError, KeyError, ValueError):
         return -1
 
@@ -358,8 +380,9 @@ def _read(path: Path) -> Checkpoint | None:
         own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
         meta = _Meta.model_validate_json(metadata["meta"])
         whole = _checksum(metadata["meta"], tensors) == metadata["sha256"]
+        version_1 = not whole and is_version_1(metadata["meta"], tensors, metadata["sha256"])
         vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
-        whole = whole and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
+        whole = (whole or version_1) and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         whole = False
     if not whole:
@@ -381,4 +404,5 @@ def _read(path: Path) -> Checkpoint | None:
         },
         previous=previous,
         personal=tensors.get(_PERSONAL),
+        is_version_1=version_1,
     )

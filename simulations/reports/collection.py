@@ -17,6 +17,7 @@ from typing import Any
 
 import numpy as np
 
+from peer.compat.digests import former_digests
 from peer.errors import UserError
 from peer.headline import Headline, common_headline, headline_of
 from peer.matching.registry import method_names
@@ -144,7 +145,8 @@ def read_collection(path: Path) -> Collection:
     Raises UserError when no run in it is finished.
     """
     folders = sorted(file.parent for file in (path / CELLS).glob(f"*/{PLAN}"))
-    runs = [_read(folder) for folder in folders if (folder / SUMMARY).is_file()]
+    finished = [_read(folder) for folder in folders if (folder / SUMMARY).is_file()]
+    runs = _once_each(finished)
     if not runs:
         raise UserError(
             f"no run in {path} is finished", "the command that began it goes on with it"
@@ -161,17 +163,29 @@ def read_collection(path: Path) -> Collection:
     for own in groups.values():
         beside = [found for run in own if (found := alone.get(_identity(run)))]
         made.append(Group(*_told(own[0], varied, named), own, beside * (len(beside) == len(own))))
-    return Collection(path, sorted(made, key=_order), len(folders) - len(runs))
+    return Collection(path, sorted(made, key=_order), len(folders) - len(finished))
+
+
+def _once_each(runs: Sequence[Run]) -> list[Run]:
+    """Return the runs without repetitions: release 5db6c07 ran those of f270cb2 again."""
+    latest_last = sorted(runs, key=lambda run: run.plan.digest[:12] in run.folder.name)
+    kept = {frozenset(run.keys.items()): run for run in latest_last}
+    return sorted(kept.values(), key=lambda run: run.folder)
 
 
 def _read(folder: Path) -> Run:
     plan = Plan.load(folder / PLAN)
-    keys = _flat(tomllib.loads(plan.to_toml()))
+    # Whether a file spells out the gate's defaults, as those of f270cb2 do, is no setting.
+    explicit = plan.model_copy(update={"defence": plan.defence_in_use})
+    keys = _flat(tomllib.loads(explicit.to_toml()))
     if (folder / SCENARIO).is_file():
         table = tomllib.loads((folder / SCENARIO).read_text(encoding="utf-8"))
         return Run(folder, plan, keys | _flat({k: v for k, v in table.items() if k != "plan"}))
     # What the laboratory was told beside the plan is in the directory's name, and in the summary.
-    compute = folder.name.removeprefix(f"{plan.method}-{plan.digest[:12]}").removeprefix("-")
+    compute = folder.name
+    for digest in (plan.digest, *former_digests(plan)):
+        compute = compute.removeprefix(f"{plan.method}-{digest[:12]}")
+    compute = compute.removeprefix("-")
     attack = read_json(folder / SUMMARY).get("attack")
     if attack is not None:
         compute = compute.removesuffix(attack).removesuffix("-")

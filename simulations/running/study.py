@@ -7,7 +7,6 @@ digests and no run is made twice: `local` does not use l or k.
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -17,13 +16,15 @@ from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 
+from peer.compat.digests import former_digests
+from peer.compat.studies import with_earlier_inputs
 from peer.errors import UserError
+from peer.files.user_files import parse_toml
 from peer.headline import ACCURACY, Headline, headline_in
 from peer.matching.registry import method_names
 from peer.methods import ALONE, central_methods
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan, Plan
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
-from simulations.running.earlier_inputs import with_earlier_inputs
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.run_tasks import RunTask, run_tasks
 
@@ -134,8 +135,8 @@ def parse_variation(text: str) -> list[tuple[str, str, Any]]:
 def toml_value(text: str) -> Any:
     """Return the value that `text` is in TOML; what is none is a text itself."""
     try:
-        return tomllib.loads(f"value = {text}")["value"]
-    except (tomllib.TOMLDecodeError, KeyError):
+        return parse_toml(f"value = {text}")["value"]
+    except (ValueError, KeyError):
         return text
 
 
@@ -262,7 +263,7 @@ def run_studies(
             (folder / SUMMARY).unlink(missing_ok=True)
     console = console or Console()
     pending = [task for task in tasks.values() if not task.is_finished]
-    kept = {own: with_earlier_inputs(own, out / CELLS) for own in {t.compute for t in pending}}
+    kept = {own: _as_begun(own, out) for own in {t.compute for t in pending}}
     pending = [replace(task, compute=kept[task.compute]) for task in pending]
     try:
         run_tasks(
@@ -272,6 +273,14 @@ def run_studies(
         if console.is_terminal:
             console.print(f"stopped; finished runs stay in {out}, and the same command goes on")
         raise
+
+
+def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:
+    """Return the options that give new runs the inputs of the finished runs in `out`."""
+    if compute.data is None:
+        return compute
+    runs = (file.parent for file in (out / CELLS).glob(f"*-{compute.inputs_digest}*/{SUMMARY}"))
+    return replace(compute, data=with_earlier_inputs(compute.data, runs, out))
 
 
 def study_lines(study: Study, out: Path, compute: ComputeOptions) -> list[Line]:
@@ -294,9 +303,15 @@ def check_collection(out: Path) -> None:
 
 
 def cell_folder(out: Path, plan: Plan, compute: ComputeOptions) -> Path:
-    """Return the run directory of a plan in the study that is kept in `out`."""
-    parts = (plan.method, plan.digest[:12], compute.label(plan))
-    return out / CELLS / "-".join(part for part in parts if part)
+    """Return the run directory of a plan in the study that is kept in `out`.
+
+    A finished run of an earlier release keeps the name that it has.
+    """
+    folders = [
+        out / CELLS / "-".join(filter(None, (plan.method, digest[:12], compute.label(plan))))
+        for digest in (plan.digest, *former_digests(plan))
+    ]
+    return next((folder for folder in folders if (folder / SUMMARY).is_file()), folders[0])
 
 
 def _baseline(cell: Cell) -> Plan:

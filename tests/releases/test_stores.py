@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import tarfile
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +13,6 @@ import pytest
 import torch
 from pydantic import TypeAdapter
 from safetensors import safe_open
-from safetensors.numpy import load_file
 from typer.testing import CliRunner
 
 from bootstrap.cli import app as bootstrap_app
@@ -22,7 +20,15 @@ from panmesh import Plan, export_model, load_model
 from peer.learning.learner import ModelCard
 from peer.storage.export import predict_file
 from peer.storage.run_directory import read_json, read_metrics
-from peer.storage.state import IDENTITY, PEERS, Identity, StateDirectory
+from peer.storage.state import PEERS, StateDirectory
+from tests.releases.archives import (
+    assert_originals_kept,
+    assert_same_table,
+    assert_same_weights,
+    files_in,
+    forget_ports,
+    unpack,
+)
 from tests.releases.write import (
     CASES,
     COMPARISONS,
@@ -37,18 +43,13 @@ from tests.releases.write import (
 
 RELEASES = ["5db6c07"]
 STAGES = ["finished", "interrupted"]
-TOLERANCE = 1e-5
-"""Processors round differently. The last rounds of a case move its weights far more."""
 
 
 @pytest.fixture(scope="module", params=RELEASES)
 def unpacked(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A release's stores. Tests change copies only."""
     folder = tmp_path_factory.mktemp(request.param)
-    with tarfile.open(Path(__file__).with_name(f"{request.param}.tar.xz")) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-        archive.extractall(folder)
-    return folder
+    return unpack(request.param, folder)
 
 
 @pytest.fixture(autouse=True)
@@ -57,19 +58,6 @@ def answers(unpacked: Path, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.chdir(unpacked)
     monkeypatch.syspath_prepend(unpacked)
     return read_json(Path("answers.json"))
-
-
-def assert_same_weights(new: Path, old: Path, tolerance: float = TOLERANCE) -> None:
-    ours, theirs = load_file(new), load_file(old)
-    assert ours.keys() == theirs.keys()
-    for name, weights in theirs.items():
-        np.testing.assert_allclose(ours[name], weights, rtol=0, atol=tolerance, err_msg=name)
-
-
-def assert_same_table(new: Path, old: Path) -> None:
-    """New columns may appear; times differ."""
-    theirs = pd.read_csv(old).drop(columns="seconds", errors="ignore")
-    pd.testing.assert_frame_equal(pd.read_csv(new)[theirs.columns], theirs)
 
 
 def test_plans_keep_their_digests(answers: dict[str, Any]) -> None:
@@ -105,15 +93,15 @@ async def test_a_federation_resumes_to_the_same_models(
 ) -> None:
     plan, folder = plan_of(case), shutil.copytree(Path(stage, case), tmp_path / case)
     states = [folder / f"peer-{index}" for index in range(plan.n)]
-    for state in states:  # the stored ports may be another program's on this machine
-        (state / PEERS).unlink(missing_ok=True)
-        Identity.load(state / IDENTITY).model_copy(update={"ports": ()}).write(state / IDENTITY)
+    forget_ports(folder)
+    before = files_in(folder)
     reached = [load_model(state).checkpoint.t for state in states]
     assert all((t == plan.rounds) == (stage == "finished") for t in reached)
     ran: set[tuple[int, int]] = set()
 
     await federate(case, folder, lambda _, row: ran.add((row.index, row.t)))
 
+    assert_originals_kept(folder, before)
     assert ran == {(i, t + 1) for i in range(plan.n) for t in range(reached[i], plan.rounds)}
     for index, state in enumerate(states):
         old, model = Path("finished", case, state.name), f"models/peer-{index:03}.safetensors"

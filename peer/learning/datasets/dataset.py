@@ -51,6 +51,8 @@ class Dataset:
     drawn: bool = False
     with_identifiers: tuple[str, ...] = ()
     """See `ModelCard`."""
+    data_version: int | None = None
+    """See `ModelCard`."""
 
     @property
     def target(self) -> Scale | None:

@@ -7,12 +7,13 @@ A spec is a source's name, an argument after a colon where it takes one, and opt
     [table:]FILES#label=COLUMN[&group=COLUMN&omit=COLUMNS&...], also as csv:, xlsx: and so on
     images:FOLDER[#size=N&colour=grey|rgb]
     text:FILE[#words=V&window=L&vocabulary=FILE&topic=N]
-    ...#shard=i/n&test=FRACTION
+    ...#shard=i/n&test=FRACTION&version=1
 
 `shard` keeps the i-th (from 0) of n shares of the training data; `test` is the share held out for
 testing where the data have no test set of their own (0.2 if not given). `standardise` centres
 and scales every feature, by one encoding for the whole federation. FILES are paths
-and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`.
+and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`. `version=1` reads
+the data as release f270cb2 did.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from peer.catalog import CUSTOM
+from peer.compat.sources import reader_of_version_1
 from peer.data_plan import Encoding, Targets
 from peer.learning.datasets.array_data import ArrayData
 from peer.learning.datasets.classes import ClassPlan
@@ -57,6 +59,10 @@ def read_data(
     planned = None if plan.encoding == Encoding() else plan.encoding
     encoding = planned if card is None else card.encoding
     request = replace(request, roles=plan.table, targets=targets, encoding=encoding)
+    if card is not None and card.data_version is not None:
+        request = replace(request, options={**options, "version": str(card.data_version)})
+    if "version" in request.options:
+        read = reader_of_version_1(read, request)
     found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
     return ArrayData(found, reading) if isinstance(found, Samples) else TableData(found, reading)
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import csv
 import logging
 import math
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
 
+from peer.compat import sources as version_1
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.arrays import channels_first, read_npz_inputs
@@ -20,6 +22,7 @@ from peer.learning.learner import ModelCard
 from peer.learning.partition import to_inputs
 from peer.learning.schema import Schema, shown
 from peer.learning.tables.reading import is_frame, is_table
+from peer.logs import warn_once
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +41,8 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
                 return model_inputs(read_npz_inputs(file), card, what=str(file))
             case _ if card.schema.text:
                 return read_prompts(file, card.schema)
+            case _ if card.data_version is not None:
+                return _inputs_of_version_1(file, card, given)
             case _ if card.schema.features is not None or is_table(file):
                 return model_inputs(read_cells(file, card, given), card, what=str(file))
             case _:
@@ -50,6 +55,24 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
     except (UnicodeDecodeError, csv.Error) as error:
         kind = "text" if card.schema.text else "CSV"
         raise UserError(f"cannot read {file} as {kind}: {error}") from None
+
+
+def _inputs_of_version_1(file: Path, card: ModelCard, given: Given) -> Array:
+    """Return a table or an image as release f270cb2 read it; today's rules read other tables."""
+    shape = card.schema.shape
+    if not is_table(file):
+        if len(shape) != 3:
+            raise UserError(f"the model takes inputs of shape {shape}, not images")
+        pixels = version_1.read_pixels(file, shape)[None]
+        return to_inputs(pixels, 1.0 if card.schema.scale == 1 else 1 / 255)
+    warn_once(f"{file}: the model knows no names of columns, and takes them in the file's order")
+    omitted = {name for name in (given.label, *given.omit) if name is not None}
+    if given._replace(label=None, omit=()) == NOTHING_GIVEN:
+        with suppress(UserError):
+            x, texts = version_1.read_rows(file, {*card.left_out, *omitted})
+            if omitted <= texts.keys() and x.shape[1] == math.prod(shape):
+                return model_inputs(x, card, what=str(file))
+    return model_inputs(read_cells(file, card, given), card, what=str(file))
 
 
 def _check_unnamed(file: Path, card: ModelCard) -> None:

@@ -67,7 +67,7 @@ class Source:
     options: tuple[str, ...] = ()
 
 
-COMMON_OPTIONS = ("shard", "test")
+COMMON_OPTIONS = ("shard", "test", "version")
 LISTS = ("omit", "keep", "categorical", "positive", "split_by_time")
 """Options that take several values, between `|`; `split_list` takes them apart."""
 

@@ -13,7 +13,7 @@ from typing import TypeVar
 import numpy as np
 
 from peer.errors import UserError
-from peer.files.environment import DATASETS
+from peer.files.environment import datasets_folder
 from peer.files.user_files import user_path
 from peer.learning.datasets.cache import cache_folder
 from peer.learning.datasets.classes import renumbered
@@ -134,7 +134,7 @@ def found_in(name: str) -> str | None:
 
 
 def _usual_folders(name: str) -> Iterator[Path]:
-    if folder := os.environ.get(DATASETS):
+    if folder := datasets_folder(os.environ):
         yield user_path(folder) / name
     if cache := cache_folder():
         yield cache / "data" / name

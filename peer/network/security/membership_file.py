@@ -21,7 +21,6 @@ import hashlib
 import logging
 import re
 import secrets
-import tomllib
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated, Final, Self
@@ -30,10 +29,11 @@ import msgpack
 import tomli_w
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
 
+from peer.compat.formats import FEDERATION
 from peer.errors import ProtocolError, UserError
 from peer.files.atomic import write_atomically
 from peer.files.secrets import read_secret_file, write_secret_file
-from peer.files.user_files import decode_text
+from peer.files.user_files import decode_text, parse_toml
 from peer.network.address import dial_address, key_of, with_key
 from peer.network.messages import PeerId, PeerRecord
 from peer.network.security.identity import CurveKeys, IdentityKey, Signed, SignedPurpose, peer_id
@@ -98,11 +98,12 @@ class MembershipFile(BaseModel):
         """Return what a file says. Raises UserError when it cannot be used, or others than its
         owner may read it."""
         text = decode_text(read_secret_file(path, MAX_FILE), f"the federation file {path}")
+        FEDERATION.check_text(text, path)
         try:
-            return cls.model_validate(tomllib.loads(text))
+            return cls.model_validate(parse_toml(text))
         except ValidationError as error:
             problem = describe(error)
-        except tomllib.TOMLDecodeError as error:
+        except ValueError as error:
             problem = f"not TOML: {error}"
         raise UserError(f"{path}: {problem}", "peer federation new makes a federation file")
 
@@ -111,7 +112,7 @@ class MembershipFile(BaseModel):
         table = self.model_dump(mode="json", exclude_defaults=True)
         if self.token is not None:
             table["token"] = self.token.get_secret_value()
-        return tomli_w.dumps(table)
+        return FEDERATION.comment + tomli_w.dumps(table)
 
     def with_member(self, card: Card) -> MembershipFile:
         """Return the file with one more member, no longer revoked if it was."""

@@ -15,23 +15,22 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
-from pydantic import TypeAdapter
 
 from peer.cli.display import RoundLog
 from peer.cli.process import end_on_signal, run_command
+from peer.compat.cards import card_fields
 from peer.errors import first_failure
 from peer.learning.build import prepare
 from peer.learning.learner import (
     Learner,
     LocalState,
     Manifest,
-    ModelCard,
     Scores,
     Vector,
     local_state,
@@ -43,7 +42,7 @@ from peer.learning.training.schedule import samples_per_round
 from peer.logs import configure_logging
 from peer.plan import Plan
 from peer.rounds.hooks import Hooks
-from peer.runtime.lean_torch import return_freed_memory, torch_without_tracing
+from peer.runtime.allocator import return_freed_memory
 from peer.runtime.node import Peer
 from peer.runtime.settings import PeerSettings
 from peer.storage.run_directory import write_json
@@ -113,23 +112,18 @@ class ScriptedLearner:
 
     def _make(self) -> Learner:
         cluster, attack = self._role
-        # A person's own model may use anything of torch's.
-        lean = self._settings.model is None and self._settings.task is None
-        with torch_without_tracing() if lean else nullcontext():
-            learner, card = prepare(
-                self._plan,
-                self._index,
-                data=self._settings.data,
-                dealt=self._settings.dealt,
-                model=self._settings.model,
-                task=self._settings.task,
-                poison=poison_of(attack, self._plan, self._index),
-                cluster=cluster,
-                part=self._device.data,
-            )
-        write_json(
-            self._settings.state / MODEL_CARD, TypeAdapter(ModelCard).dump_python(card, mode="json")
+        learner, card = prepare(
+            self._plan,
+            self._index,
+            data=self._settings.data,
+            dealt=self._settings.dealt,
+            model=self._settings.model,
+            task=self._settings.task,
+            poison=poison_of(attack, self._plan, self._index),
+            cluster=cluster,
+            part=self._device.data,
         )
+        write_json(self._settings.state / MODEL_CARD, card_fields(card))
         return learner
 
     @property
@@ -214,7 +208,6 @@ async def act(scenario: Scenario, settings: PeerSettings, aspects: frozenset[Asp
         settings,
         make_learner=lambda *_: ScriptedLearner(scenario, settings, line),
         on_round=RoundLog().update,
-        traces=False,
         hooks=Hooks(
             reach=neighbours,
             quorum=1 + len(neighbours - scenario.absent),

@@ -6,9 +6,6 @@ file is meant for every backend; nothing in it is about how it is run.
 
 from __future__ import annotations
 
-import hashlib
-import json
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cached_property
@@ -20,8 +17,9 @@ import networkx as nx
 import tomli_w
 from pydantic import Field, ValidationError
 
+from peer.compat.digests import digest_of
 from peer.errors import UserError
-from peer.files.user_files import text_of, user_path
+from peer.files.user_files import parse_toml, text_of, user_path
 from peer.plan import Name, Plan
 from simulations.scenarios.spec.devices import (
     Centre,
@@ -166,9 +164,8 @@ class Scenario(SpecTable):
     @property
     def digest(self) -> str:
         """12 hex digits; equal iff two scenarios ask for the same run."""
-        table = self.model_dump(mode="json", exclude={"name", "claim"})
-        canonical = json.dumps(table, sort_keys=True, separators=(",", ":"))
-        return hashlib.sha256(canonical.encode()).hexdigest()[:12]
+        table = self.model_dump(mode="json", exclude={"name", "claim", "plan"})
+        return digest_of(table | {"plan": self.plan.digest})[:12]
 
     def to_toml(self) -> str:
         """Return the scenario as TOML that `parse` reads back, its plan in it."""
@@ -198,8 +195,8 @@ class Shipped:
 def is_scenario(path: Path) -> bool:
     """Tell whether a file holds a scenario rather than a plan; False for what cannot be parsed."""
     try:
-        table = tomllib.loads(_text(path))
-    except (tomllib.TOMLDecodeError, UserError):
+        table = parse_toml(_text(path))
+    except (ValueError, UserError):
         return False
     return any(key in table for key in TABLES)
 
@@ -217,7 +214,7 @@ def shipped() -> list[Shipped]:
     folder = Path(str(files("simulations.scenarios") / "built_in"))
     found = []
     for path in sorted(folder.glob("*.toml")):
-        table = tomllib.loads(path.read_text(encoding="utf-8"))
+        table = parse_toml(path.read_text(encoding="utf-8"))
         found.append(Shipped(path.stem, path, str(table.get("claim", ""))))
     return found
 
@@ -226,8 +223,8 @@ def load(path: Path) -> Scenario:
     """Read and check a scenario file. Raises UserError that names line and key."""
     text = _text(path)
     try:
-        table = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        table = parse_toml(text)
+    except ValueError as error:
         raise UserError(f"{path} is not valid TOML: {error}") from None
     table = _with_files(table, path, text)
     return _checked(table, str(path), text)

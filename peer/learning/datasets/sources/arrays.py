@@ -21,7 +21,7 @@ from peer.learning.datasets.dataset import Array, Dataset, Samples, is_text
 from peer.learning.datasets.sources.tables import DIALECT, ROLES, Tables, read_frames
 from peer.learning.datasets.spec import Request
 from peer.learning.local_import import import_callable
-from peer.learning.schema import shown
+from peer.learning.schema import COLOURS, shown
 from peer.learning.tables.reading import is_frame
 from peer.learning.user_code import user_code_errors
 
@@ -36,14 +36,18 @@ _DAMAGED = (
 
 def read_npz(request: Request) -> Samples:
     """Read plain arrays; inputs as in `_from_arrays`. Raises UserError."""
-    path = request.argument
+    return _from_arrays(npz_parts(request.argument), request.argument, request)
+
+
+def npz_parts(path: str) -> tuple[Array, ...]:
+    """Return (x, y) or (x_train, y_train, x_test, y_test) of an npz file. Raises UserError."""
     with _opened(path) as file:
         arrays = {key: file[key] for key in file}
     for keys in (("x_train", "y_train", "x_test", "y_test"), ("x", "y")):
         if all(key in arrays for key in keys):
             if others := sorted(set(arrays) - set(keys)):
                 log.warning("%s: skipped the arrays %s", path, shown(others))
-            return _from_arrays(tuple(arrays[key] for key in keys), path, request)
+            return tuple(arrays[key] for key in keys)
     raise UserError(
         f"{path} has no x and y, nor x_train, y_train, x_test and y_test",
         f"it has {shown(sorted(arrays)) or 'nothing'}",
@@ -76,6 +80,12 @@ def read_import(request: Request) -> Samples | Tables:
     function = import_callable(path, "data")
     with user_code_errors(f"data: {path} failed"):
         result = function()
+    return from_result(result, request)
+
+
+def from_result(result: Any, request: Request) -> Samples | Tables:
+    """Return the data in what the request's function has returned. Raises UserError."""
+    path = request.argument
     if is_frame(result) and not isinstance(result, dict):
         return read_frames(request, [result])
     if isinstance(result, tuple) and len(result) in (2, 4) and all(map(_is_named, result[::2])):
@@ -211,7 +221,7 @@ def _agreed(columns: int, classes: ClassPlan, source: str) -> ClassPlan:
 
 def colour_of(x: Array) -> str | None:
     """Return the colour mode of images [m, c, h, w] by their channels, None for other inputs."""
-    return {1: "grey", 3: "rgb", 4: "rgba"}.get(x.shape[1]) if x.ndim == 4 else None
+    return COLOURS.get(x.shape[1]) if x.ndim == 4 else None
 
 
 def channels_first(x: Array) -> Array:

@@ -169,7 +169,7 @@ def _form(headers: list[_Header], request: Request) -> Form:
     elif colour not in BANDS:
         raise UserError(f"colour={colour} is no colour mode", f"there are {', '.join(BANDS)}")
     if (wanted := request.options.get("size")) is not None:
-        return Form(_size(wanted), colour)
+        return Form(size_of(wanted), colour)
     size = headers[0].size
     if any(header.size != size for header in headers):
         log.warning(
@@ -180,7 +180,7 @@ def _form(headers: list[_Header], request: Request) -> Form:
     return Form(size, colour)
 
 
-def _size(text: str) -> Size:
+def size_of(text: str) -> Size:
     """Return (width, height) of `size=N` or `size=WxH`. Raises UserError."""
     width, by, height = text.partition("x")
     numbers = (width, height if by else width)
@@ -190,7 +190,7 @@ def _size(text: str) -> Size:
 
 
 @contextmanager
-def _opened(path: Path) -> Iterator[Image.Image]:
+def opened(path: Path) -> Iterator[Image.Image]:
     """Open an image whose size and frames are as they should be. Raises UserError."""
     try:
         with warnings.catch_warnings():
@@ -234,7 +234,7 @@ def _line(error: Exception) -> str:
 
 def _header(path: Path) -> _Header:
     """Return what is known of an image without its pixels. Raises UserError."""
-    with _opened(path) as image:
+    with opened(path) as image:
         size = image.size
         # Of TIFF, Pillow tells the upright size, and turns the pixels by itself.
         if image.format != "TIFF" and image.getexif().get(_ORIENTATION, 1) in _TURNED:
@@ -258,7 +258,7 @@ def _pixels(path: Path, form: Form, *, deep: bool) -> npt.NDArray[Any]:
 
     Values of 16 bits keep what a byte would lose. Raises UserError.
     """
-    with _opened(path) as image:
+    with opened(path) as image:
         upright = ImageOps.exif_transpose(image)
         upright = _deep(upright, path) if upright.mode in _DEEP else _flat(upright)
         mode = "L" if form.colour == "grey" else "RGB"

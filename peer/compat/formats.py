@@ -1,0 +1,60 @@
+"""The stored formats, their versions, and how a file states its version.
+
+JSON objects and the metadata of safetensors files state it under a key. TOML files state it in a
+comment: people pass them to devices with an earlier release, which refuses unknown keys.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from peer.errors import NewerReleaseError
+
+
+@dataclass(frozen=True)
+class Format:
+    """A stored format: its name for people, and the version that this release writes."""
+
+    name: str
+    version: int
+    key: str = "format"
+
+    @property
+    def fields(self) -> dict[str, int]:
+        """The mark of a JSON object."""
+        return {self.key: self.version}
+
+    @property
+    def metadata(self) -> dict[str, str]:
+        """The mark of a safetensors file."""
+        return {self.key: str(self.version)}
+
+    @property
+    def comment(self) -> str:
+        """The mark of a TOML file, a line."""
+        return f"# {self.key} {self.version} ({self.name})\n"
+
+    def check(self, fields: Mapping[str, object], source: Path | str) -> None:
+        """Raise NewerReleaseError if the fields of the file `source` state a later version."""
+        found = str(fields.get(self.key))
+        if re.fullmatch("[0-9]{1,9}", found) and int(found) > self.version:
+            raise NewerReleaseError(
+                f"{source} was written by a newer release of panmesh ({self.name} of version "
+                f"{found}; this release reads up to {self.version})",
+                "upgrade panmesh on this machine",
+            )
+
+    def check_text(self, text: str, source: Path | str) -> None:
+        """Raise NewerReleaseError if the comment in a TOML text states a later version."""
+        if mark := re.search(rf"^# {self.key} (\d+) \({self.name}\)", text, re.MULTILINE):
+            self.check({self.key: mark[1]}, source)
+
+
+STATE = Format("state", 3)
+CARD = Format("model card", 3)
+RUN = Format("run directory", 3)
+TREE = Format("parameter tree", 1, key="version")
+FEDERATION = Format("federation file", 1)

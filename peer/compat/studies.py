@@ -1,0 +1,50 @@
+"""Keeps the inputs of a study that an earlier release began.
+
+Release f270cb2 took columns in the file's order; both releases trained on identifiers and unscaled
+numbers. Further runs in the folder must, too: else a difference between two methods would be one
+between their inputs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from peer.learning.datasets.loading import read_data
+from peer.learning.datasets.spec import encoded, split_spec
+from peer.learning.datasets.tabular.table_data import TableData
+from peer.logs import warn_once
+from peer.storage.run_directory import SUMMARY, read_json, read_plan
+
+
+def with_earlier_inputs(spec: str, runs: Iterable[Path], study: Path) -> str:
+    """Return the spec that gives new runs of a `study` the inputs of its finished `runs` of `spec`.
+
+    Warns where it differs from `spec`. Raises UserError for data that cannot be read.
+    """
+    summaries = {run: read_json(run / SUMMARY) for run in sorted(runs)}
+    # Summaries name their options since 5db6c07, and their metric since the release after it.
+    earlier = {run: "options" in found for run, found in summaries.items() if "metric" not in found}
+    if not earlier or "version" in split_spec(spec)[2]:
+        return spec
+    second = next((run for run, is_second in earlier.items() if is_second), None)
+    added = "version=1" if second is None else "&".join(_options_of_version_2(spec, second))
+    if not added:
+        return spec
+    warn_once(
+        f"{study} has runs of an earlier release; new runs get the same inputs (#{added}). "
+        "Another --out reads the data by today's rules"
+    )
+    return f"{spec}{'&' if '#' in spec else '#'}{added}"
+
+
+def _options_of_version_2(spec: str, run: Path) -> list[str]:
+    data = read_data(spec, read_plan(run), dealt=True)
+    if not isinstance(data, TableData):
+        return []
+    options = []
+    if identifiers := sorted(data.sites[0].identifiers):
+        options.append(f"keep={'|'.join(map(encoded, identifiers))}")
+    if data.standardise is None and (identifiers or data.summaries[0].far):
+        options.append("standardise=no")
+    return options

@@ -1,0 +1,247 @@
+"""The stores of release f270cb2 open, give the same answers, and resume to the same models."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from itertools import count
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from typer.testing import CliRunner
+
+from bootstrap.cli import app as bootstrap_app
+from bootstrap.server import BootstrapNode
+from panmesh import Plan, export_model, load_model
+from peer.compat.digests import former_digests
+from peer.compat.originals import ORIGINAL
+from peer.errors import StateError, UserError
+from peer.learning.build import prepare
+from peer.runtime.node import Peer
+from peer.storage.export import predict_file
+from peer.storage.run_directory import read_json, read_metrics
+from peer.storage.state import CARD_COPY, MODEL_CARD, PEERS, StateDirectory
+from simulations.reports.collection import read_collection
+from tests.releases.archives import (
+    assert_originals_kept,
+    assert_same_table,
+    assert_same_weights,
+    files_in,
+    forget_ports,
+    unpack,
+)
+from tests.releases.write import simulate
+from tests.releases.write_first import CASES, compare, federate, plan_of, settings_of, sweep
+from tests.support.faults import copied, killed
+
+STAGES = ["finished", "interrupted"]
+NEW = Path("new.csv")
+
+
+@pytest.fixture(scope="module")
+def unpacked(tmp_path_factory):
+    return unpack("f270cb2", tmp_path_factory.mktemp("f270cb2"))
+
+
+@pytest.fixture(autouse=True)
+def answers(unpacked, monkeypatch):
+    """The release's answers. The test runs in their folder, and changes copies only."""
+    monkeypatch.chdir(unpacked)
+    monkeypatch.syspath_prepend(unpacked)
+    return read_json(Path("answers.json"))
+
+
+def copy_of(stage, case, folder):
+    forget_ports(shutil.copytree(Path(stage, case), folder / case))
+    return folder / case
+
+
+def test_plans_are_known_by_their_former_digests(answers):
+    found = {file.name: former_digests(Plan.load(file)) for file in Path("plans").iterdir()}
+    assert found == {name: (digest,) for name, digest in answers["digests"].items()}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_states_and_exports_predict_the_same_and_stay_unchanged(case, answers, tmp_path):
+    new, states = Path(CASES[case].new), sorted(Path().glob(f"*/{case}/peer-*"))
+    before = [files_in(state) for state in states]
+    assert len(states) == 2 * plan_of(case).n
+    for state in states:
+        assert predict_file(state, new) == answers["labels"][state.as_posix()]
+    old, again = Path("exports", f"{case}.safetensors"), tmp_path / "again.safetensors"
+    export_model(Path("finished", case, "peer-0"), again)
+    assert_same_weights(again, old, tolerance=0, more="num_batches_tracked")
+    for file in (old, again) * (CASES[case].model is None):  # an export imports no factory
+        assert predict_file(file, new) == answers["labels"][f"finished/{case}/peer-0"]
+    assert before == [files_in(state) for state in states]
+
+
+def test_a_table_that_the_release_refused_is_read_in_the_files_order(answers, tmp_path):
+    pd.read_csv("frame-new.csv").to_csv(tmp_path / "new.csv", sep=";", decimal=",", index=False)
+    state = "finished/frame/peer-0"
+    assert predict_file(Path(state), tmp_path / "new.csv") == answers["labels"][state]
+    with pytest.raises(UserError, match="columns of features, the model takes 4"):
+        predict_file(Path("finished/table/peer-0"), Path("frame-new.csv"))
+
+
+def test_remembered_peers_are_read():
+    files = list(Path().rglob(PEERS))
+    assert files
+    for file in files:
+        with StateDirectory(file.parent) as state:
+            assert state.remembered()
+
+
+@pytest.mark.parametrize(
+    ("case", "stage"),
+    [*((case, "interrupted") for case in CASES), ("table", "finished"), ("cfl", "finished")],
+)
+async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp_path):
+    plan, folder = plan_of(case), copy_of(stage, case, tmp_path)
+    states, before = sorted(folder.glob("peer-*")), files_in(folder)
+    reached = [load_model(state).checkpoint.t for state in states]
+    assert all((t == plan.rounds) == (stage == "finished") for t in reached)
+    ran = set()
+
+    await federate(case, folder, lambda _, row: ran.add((row.index, row.t)))
+
+    assert ran == {(i, t + 1) for i in range(plan.n) for t in range(reached[i], plan.rounds)}
+    assert_originals_kept(folder, before)
+    for index, state in enumerate(states):
+        old, model = Path("finished", case, state.name), f"models/peer-{index:03}.safetensors"
+        assert_same_weights(state / model, old / model, more="num_batches_tracked")
+        assert predict_file(state, Path(CASES[case].new)) == answers["labels"][old.as_posix()]
+        losses = [{row.t: row.loss for row in read_metrics(run)} for run in (state, old)]
+        assert losses[0] == pytest.approx(losses[1], abs=1e-3)  # the test rows are the same
+
+
+@pytest.mark.parametrize("lost", [MODEL_CARD, CARD_COPY])
+async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, answers, tmp_path):
+    folder = copy_of("interrupted", "table", tmp_path)
+    (folder / "peer-1" / MODEL_CARD).unlink()
+    await federate("table", folder)
+    (folder / "peer-0" / lost).unlink()
+    await federate("table", folder)
+    for name in ("peer-0", "peer-1"):
+        assert predict_file(folder / name, NEW) == answers["labels"][f"finished/table/{name}"]
+
+
+async def test_other_data_are_refused_and_change_no_prediction(answers, tmp_path):
+    state = copy_of("finished", "table", tmp_path) / "peer-0"
+    other = tmp_path / "other.csv"
+    other.write_text(
+        pd.read_csv("table-0.csv", na_filter=False).replace("Worn", "bent").to_csv(index=False)
+    )
+    settings = settings_of("table", state.parent, 0, "127.0.0.1:9")
+    settings = settings.model_copy(update={"bootstrap": [], "data": f"csv:{other}#label=State"})
+    with pytest.raises(StateError, match="the data now have the classes NA, bent, ok"):
+        await Peer(settings, plan=plan_of("table")).run()
+    assert predict_file(state, NEW) == answers["labels"]["finished/table/peer-0"]
+
+
+def test_a_newcomer_reads_its_table_as_the_members_do():
+    _, card = prepare(plan_of("table"), 0, data="table-0.csv#label=State&version=1")
+    assert card == load_model("finished/table/peer-0").card
+    for options, cause in (("version=2", "no version=2"), ("version=1&omit=pH", "option 'omit'")):
+        with pytest.raises(UserError, match=cause):
+            prepare(plan_of("table"), 0, data=f"table-0.csv#label=State&{options}")
+
+
+async def test_another_plan_is_still_refused_and_leaves_no_copy(tmp_path):
+    state = copy_of("interrupted", "cfl", tmp_path) / "bootstrap"
+    other = plan_of("cfl").model_copy(update={"seed": 1})
+    with pytest.raises(StateError, match="another plan"):
+        await BootstrapNode(other, listen="127.0.0.1:0", state=state).__aenter__()
+    assert not (state / ORIGINAL).exists()
+
+
+def _start_peer(path):
+    with StateDirectory(path) as state:
+        state.identity()
+        state.keep_card(state.card())
+        state.save(state.newest())
+
+
+def _start_coordinator(path):
+    async def start():
+        async with BootstrapNode(plan_of("cfl"), listen="127.0.0.1:0", state=path) as node:
+            assert node._coordinator.method.version == 3
+
+    asyncio.run(start())
+
+
+@pytest.mark.parametrize(
+    ("node", "start"), [("peer-0", _start_peer), ("bootstrap", _start_coordinator)]
+)
+@pytest.mark.system
+def test_kill_9_at_any_step_of_an_upgrade_loses_nothing(node, start, tmp_path):
+    source, state = Path("interrupted/cfl", node), tmp_path / node
+    start(copied(source, state))  # the children then have nothing left to import
+    before = files_in(source)
+    for operation in count():
+        copied(source, state)
+        was_killed = killed(operation, state, lambda: start(state))
+        now, kept = files_in(state), files_in(state / ORIGINAL)
+        assert kept == before or (not kept and now.items() >= before.items())
+        start(state)
+        assert files_in(state / ORIGINAL) == before
+        if node != "bootstrap":
+            ours, theirs = load_model(state), load_model(source)
+            assert ours.card == theirs.card
+            np.testing.assert_array_equal(ours.checkpoint.model, theirs.checkpoint.model)
+        if not was_killed:
+            break
+    assert operation > 2 * len(before)
+
+
+def test_the_tree_of_a_coordinator_is_drawn(tmp_path):
+    arguments = ["tree", "finished/cfl/bootstrap", "--out", str(tmp_path / "tree.svg")]
+    assert CliRunner().invoke(bootstrap_app, arguments, catch_exceptions=False).exit_code == 0
+    assert "<svg" in (tmp_path / "tree.svg").read_text(encoding="utf-8")
+
+
+def test_a_run_is_reported(tmp_path):
+    run = shutil.copytree("run", tmp_path / "run")
+    (run / "rounds.csv").unlink()
+    simulate("report", str(run))
+    assert "panm-grad" in (run / "report.html").read_text(encoding="utf-8")
+    assert_same_table(run / "rounds.csv", Path("run/rounds.csv"))
+
+
+def assert_goes_on(out, whole, go_on):
+    """The half-done study in `out` keeps its runs, and ends as the study `whole` did."""
+    kept = {file: file.read_bytes() for file in out.glob("cells/*/*")}
+    go_on(str(out), "0,1")
+    assert kept == {file: file.read_bytes() for file in kept} != {}
+    assert len(list(out.glob("cells/*/summary.json"))) == len(list(whole.glob("cells/*/summ*")))
+    ours, theirs = (read_collection(folder).groups for folder in (out, whole))
+    assert [(g.name, g.labels, len(g.runs)) for g in ours] == [(g.name, {}, 2) for g in theirs]
+    accuracies = [[group.line.accuracy_mean for group in groups] for groups in (ours, theirs)]
+    assert accuracies[0] == pytest.approx(accuracies[1])
+
+
+@pytest.mark.system
+def test_a_comparison_goes_on_with_the_same_inputs(tmp_path):
+    out = shutil.copytree("half-comparison", tmp_path / "comparison")
+    assert_goes_on(out, Path("comparison"), compare)
+    assert_same_table(out / "comparison.csv", Path("comparison/comparison.csv"))
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("release", ["f270cb2", "5db6c07-sweep"])
+def test_a_sweep_goes_on(release, tmp_path):
+    unpack(release, tmp_path)
+    assert_goes_on(tmp_path / "half-sweep", tmp_path / "sweep", sweep)
+
+
+def test_runs_that_the_second_release_repeated_count_once(tmp_path):
+    out = shutil.copytree("comparison", tmp_path / "comparison")
+    for cell in list(out.glob("cells/*")):
+        plan = Plan.load(cell / "plan.toml")
+        name = cell.name.replace(former_digests(plan)[0][:12], plan.digest[:12])
+        shutil.copytree(cell, cell.with_name(name))
+    groups = read_collection(out).groups
+    assert [(group.labels, len(group.runs)) for group in groups] == [({}, 2)] * 3
+    assert all(run.plan.digest[:12] in run.folder.name for g in groups for run in g.runs)

@@ -1,0 +1,157 @@
+"""Peers of this release beside peers of earlier ones, which run from the repository's history."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import msgpack
+import numpy as np
+import pytest
+import zmq
+import zmq.asyncio
+
+from panmesh import Peer, PeerSettings, Plan
+from peer.errors import UserError, VersionError
+from peer.network import versions
+from peer.network.messages import PROTOCOL
+from peer.network.versions import PATIENCE, VersionWatch
+from peer.storage.run_directory import read_topology
+from simulations.running.launcher import free_port
+
+ROOT = Path(__file__).parents[2]
+PLAN = 'n = 2\nrounds = 4\ndata = "own"\nmatching = {l = 1, k = 1}\ntraining.batch = 10\n'
+
+
+async def has_given_up(watch):
+    task = asyncio.create_task(watch.run())
+    await asyncio.sleep(0)
+    task.cancel()
+    return isinstance((await asyncio.gather(task, return_exceptions=True))[0], UserError)
+
+
+@pytest.mark.parametrize(
+    ("error", "dialled", "understood", "seconds", "exits"),
+    [
+        (VersionError("", 1), True, False, PATIENCE, True),
+        (VersionError("", 1, "ours"), False, False, PATIENCE, True),
+        (VersionError("", 1), True, False, PATIENCE - 0.1, False),
+        (VersionError("", 1), True, True, 100, False),
+        (VersionError("", 1, "another"), False, False, 100, False),
+        (VersionError("", 1, {"no": "digest"}), False, False, 100, False),
+        (VersionError(""), True, False, 100, False),
+    ],
+)
+async def test_only_a_peer_that_understands_nobody_of_its_federation_exits(
+    error, dialled, understood, seconds, exits
+):
+    watch = VersionWatch()
+    watch.plans = ("ours",)
+    watch.note(error, "a peer", 0, dialled=dialled)
+    if understood:
+        watch.understood()
+    watch.note(error, "a peer", seconds, dialled=dialled)
+    assert await has_given_up(watch) is exits
+
+
+@pytest.mark.parametrize("setting", ["bootstrap", "peer"])
+@pytest.mark.parametrize(("version", "where"), [(1, "there"), (PROTOCOL + 1, "on this machine")])
+async def test_a_peer_says_which_side_to_upgrade(setting, version, where, tmp_path, monkeypatch):
+    monkeypatch.setattr(versions, "PATIENCE", 0.1)
+    with zmq.asyncio.Context() as context, context.socket(zmq.ROUTER) as router:
+        router.linger = 0
+        address = f"127.0.0.1:{router.bind_to_random_port('tcp://127.0.0.1')}"
+
+        async def refuse():
+            while True:
+                sender, _ = await router.recv_multipart()
+                await router.send_multipart([sender, msgpack.packb({"v": version})])
+
+        refusing = asyncio.create_task(refuse())
+        settings = PeerSettings(state=tmp_path, index=0, **{setting: [address]})
+        with pytest.raises(UserError, match=f"{address} speaks protocol version {version}") as end:
+            await Peer(settings, plan=Plan(n=2) if setting == "peer" else None).run()
+        refusing.cancel()
+    assert end.value.hint.startswith(f"upgrade panmesh {where}")
+
+
+@pytest.fixture(scope="module")
+def code_of(tmp_path_factory):
+    """Return the folder with the code of a commit; None stands for this checkout."""
+    folder = tmp_path_factory.mktemp("releases")
+
+    def code(commit):
+        if commit is not None and not (folder / commit).exists():
+            packed = subprocess.run(
+                ["git", "archive", f"--prefix={commit}/", commit, "peer", "bootstrap"],
+                cwd=ROOT, capture_output=True, check=False,
+            )  # fmt: skip
+            if packed.returncode and not os.environ.get("CI"):
+                pytest.skip(f"the history of this checkout lacks {commit}")
+            subprocess.run(["tar", "x"], cwd=folder, input=packed.stdout, check=True)
+        return ROOT if commit is None else folder / commit
+
+    return code
+
+
+@pytest.fixture
+def start(code_of, tmp_path):
+    """Return what starts `python -m` with a commit's code, beside a plan and two tables."""
+    (tmp_path / "plan.toml").write_text(PLAN)
+    for index, x in enumerate(np.random.default_rng(0).normal(size=(2, 60, 3)).round(3)):
+        rows = [f"{a},{b},{c},{'worn' if a > b else 'ok'}" for a, b, c in x]
+        (tmp_path / f"{index}.csv").write_text("\n".join(["z,m,a,y", *rows]))
+
+    @contextmanager
+    def running(commit, command):
+        with subprocess.Popen(
+            [sys.executable, "-m", *command.split()],
+            cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(code_of(commit))},
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+        ) as process:  # fmt: skip
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    with ExitStack() as stack:
+        yield lambda commit, command: stack.enter_context(running(commit, command))
+
+
+def peer(index, flags):
+    return f"peer --index {index} --state s{index} --data csv:{index}.csv#label=y {flags}"
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("node", "method"), [("5db6c07", "panm-grad"), (None, "panm-grad"), (None, "fedavg")]
+)
+def test_a_peer_of_5db6c07_and_a_new_one_finish_an_old_plan(node, method, start, tmp_path):
+    (tmp_path / "plan.toml").write_text(f'{PLAN}method = "{method}"\n')
+    address = f"127.0.0.1:{free_port()}"
+    start(node, f"bootstrap --plan plan.toml --listen {address} --state node")
+    peers = [start(c, peer(i, f"--bootstrap {address}")) for i, c in enumerate(["5db6c07", None])]
+    for process in peers:
+        output, _ = process.communicate()
+        assert process.returncode == 0, output
+    for index in range(2):
+        rows = read_topology(tmp_path / f"s{index}")
+        assert [(row.t, row.neighbours) for row in rows] == [(t, [1 - index]) for t in range(1, 5)]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("dials", ["the new peer", "the old peer"])
+def test_a_peer_among_those_of_f270cb2_says_what_to_upgrade_and_exits(dials, start):
+    first = f"127.0.0.1:{free_port()}"
+    flags = [f"--plan plan.toml --listen {first}", f"--plan plan.toml --peer {first}"]
+    old, new = flags if dials == "the new peer" else flags[::-1]
+    start("f270cb2", peer(0, old))
+    process = start(None, peer(1, new))
+    output, _ = process.communicate()
+    assert process.returncode == 2
+    assert f"speaks protocol version 1, and this panmesh version {PROTOCOL}" in output
+    assert "hint: upgrade panmesh there" in output
