@@ -14,6 +14,7 @@ command that needs no torch does not load it.
 from __future__ import annotations
 
 from importlib import import_module
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from peer.platforms import refuse_windows
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
     from peer.runtime.runner import run
     from peer.runtime.settings import PeerSettings
     from peer.storage.export import export_model, load_model
+
+__path__.append(str(Path(__file__).parent / "compat" / "modules"))
 
 _HOMES = {
     "Peer": "peer.runtime.node",

@@ -15,6 +15,7 @@ import typer
 from peer.cli import table_options as table
 from peer.cli.display import PeerView, RoundLog
 from peer.cli.process import VERSION_HELP, Commands, end_on_signal, harmless, run_command
+from peer.compat.entry_points import make_callable
 from peer.errors import UserError
 from peer.files.environment import CONFIG
 from peer.files.spreadsheet import csv_text
@@ -677,3 +678,6 @@ def _state_of(context: typer.Context, state: Path | None) -> Path:
     if state is not None:
         flags = flags | {"state": state}
     return PeerSettings.gather(config=config, **flags).state
+
+
+make_callable(__name__)

@@ -3,3 +3,14 @@
 `rules` is called by the live peer and by everything simulated. May import learning, matching,
 aggregation, network, storage and files.
 """
+
+from typing import Any
+
+
+def __getattr__(name: str) -> Any:
+    """Return `Result`, which release f270cb2 had here, without importing it for every module."""
+    if name != "Result":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    from peer.rounds.gossip import Result
+
+    return Result

@@ -1,1 +1,7 @@
 """The `simulate` command, a file for each group of commands."""
+
+from functools import partial
+
+from peer.compat.entry_points import attribute
+
+__getattr__ = partial(attribute, __name__)

@@ -7,7 +7,9 @@ import sys
 from importlib import import_module
 
 from peer.cli.process import end_by_exception, run_command
+from peer.compat.entry_points import make_callable
 from peer.errors import FederationError
+from peer.files.environment import DATASETS, datasets_folder
 from peer.runtime.settings import without_settings
 from simulations.cli.options import app
 
@@ -25,6 +27,8 @@ def main() -> None:
 
 
 def _run() -> None:
+    if folder := datasets_folder(os.environ):
+        os.environ[DATASETS] = folder
     # What is set for a peer of this machine's own must not change what a run's peers do.
     for name in os.environ.keys() - without_settings(os.environ).keys():
         del os.environ[name]
@@ -43,3 +47,6 @@ def _with_address(arguments: list[str]) -> list[str]:
     if after < len(arguments) and not arguments[after].startswith("-"):
         return arguments
     return [*arguments[:after], "auto", *arguments[after:]]
+
+
+make_callable(__name__)

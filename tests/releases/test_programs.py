@@ -1,0 +1,110 @@
+"""Programs written against a release keep working."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from importlib.metadata import EntryPoint
+from pathlib import Path
+
+import pytest
+
+from panmesh import Peer, PeerSettings, Plan
+from peer.files.environment import datasets_folder
+from peer.learning.learner import Scores
+from tests.releases.surface import surface
+
+RECORDED = sorted(Path(__file__).with_name("surfaces").glob("*.txt"))
+
+
+def required(facts):
+    """Return the parameters without a default, by function."""
+    split = (fact.split() for fact in facts if fact.startswith("requires "))
+    return {name: set(parameters) for _, name, *parameters in split}
+
+
+def broken(recorded, facts):
+    """Return the recorded facts that no longer hold, and the parameters that are newly required."""
+    gone = {fact for fact in recorded - facts if not fact.startswith("requires ")}
+    now = required(facts)
+    return gone | {
+        f"{name} requires {parameter}"
+        for name, before in required(recorded).items()
+        for parameter in now.get(name, set()) - before
+    }
+
+
+@pytest.fixture(scope="module")
+def facts():
+    return surface()
+
+
+@pytest.mark.parametrize("file", RECORDED, ids=lambda file: file.stem)
+def test_names_signatures_flags_keys_and_variables_stay(file, facts):
+    recorded = set(file.read_text(encoding="utf-8").splitlines())
+    assert {fact.split()[0] for fact in recorded} >= {
+        "name",
+        "parameter",
+        "flag",
+        "key",
+        "variable",
+    }
+    assert broken(recorded, facts) == set()
+
+
+def test_the_comparison_finds_what_breaks_a_program():
+    recorded = {"flag peer --state", "requires run plan"}
+    assert broken(recorded, {"flag peer --state", "flag peer --new", "requires run"}) == set()
+    assert broken(recorded, {"requires run plan n"}) == {"flag peer --state", "run requires n"}
+
+
+@pytest.mark.parametrize("package", ["peer", "simulations"])
+def test_the_first_entry_points_run_their_commands(package):
+    script = f"import sys; from {package}.cli import main; sys.exit(main())"
+    ended = subprocess.run(
+        [sys.executable, "-c", script, "--version"], capture_output=True, text=True, check=True
+    )
+    assert ended.stdout.startswith("panmesh ")
+    assert callable(EntryPoint("command", f"{package}.cli:main", "console_scripts").load())
+
+
+async def test_a_peer_takes_surroundings_and_tells_its_vitals(tmp_path):
+    from peer.surroundings import Surroundings
+    from peer.vitals import Vitals
+
+    forged = []
+
+    def forge(t, before, model):
+        forged.append(t)
+        return model
+
+    peer = Peer(
+        PeerSettings(index=0, state=tmp_path),
+        plan=Plan(n=2, rounds=2, method="random", network={"linger": 0}),
+        surroundings=Surroundings(reach=frozenset(), quorum=1, forge=forge),
+        traces=False,
+    )
+    assert peer.vitals() is None
+    await peer.run()
+    assert forged == [1, 2]
+    assert isinstance(peer.vitals(), Vitals)
+    assert peer.vitals().status.finished == 2
+
+
+def test_scores_unpack_into_three_fields():
+    assert tuple(Scores(0.5, 1.0)) == (0.5, 1.0, ())
+
+
+def test_panmesh_data_names_the_folder_of_data_sets_if_it_is_one(tmp_path, monkeypatch):
+    assert datasets_folder({"PANMESH_DATA": "csv:mine.csv#label=y"}) is None
+    assert datasets_folder({"PANMESH_DATA": str(tmp_path), "PANMESH_DATASETS": "sets"}) == "sets"
+    monkeypatch.setenv("PANMESH_DATA", str(tmp_path))
+    monkeypatch.delenv("PANMESH_DATASETS", raising=False)
+    (tmp_path / "cifar10").mkdir()
+    for name in (*(f"data_batch_{number}" for number in range(1, 6)), "test_batch"):
+        (tmp_path / "cifar10" / f"{name}.bin").touch()
+    listed = subprocess.run(
+        [sys.executable, "-m", "simulations", "data", "list"],
+        capture_output=True, text=True, check=True,
+    )  # fmt: skip
+    assert tmp_path.name in "".join(listed.stdout.replace("│", "").split())
