@@ -28,12 +28,16 @@ spec:
         app.kubernetes.io/component: bootstrap
     spec:
       automountServiceAccountToken: false
+      # Services would add variables PANMESH_*, which panmesh takes for mistyped settings.
+      enableServiceLinks: false
       terminationGracePeriodSeconds: 15
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        # The default opens every file to the group at each mount, secret keys too.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       initContainers:

@@ -33,12 +33,16 @@ spec:
         app.kubernetes.io/component: peer
     spec:
       automountServiceAccountToken: false
+      # Services would add variables PANMESH_*, which panmesh takes for mistyped settings.
+      enableServiceLinks: false
       terminationGracePeriodSeconds: 15
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        # The default opens every file to the group at each mount, secret keys too.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
       topologySpreadConstraints:

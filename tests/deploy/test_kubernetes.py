@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any
 
@@ -115,6 +114,13 @@ def test_containers_may_do_no_more_than_they_must() -> None:
                 assert each["resources"]["limits"]["memory"]
 
 
+@pytest.mark.parametrize("name", ["panmesh-bootstrap", "panmesh-peer"])
+def test_the_kubelet_adds_no_settings_and_opens_no_keys(name: str) -> None:
+    pod = named(read(BASE), "StatefulSet", name)["spec"]["template"]["spec"]
+    assert pod["enableServiceLinks"] is False
+    assert pod["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
+
+
 @pytest.mark.system
 def test_a_federation_runs_with_the_arguments_and_probes_of_the_manifests(tmp_path: Path) -> None:
     """Two peers of real processes; a finished one stays, and its probes still succeed."""
@@ -156,11 +162,10 @@ def test_a_federation_runs_with_the_arguments_and_probes_of_the_manifests(tmp_pa
                     break
             else:
                 pytest.fail("a peer ended without a word")
-        time.sleep(0.5)
-        assert all(process.poll() is None for process in processes)
         assert healthy("bootstrap", "livenessProbe", "boot")
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             assert healthy("peer", probe, "p0")
+        assert all(process.poll() is None for process in processes)
     finally:
         for process in processes:
             process.terminate()
