@@ -12,7 +12,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from peer.errors import UserError
+from peer.errors import UserError, pip_install
 from peer.files.environment import datasets_folder
 from peer.files.user_files import user_path
 from peer.learning.datasets.cache import cache_folder
@@ -34,7 +34,7 @@ def read_digits(request: Request) -> Samples:
         raise UserError("digits takes no folder: it comes with scikit-learn")
     package = importlib.util.find_spec("sklearn")
     if package is None or not package.submodule_search_locations:
-        raise UserError("digits needs scikit-learn", "pip install scikit-learn")
+        raise UserError("digits needs scikit-learn", pip_install("scikit-learn"))
     path = Path(package.submodule_search_locations[0], "datasets", "data", "digits.csv.gz")
     try:
         table = np.loadtxt(io.BytesIO(gzip.decompress(path.read_bytes())), np.uint8, delimiter=",")
