@@ -6,12 +6,12 @@ import asyncio
 import hmac
 import logging
 import secrets
+import socket
 from collections.abc import Awaitable, Callable, MutableMapping, Sequence
 from contextlib import nullcontext
-from http.cookies import SimpleCookie
 from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs, quote, unquote, urlsplit
 
 from peer.errors import UserError, install
 from peer.network.address import is_loopback, parse_address
@@ -74,22 +74,29 @@ async def serve(logs: Sequence[FederationLog], address: str, token: str | None =
     server = uvicorn.Server(config)
     # Signals are the owner's affair.
     server.capture_signals = nullcontext  # type: ignore[method-assign, assignment]
-    running = asyncio.create_task(server.serve(), name="web")
+    # Bound here: uvicorn would answer a taken port by SystemExit, which ends the event loop.
+    try:
+        listener = socket.create_server((target.host, target.port))
+    except OSError as error:
+        why = (error.strerror or str(error)).partition(" (")[0]
+        raise UserError(
+            f"cannot serve the page at {address}: {why}",
+            "give an address of this machine and a free port, or end what listens there",
+        ) from None
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    running = asyncio.create_task(server.serve([listener]), name="web")
     try:
         while not (server.started or running.done()):  # noqa: ASYNC110 - uvicorn has no event
             await asyncio.sleep(0.05)
         if not running.done():
-            port = server.servers[0].sockets[0].getsockname()[1]
-            query = "" if token is None else f"?token={token}"
+            port = listener.getsockname()[1]
+            query = "" if token is None else f"?token={quote(token)}"
             log.info("the page is at http://%s:%d/%s", target.host, port, query)
         await running
-    except SystemExit:
-        raise UserError(
-            f"cannot serve the page at {address}", "another port, or end what listens there"
-        ) from None
     finally:
         server.should_exit = server.force_exit = True
         await asyncio.gather(running, return_exceptions=True)
+        listener.close()
 
 
 class Guard:
@@ -124,9 +131,10 @@ class Guard:
 
     def _knows(self, scope: Scope, headers: MutableMapping[str, str]) -> bool:
         assert self._token is not None
-        cookie = SimpleCookie(headers.get("cookie", "")).get(COOKIE)
+        # Not by http.cookies: it drops all cookies if another program's holds JSON or a space.
+        cookies = (part.strip().partition("=") for part in headers.get("cookie", "").split(";"))
         asked = parse_qs(scope["query_string"].decode("latin-1")).get("token", [""])[0]
-        given = [asked, "" if cookie is None else cookie.value]
+        given = [asked, *(unquote(value) for name, _, value in cookies if name == COOKIE)]
         return any(hmac.compare_digest(one.encode(), self._token.encode()) for one in given)
 
     def _marked(self, scope: Scope, send: Send) -> Send:
@@ -141,7 +149,8 @@ class Guard:
                     (b"referrer-policy", b"no-referrer"),
                 ]
                 if set_cookie:
-                    cookie = f"{COOKIE}={self._token}; HttpOnly; SameSite=Strict; Path=/"
+                    value = quote(self._token or "")
+                    cookie = f"{COOKIE}={value}; HttpOnly; SameSite=Strict; Path=/"
                     extra.append((b"set-cookie", cookie.encode()))
                 message = {**message, "headers": [*message.get("headers", []), *extra]}
             await send(message)
