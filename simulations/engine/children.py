@@ -27,7 +27,7 @@ def environment() -> dict[str, str]:
 
 def search_path() -> list[str]:
     """Return `sys.path` with panmesh's folder before every folder that would hide panmesh."""
-    folders = dict.fromkeys(str(Path(folder).absolute()) for folder in (*sys.path, ROOT))
+    folders = dict.fromkeys(str(Path(folder).absolute()) for folder in (*sys.path, str(ROOT)))
     return sorted(folders, key=hides_panmesh)
 
 
