@@ -35,6 +35,7 @@ def to(monkeypatch: pytest.MonkeyPatch, file: TextIO) -> Callable[[], None]:
     return lambda: print("a line", file=file)
 
 
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="macOS has no /dev/full")
 def test_a_full_output_is_one_line(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -462,8 +462,9 @@ def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
         from simulations.engine.pool import Engine
         plan = Plan(n=4, model="mlp", data="digits")
         engine = Engine(plan, workers=2)
+        engine.train(1)
         print("ready", flush=True)
-        t = 0
+        t = 1
         while True:
             t += 1
             engine.train(t)
@@ -477,7 +478,6 @@ def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
     assert process.stdout.readline() == "ready\n"
     workers = psutil.Process(process.pid).children()
     assert len(workers) == 2
-    time.sleep(0.2)
     os.killpg(process.pid, signal.SIGINT)
     _, errors = process.communicate(timeout=60)
     assert errors.count("KeyboardInterrupt") == 1

@@ -105,8 +105,8 @@ def test_what_a_killed_run_left_is_removed_by_the_next() -> None:
     program = (
         "from simulations.scenarios.real.namespaces import Namespaces; import subprocess, time\n"
         "with Namespaces(2) as made:\n"
-        " command = made.command(0, ['sleep', '600'])\n"
-        " print(subprocess.Popen(command, stdout=subprocess.DEVNULL).pid, flush=True)\n"
+        # It tells its id once it is inside the namespace.
+        " subprocess.Popen(made.command(0, ['sh', '-c', 'echo $$; exec sleep 600 >&-']))\n"
         " time.sleep(600)"
     )
     killed = subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True)
