@@ -213,15 +213,17 @@ async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
     if settings.quiet:
         for chatty in ("peer.network.swarm.members", "peer.network.transport"):
             logging.getLogger(chatty).setLevel(logging.WARNING)
-    if settings.log == "json" or settings.replicas > 1 or not sys.stdout.isatty():
-        tell = _log_round if settings.log == "json" else RoundLog().update
-        on_round = _last(tell) if settings.quiet else tell
-        results = await host(settings, on_round=tracked(on_round))
-    else:
-        with PeerView() as view:
-            results = await host(settings, on_round=tracked(view.update))
-    await asyncio.to_thread(trackers.close)
-    check_trained(results)
+    try:
+        if settings.log == "json" or settings.replicas > 1 or not sys.stdout.isatty():
+            tell = _log_round if settings.log == "json" else RoundLog().update
+            on_round = _last(tell) if settings.quiet else tell
+            results = await host(settings, on_round=tracked(on_round))
+        else:
+            with PeerView() as view:
+                results = await host(settings, on_round=tracked(view.update))
+        check_trained(results)
+    finally:
+        await asyncio.to_thread(trackers.close, sys.exception())
     if settings.stay:
         logger.info("finished; waits for SIGTERM")
         await asyncio.Event().wait()

@@ -24,7 +24,7 @@ def track_run(run: Path, targets: list[Target]) -> int:
     """
     plan, rows = read_plan(run), read_metrics(run)
     with FederationTrackers(targets, run.name, plan, wait=True) as trackers:
-        for row in rows:
+        for row in sorted(rows, key=lambda row: row.t):
             trackers.add(row)
     return trackers.failures
 

@@ -2,27 +2,39 @@
 
 from __future__ import annotations
 
+import os
 import re
+import threading
+import time
 from collections.abc import Mapping
+from contextlib import suppress
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
-from peer.errors import UserError, install
+from peer.errors import UserError, install, pip_install
+from peer.network.address import without_password
 from peer.plan import Plan
 
 Figures = Mapping[str, float]
+Outcome = Literal["FINISHED", "KILLED", "FAILED"]
+"""How a run has ended, in MLflow's words."""
 
 
 class Sink(Protocol):
     """One run in a tracker."""
 
     def log(self, step: int, figures: Figures) -> None:
-        """Take figures of a round."""
+        """Take figures of a round; they may wait for `flush`."""
         ...
 
-    def close(self) -> None:
-        """Write what is left, and end the run."""
+    def flush(self) -> None:
+        """Write the figures that wait."""
+        ...
+
+    def close(self, outcome: Outcome = "FINISHED") -> None:
+        """End the run."""
         ...
 
 
@@ -32,10 +44,15 @@ class Target(NamedTuple):
     kind: str
     place: str
 
+    def __str__(self) -> str:
+        """Return KIND:PLACE for display, without a password."""
+        return f"{self.kind}:{without_password(self.place)}"
+
     @classmethod
     def parse(cls, text: str) -> Target:
         """Return what KIND:PLACE names. Raises UserError when it is unknown, or not installed."""
         kind, _, place = text.partition(":")
+        text = without_password(text)
         if kind not in _SINKS or not place:
             raise UserError(
                 f"--track {text} names no tracker",
@@ -51,10 +68,22 @@ class Target(NamedTuple):
                 "write mlflow:http://HOST:5000 or mlflow:sqlite:///FILE",
             )
         if place.startswith("sqlite:") and find_spec("sqlalchemy") is None:
-            raise UserError(f"--track {text}: a file needs all of MLflow", "pip install mlflow")
+            raise UserError(f"--track {text}: a file needs all of MLflow", pip_install("mlflow"))
         if kind == "wandb" and not re.fullmatch(r"[A-Za-z0-9._/-]{1,128}", place):
             raise UserError(f"--track {text} names no project", "write wandb:PROJECT")
         return cls(kind, place)
+
+    def load(self) -> None:
+        """Import the tracker's library, before training; `open` reports a failure.
+
+        An import beside the training would break it: scikit-learn and SciPy look into
+        `sys.modules`, and would find polars or torch half imported.
+        """
+        if self.kind == "mlflow":
+            # Else MLflow reports its use to its makers. It reads the variable at its import.
+            os.environ.setdefault("MLFLOW_DISABLE_TELEMETRY", "true")
+        with suppress(Exception):
+            import_module("torch.utils.tensorboard" if self.kind == "tensorboard" else self.kind)
 
     def open(self, run: str, plan: Plan, group: str, key: str | None) -> Sink:
         """Begin a run of that name in a group, with the plan as parameters; go on with the one of
@@ -91,30 +120,50 @@ class _TensorBoard:
         group: str,  # noqa: ARG002
         key: str | None,  # noqa: ARG002
     ) -> None:
-        from torch.utils.tensorboard import SummaryWriter
-
-        self._writer = SummaryWriter(str(Path(place) / run))
-        self._writer.add_text("plan", f"```toml\n{plan.to_toml()}\n```")
+        self._folder, self._plan = Path(place) / run, plan
+        self._writer: Any = None
 
     def log(self, step: int, figures: Figures) -> None:
+        if self._writer is None:
+            from torch.utils.tensorboard import SummaryWriter
+
+            # TensorBoard reads a folder as one run: hide what earlier files have from this step on.
+            self._writer = SummaryWriter(str(self._folder), purge_step=step)
+            self._writer.add_text("plan", f"```toml\n{self._plan.to_toml()}\n```")
         for name, value in figures.items():
             self._writer.add_scalar(name, value, step)
-        self._writer.flush()
 
-    def close(self) -> None:
-        self._writer.close()
+    def flush(self) -> None:
+        if self._writer is not None:
+            self._writer.flush()
+
+    def close(self, outcome: Outcome = "FINISHED") -> None:  # noqa: ARG002
+        if self._writer is not None:
+            self._writer.close()
+
+
+def _mlflow_name(name: str) -> str:
+    """Return a name that MLflow takes: it refuses a whole batch for one other name."""
+    parts = re.sub(r"[^\w./: -]|^\.(?=\.)", "_", name[:240]).split("/")
+    return "/".join(part if part.strip(".") else "_" for part in parts)
 
 
 class _Mlflow:
     """A run of the experiment GROUP at a tracking server or store."""
 
+    _BATCH = 1000
+    """Metrics that MLflow takes in one request."""
+    _opening = threading.Lock()
+    """One thread at a time sets up the tables of a new store."""
+
     def __init__(self, place: str, run: str, plan: Plan, group: str, key: str | None) -> None:
         from mlflow.entities import Param
         from mlflow.tracking import MlflowClient
 
-        self._client = MlflowClient(tracking_uri=place)
-        experiment = self._client.get_experiment_by_name(group)
-        number = experiment.experiment_id if experiment else self._client.create_experiment(group)
+        with self._opening:
+            self._client = MlflowClient(tracking_uri=place)
+            number = self._experiment(group)
+        self._waiting: list[Any] = []
         query = f"tags.panmesh = '{key}'"
         before = key and self._client.search_runs([number], query, max_results=1)
         if before:
@@ -123,21 +172,45 @@ class _Mlflow:
             return
         tags = {"panmesh": key or run}
         self._run = self._client.create_run(number, tags=tags, run_name=run).info.run_id
-        own = [Param(key, str(value)[:500]) for key, value in parameters(plan).items()]
-        self._client.log_batch(self._run, params=own[:100])
+        named = {_mlflow_name(name): str(value) for name, value in parameters(plan).items()}
+        own = [Param(name, value[:500]) for name, value in named.items()]
+        self._client.log_batch(self._run, params=own)
+
+    def _experiment(self, name: str) -> str:
+        """Return the id of an experiment, made if need be. Raises UserError if it is deleted."""
+        from mlflow.exceptions import MlflowException
+
+        found = self._client.get_experiment_by_name(name)
+        if found is None:
+            try:
+                return str(self._client.create_experiment(name))
+            except MlflowException:
+                # Peers end round 1 together: another may have made it meanwhile.
+                if (found := self._client.get_experiment_by_name(name)) is None:
+                    raise
+        if found.lifecycle_stage == "deleted":
+            raise UserError(
+                f"the experiment {name} is deleted: give the plan another name, or restore it "
+                f"(mlflow experiments restore --experiment-id {found.experiment_id})"
+            )
+        return str(found.experiment_id)
 
     def log(self, step: int, figures: Figures) -> None:
-        import time
-
         from mlflow.entities import Metric
 
         now = int(1000 * time.time())
-        metrics = [Metric(name, value, now, step) for name, value in figures.items()]
-        for start in range(0, len(metrics), 500):
-            self._client.log_batch(self._run, metrics=metrics[start : start + 500])
+        for name, value in figures.items():
+            self._waiting.append(Metric(_mlflow_name(name), value, now, step))
+            if len(self._waiting) == self._BATCH:
+                self.flush()
 
-    def close(self) -> None:
-        self._client.set_terminated(self._run)
+    def flush(self) -> None:
+        metrics, self._waiting = self._waiting, []
+        if metrics:
+            self._client.log_batch(self._run, metrics=metrics)
+
+    def close(self, outcome: Outcome = "FINISHED") -> None:
+        self._client.set_terminated(self._run, outcome)
 
 
 class _Wandb:
@@ -157,12 +230,20 @@ class _Wandb:
             reinit="create_new",
             config=parameters(plan),
         )
+        self._run.define_metric("*", step_metric="round")
+        self._next = self._run.step
 
     def log(self, step: int, figures: Figures) -> None:
-        self._run.log(dict(figures), step=step)
+        # wandb drops a step below its last one, and a peer that starts again repeats rounds.
+        own = max(step, self._next)
+        self._next = own + 1
+        self._run.log({**figures, "round": step}, step=own, commit=True)
 
-    def close(self) -> None:
-        self._run.finish()
+    def flush(self) -> None:
+        """Leave it to wandb, which sends in the background."""
+
+    def close(self, outcome: Outcome = "FINISHED") -> None:
+        self._run.finish(exit_code=int(outcome != "FINISHED"))
 
 
 _SINKS: dict[str, type[_TensorBoard] | type[_Mlflow] | type[_Wandb]] = {

@@ -6,17 +6,21 @@ import hashlib
 import logging
 import platform
 import queue
+import re
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from statistics import fmean
+from time import monotonic
 from typing import NamedTuple, Self
 
 from peer.headline import ACCURACY, Headline, headline_of
 from peer.learning.user_code import first_line
 from peer.metrics import MetricRow
+from peer.network.address import without_password
 from peer.plan import Plan
-from peer.tracking.targets import Figures, Sink, Target
+from peer.tracking.targets import Figures, Outcome, Sink, Target
 
 log = logging.getLogger(__name__)
 
@@ -24,6 +28,8 @@ WAITING = 1000
 """Rounds that wait for a slow tracker at most; later ones are left out."""
 CLOSE_SECONDS = 20.0
 """Seconds that a tracker has, when all is over, to take what waits."""
+STALL_SECONDS = 120.0
+"""Seconds without progress after which an export gives up; a new store takes long to set up."""
 EACH = 100
 """Peers of a federation up to which each has figures of its own."""
 
@@ -71,54 +77,90 @@ class Tracker:
     def __init__(
         self, target: Target, run: str, plan: Plan, *, key: str | None = None, wait: bool = False
     ) -> None:
-        """`key`: of a run to go on with, if there is one. `wait`: `log` waits for a slow tracker,
-        for nobody else waits for the caller."""
+        """`key`: of a run to go on with, if there is one. `wait`: no round is left out, and `close`
+        waits as long as the tracker makes progress, for nobody else waits for the caller."""
+        target.load()
         self.failures = 0
         self._wait = wait
         self._target = target
         self._open: Callable[[], Sink] = lambda: target.open(run, plan, plan.name, key)
-        self._queue: queue.Queue[_Item | None] = queue.Queue(WAITING)
+        self._queue: queue.SimpleQueue[_Item | None] = queue.SimpleQueue()
+        self._outcome: Outcome = "FINISHED"
+        self._ended: float | None = None
+        self._progress = monotonic()
         self._thread = threading.Thread(target=self._work, name=f"track-{target.kind}", daemon=True)
         self._thread.start()
 
     def log(self, step: int, figures: Figures) -> None:
-        """Take figures of a round; returns at once, unless told to wait."""
-        try:
-            self._queue.put(_Item(step, figures), self._wait, CLOSE_SECONDS)
-        except queue.Full:
+        """Take figures of a round; returns at once."""
+        if self._wait or self._queue.qsize() < WAITING:
+            self._queue.put(_Item(step, figures))
+        else:
             self._fail("it is too slow: rounds are left out")
 
+    def end(self, error: BaseException | None = None) -> float:
+        """Say that no more rounds come, because of `error` if there is one; returns at once.
+
+        Returns the monotonic seconds of the first call, which alone counts.
+        """
+        if self._ended is None:
+            self._ended = monotonic()
+            if error is not None:
+                self._outcome = "FAILED" if isinstance(error, Exception) else "KILLED"
+            self._queue.put(None)
+        return self._ended
+
     def close(self) -> None:
-        """Wait until all is written, for `CLOSE_SECONDS` at most."""
-        try:
-            self._queue.put(None, timeout=CLOSE_SECONDS / 2)
-        except queue.Full:
-            self._fail("it does not take what is left")
-            return
-        self._thread.join(CLOSE_SECONDS)
-        if self._thread.is_alive():
-            self._fail("it does not take what is left")
+        """Wait until all is written: `CLOSE_SECONDS` from the end at most, unless told to wait."""
+        ended = self.end()
+        patient = self._wait and self._outcome == "FINISHED"
+        while self._thread.is_alive():
+            now = monotonic()
+            stalled = now > max(ended, self._progress) + STALL_SECONDS
+            if stalled or (not patient and now > ended + CLOSE_SECONDS):
+                self._fail("it does not take what is left")
+                return
+            self._thread.join(0.05)
 
     def _work(self) -> None:
         sink: Sink | None = None
         while (item := self._queue.get()) is not None:
-            try:
+            with self._attempt():
                 sink = sink or self._open()
                 sink.log(item.step, item.figures)
-            except Exception as error:  # whatever a tracker's library raises
-                self._fail(first_line(error))
+                if self._queue.empty():  # rounds that have piled up share their requests
+                    sink.flush()
         if sink is not None:
-            try:
-                sink.close()
-            except Exception as error:
-                self._fail(first_line(error))
+            with self._attempt():
+                sink.flush()
+            with self._attempt():
+                sink.close(self._outcome)
+
+    @contextmanager
+    def _attempt(self) -> Iterator[None]:
+        """Note the block's progress, or its failure."""
+        try:
+            yield
+        except Exception as error:  # whatever a tracker's library raises
+            self._fail(first_line(error))
+        else:
+            self._progress = monotonic()
 
     def _fail(self, why: str) -> None:
         self.failures += 1
         if self.failures == 1:
-            log.warning(
-                "%s:%s fails, and training goes on: %s", self._target.kind, self._target.place, why
-            )
+            if without_password(self._target.place) != self._target.place:
+                # Libraries quote the URI, and the line may have been cut before its @.
+                why = re.sub(r"(?<=://)(\S*(?=@)|\S*$)", "…", why)
+            log.warning("%s fails, and training goes on: %s", self._target, why)
+
+
+def _close(trackers: Sequence[Tracker], error: BaseException | None) -> None:
+    """End runs side by side, so that dead trackers do not add up their time limits."""
+    for tracker in trackers:
+        tracker.end(error)
+    for tracker in trackers:
+        tracker.close()
 
 
 class PeerTrackers:
@@ -129,6 +171,8 @@ class PeerTrackers:
 
     def __init__(self, targets: Iterable[Target], state: Path) -> None:
         self._targets = tuple(targets)
+        for target in self._targets:
+            target.load()
         self._home = f"{platform.node()}:{state.resolve()}"
         self._trackers: dict[int, list[Tracker]] = {}
 
@@ -145,11 +189,9 @@ class PeerTrackers:
         for tracker in self._trackers[row.index]:
             tracker.log(row.t, figures_of(shown))
 
-    def close(self) -> None:
-        """End all runs."""
-        for trackers in self._trackers.values():
-            for tracker in trackers:
-                tracker.close()
+    def close(self, error: BaseException | None = None) -> None:
+        """End all runs: as failed or killed, if an `error` or a signal ends the peers."""
+        _close([tracker for own in self._trackers.values() for tracker in own], error)
 
 
 class FederationTrackers:
@@ -161,6 +203,7 @@ class FederationTrackers:
         self._plan = plan
         self._trackers = [Tracker(target, run, plan, wait=wait) for target in targets]
         self._rounds: dict[int, dict[int, MetricRow]] = {}
+        self._tracked = -1
 
     @property
     def failures(self) -> int:
@@ -168,13 +211,20 @@ class FederationTrackers:
         return sum(tracker.failures for tracker in self._trackers)
 
     def add(self, row: MetricRow) -> None:
-        """Take a row; a round is tracked as soon as it is there from all peers."""
+        """Take a row; a round is tracked as soon as all peers have got that far.
+
+        Rounds go out in order, and once: trackers drop steps, or later ones, otherwise.
+        """
+        if row.t <= self._tracked:
+            return
         rows = self._rounds.setdefault(row.t, {})
         rows[row.index] = row
         if len(rows) == self._plan.n:
-            self._track(row.t)
+            for t in sorted(t for t in self._rounds if t <= row.t):
+                self._track(t)
 
     def _track(self, t: int) -> None:
+        self._tracked = t
         rows, headline = self._rounds.pop(t), headline_of(self._plan)
         for tracker in self._trackers:
             tracker.log(t, figures_of_round([rows[index] for index in sorted(rows)], headline))
@@ -182,8 +232,7 @@ class FederationTrackers:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         for t in sorted(self._rounds):
             self._track(t)
-        for tracker in self._trackers:
-            tracker.close()
+        _close(self._trackers, error)

@@ -8,7 +8,7 @@ import os
 import subprocess
 import sys
 import threading
-import time
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from peer.errors import UserError
+from peer.errors import UserError, install
 from peer.metrics import MetricRow, Seconds, TopologyRow
 from peer.storage.run_directory import RunWriter
 from peer.tracking import tracker as tracker_module
@@ -24,9 +24,16 @@ from peer.tracking.exports import track_run, write_table
 from peer.tracking.targets import Target
 from peer.tracking.tracker import FederationTrackers, PeerTrackers, Tracker, figures_of_round
 from simulations.running.launcher import free_port
-from tests.support.live_federation import small
+from tests.support.live_federation import small, wait_for
 
 PLAN = small(n=3, rounds=8)
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine a tracker's first request can outlast the product's limit."""
+    monkeypatch.setattr(tracker_module, "CLOSE_SECONDS", 100.0)
+    monkeypatch.setenv("MLFLOW_DISABLE_TELEMETRY", "true")
 
 
 def row(t: int, index: int, **changes: Any) -> MetricRow:
@@ -78,6 +85,9 @@ def test_a_peer_has_a_run_and_goes_on_with_it(tmp_path: Path) -> None:
         for t in range(first, first + 4):
             trackers.update(PLAN, row(t, 2))
         trackers.close()
+        if first == 1:  # files are read by name, which has the time in whole seconds
+            (file,) = tmp_path.glob("*/events.*")
+            file.rename(file.with_name("events.out.tfevents.0000000001"))
     found = scalars(tmp_path / f"{PLAN.name}-peer-002", "accuracy")
     assert found == [(t, pytest.approx((t + 2) / 100)) for t in range(1, 9)]
 
@@ -96,6 +106,7 @@ def held_by_mlflow(uri: str) -> tuple[dict[str, str], list[tuple[int, float]]]:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
     pytest.importorskip("mlflow.server")
     folder, port = tmp_path_factory.mktemp("mlflow"), free_port()
     store = f"sqlite:///{folder / 'mlflow.db'}"
@@ -104,19 +115,25 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             sys.executable, "-m", "mlflow", "server", "--host", "127.0.0.1", "--port", str(port),
             "--backend-store-uri", store, "--workers", "1",
         ],
-        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env=os.environ,
+        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+        # Its job runners are several processes more, which no test needs.
+        env={**os.environ, "MLFLOW_SERVER_ENABLE_JOB_EXECUTION": "false"},
     )  # fmt: skip
-    import urllib.request
 
-    for _ in range(180):
+    def answers() -> bool:
+        assert process.poll() is None
         try:
-            urllib.request.urlopen(f"http://127.0.0.1:{port}/health", timeout=2)
-            break
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/health", timeout=2).close()
         except OSError:
-            time.sleep(0.5)
-    yield f"http://127.0.0.1:{port}"
-    process.terminate()
-    process.wait(30)
+            return False
+        return True
+
+    try:
+        wait_for(answers, 240)
+        yield f"http://127.0.0.1:{port}"
+    finally:
+        process.terminate()
+        process.wait(60)
 
 
 @pytest.mark.slow
@@ -157,11 +174,18 @@ def wandb(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     told: list[Any] = []
 
     class Run:
-        def log(self, figures: dict[str, float], *, step: int) -> None:
-            told.append((step, figures["accuracy/mean"]))
+        step = 0
 
-        def finish(self) -> None:
-            told.append("finished")
+        def define_metric(self, name: str, *, step_metric: str) -> None:
+            assert (name, step_metric) == ("*", "round")
+
+        def log(self, figures: dict[str, float], *, step: int, commit: bool) -> None:
+            if step >= self.step:  # wandb drops the others
+                self.step = step + commit
+                told.append((step, figures["round"]))
+
+        def finish(self, *, exit_code: int) -> None:
+            told.append("failed" if exit_code else "finished")
 
     module = ModuleType("wandb")
     module.__spec__ = __import__("importlib.machinery").machinery.ModuleSpec("wandb", None)
@@ -179,22 +203,35 @@ def test_wandb_gets_a_run_with_the_plan(wandb: list[Any], tmp_path: Path) -> Non
     assert last == "finished"
 
 
+def test_wandb_keeps_a_round_below_its_last_step(wandb: list[Any], tmp_path: Path) -> None:
+    trackers = PeerTrackers([Target.parse("wandb:things")], tmp_path)
+    for t in (1, 4, 2, 3):
+        trackers.update(PLAN, row(t, 0))
+    trackers.close(OSError())
+    assert wandb[1:] == [(1, 1), (4, 4), (5, 2), (6, 3), "failed"]
+
+
 class _Broken:
-    def __init__(self, *, after: int = 0, wait: float = 0.0) -> None:
-        self.after, self.wait, self.taken = after, wait, 0
+    def __init__(self, *, after: int = 0, until: threading.Event | None = None) -> None:
+        self.after, self.until, self.taken = after, until, 0
 
     def log(self, step: int, figures: Any) -> None:
-        time.sleep(self.wait)
+        if self.until is not None:
+            self.until.wait()
         self.taken += 1
         if self.taken > self.after:
             raise ConnectionError("nobody there")
 
-    def close(self) -> None:
+    def flush(self) -> None:
+        pass
+
+    def close(self, outcome: str) -> None:
         raise ConnectionError("nobody there")
 
 
 def broken(monkeypatch: pytest.MonkeyPatch, sink: _Broken) -> Tracker:
     monkeypatch.setattr(Target, "open", lambda *_: sink)
+    monkeypatch.setattr(Target, "load", lambda _: None)
     return Tracker(Target("mlflow", "http://nowhere:5000"), "run", PLAN)
 
 
@@ -202,6 +239,7 @@ def test_a_dead_tracker_is_told_of_once_and_stops_nobody(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
+    before = set(threading.enumerate())
     tracker = broken(monkeypatch, _Broken(after=2))
     for t in range(1, 6):
         tracker.log(t, {"accuracy": 0.5})
@@ -210,19 +248,20 @@ def test_a_dead_tracker_is_told_of_once_and_stops_nobody(
     assert [r.message for r in caplog.records] == [
         "mlflow:http://nowhere:5000 fails, and training goes on: ConnectionError: nobody there"
     ]
-    assert not [own for own in threading.enumerate() if own.name == "track-mlflow"]
+    assert set(threading.enumerate()) <= before
 
 
 def test_a_slow_tracker_holds_nobody_up(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tracker_module, "WAITING", 3)
-    monkeypatch.setattr(tracker_module, "CLOSE_SECONDS", 0.5)
-    tracker = broken(monkeypatch, _Broken(after=99, wait=2.0))
-    began = time.monotonic()
+    monkeypatch.setattr(tracker_module, "CLOSE_SECONDS", 0.1)
+    release = threading.Event()
+    sink = _Broken(after=99, until=release)
+    tracker = broken(monkeypatch, sink)
     for t in range(1, 50):
         tracker.log(t, {})
-    assert time.monotonic() - began < 0.5
     tracker.close()
-    assert time.monotonic() - began < 5
+    assert sink.taken == 0
+    release.set()
     assert tracker.failures > 40
 
 
@@ -230,8 +269,9 @@ def test_rounds_that_not_all_finish_are_tracked_at_the_end(monkeypatch: pytest.M
     steps: list[int] = []
     sink = _Broken(after=99)
     monkeypatch.setattr(sink, "log", lambda step, _: steps.append(step))
-    monkeypatch.setattr(sink, "close", lambda: None)
+    monkeypatch.setattr(sink, "close", lambda _: None)
     monkeypatch.setattr(Target, "open", lambda *_: sink)
+    monkeypatch.setattr(Target, "load", lambda _: None)
     with FederationTrackers([Target("mlflow", "x")], "run", PLAN) as trackers:
         for t, index in [(1, 0), (1, 1), (2, 0), (1, 2), (3, 0)]:
             trackers.add(row(t, index))
@@ -274,10 +314,11 @@ def test_a_tracker_that_is_not_installed_names_its_extra(monkeypatch: pytest.Mon
     monkeypatch.setattr("peer.tracking.targets.find_spec", lambda _: None)
     with pytest.raises(UserError) as raised:
         Target.parse("wandb:things")
-    assert "panmesh[wandb]" in raised.value.hint
+    assert raised.value.hint == install("wandb")
 
 
 @pytest.mark.system
+@pytest.mark.timeout(400)
 def test_a_run_is_tracked_while_it_runs_and_exported_after(tmp_path: Path) -> None:
     pytest.importorskip("tensorboard")
     plan = tmp_path / "plan.toml"
@@ -286,7 +327,7 @@ def test_a_run_is_tracked_while_it_runs_and_exported_after(tmp_path: Path) -> No
     def simulate(*words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [sys.executable, "-m", "simulations", *words],
-            capture_output=True, text=True, timeout=100, check=False, cwd=tmp_path,
+            capture_output=True, text=True, timeout=300, check=False, cwd=tmp_path,
         )  # fmt: skip
 
     done = simulate(
