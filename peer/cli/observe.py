@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 PATIENCE = 30.0
 """Seconds in which a broker must have taken a plan."""
+ECHO = 8.0
+"""Seconds in which a plan that the broker has acknowledged must come back."""
 _LOOK = 0.25
 _ONE_SHOT = 4.0
 """Seconds that `peer status` listens, unless it has heard of all peers before."""
@@ -165,8 +167,8 @@ def _print_status(log: FederationLog, told: dict[str, Any]) -> None:
 async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:
     """Leave a plan at a broker, signed by the root of a federation.
 
-    Raises UserError when the plan is not that federation's, or the broker does not take it in
-    `PATIENCE` seconds.
+    Raises UserError when the plan is not that federation's, or the broker does not answer in
+    `PATIENCE` seconds, or does not send the plan back.
     """
     if plan.name != login.federation:
         raise UserError(
@@ -174,19 +176,26 @@ async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:
             f"{login.federation}",
             f"write {login.place}/{plan.name}",
         )
+    topic, signed, back = Topics(login.federation).plan, sign_plan(root, plan), asyncio.Event()
     broker = Broker(
         login,
         client=f"panmesh-root-{secrets.token_hex(8)}",
-        on_message=lambda *_: None,
+        on_message=lambda _, message: back.set() if message == signed else None,
         rng=generator(time.time_ns(), Purpose.TOPOLOGY),
     )
-    broker.hold(Topics(login.federation).plan, sign_plan(root, plan))
+    # aiomqtt takes a refusal for an acknowledgement: only the plan's return proves anything.
+    broker.follow(topic)
+    broker.hold(topic, signed)
+    hint = "check that it runs, and its address"
     try:
-        async with asyncio.timeout(PATIENCE), asyncio.TaskGroup() as tasks:
+        async with asyncio.timeout(PATIENCE) as limit, asyncio.TaskGroup() as tasks:
             connection = tasks.create_task(broker.run(), name="mqtt")
             await broker.wait_settled()
+            hint = f"its access control list must let this user write and read {topic}"
+            limit.reschedule(asyncio.get_running_loop().time() + ECHO)
+            await back.wait()
             connection.cancel()
     except TimeoutError:
-        raise UserError(f"the broker {login.place} has not taken the plan") from None
+        raise UserError(f"the broker {login.place} has not taken the plan", hint) from None
     except BaseExceptionGroup as failures:
         raise first_failure(failures) from None

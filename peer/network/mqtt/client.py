@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
@@ -49,6 +50,14 @@ BREATH = 0.2
 
 _REFUSED = (134, 135, 138)
 """MQTT 5 reason codes: bad user name or password, not authorised, banned."""
+_STRICT = re.compile("key usage|key identifier|basic constraints", re.IGNORECASE)
+"""OpenSSL's words for extensions that RFC 5280 demands; Python checks them from 3.13 on."""
+_STRICT_HINT = (
+    "issue the certificates again: the CA's with keyUsage=critical,keyCertSign, "
+    "basicConstraints=critical,CA:TRUE and subjectKeyIdentifier=hash, the broker's with "
+    "authorityKeyIdentifier=keyid (docs/mqtt.md)"
+)
+_CA_HINT = "give the CA's certificate by --mqtt-ca FILE, and the name that it was made for"
 
 
 @dataclass(frozen=True)
@@ -316,5 +325,5 @@ class Broker:
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
             raise UserError(
                 f"the certificate of {self._login.place} cannot be verified: {error}",
-                "give the CA's certificate by --mqtt-ca FILE, and the name that it was made for",
+                _STRICT_HINT if _STRICT.search(str(error)) else _CA_HINT,
             ) from None

@@ -29,13 +29,30 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Annotated, Self, TypeVar
 
 import msgpack
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import AliasPath, BaseModel, ConfigDict, Field
 
-from peer.errors import ProtocolError, UserError, first_failure
+from peer.errors import (
+    ProtocolError,
+    RefusedError,
+    UnreachableError,
+    UserError,
+    VersionError,
+    first_failure,
+)
 from peer.metrics import MetricRow
-from peer.network.messages import MAX_PLAN, Digest, Index, State, Update, plan_text
+from peer.network.enrolment import RENDEZVOUS_TIMEOUT
+from peer.network.messages import (
+    MAX_PLAN,
+    Address,
+    Digest,
+    Index,
+    Members,
+    State,
+    Update,
+    plan_text,
+)
 from peer.network.mqtt.client import Broker, Login
-from peer.network.mqtt.index_election import Claim, IndexElection, Stamp
+from peer.network.mqtt.index_election import SETTLE, Claim, IndexElection, Stamp
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.plan import Plan
 
@@ -44,6 +61,7 @@ if TYPE_CHECKING:
 
     from peer.network.agreement.contacts import Contacts
     from peer.network.swarm import Swarm
+    from peer.network.transport import Transport
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +81,8 @@ FAREWELL = 1.0
 """Seconds for which one that goes waits for the broker."""
 PATIENCE = 15.0
 """Seconds between two lines of the log about what is waited for."""
+ASK_AGAIN = 2.0
+"""Seconds between two requests to a peer that may speak another version of the protocol."""
 
 Blame = Callable[[str, str], None]
 """Counts a fault, and logs it unless one of the same topic was logged before: (topic, detail)."""
@@ -82,6 +102,12 @@ class Presence(_Record):
     update: Update
     time: float
     ttl: Annotated[float, Field(gt=0, le=MAX_TTL)]
+
+
+class _AnyPresence(BaseModel):
+    """The part of a presence that all releases share; other fields are ignored."""
+
+    control: Address = Field(validation_alias=AliasPath("update", "record", "control"))
 
 
 class Register(_Record):
@@ -177,6 +203,7 @@ class Discovery:
         admits: whether a peer, given its id, may be a member.
         blame: told of what is dropped.
         rng: of the pauses between attempts to connect.
+        transport: by which peers with an unusable presence are asked for their protocol version.
 
     Entering raises UserError when the CA file cannot be used. A UserError ends the block when the
     broker refuses this peer at its first attempt.
@@ -193,6 +220,7 @@ class Discovery:
         admits: Callable[[str], bool] = lambda _: True,
         blame: Blame,
         rng: np.random.Generator,
+        transport: Transport | None = None,
     ) -> None:
         self._key = key
         self._incarnation = incarnation
@@ -215,6 +243,11 @@ class Discovery:
         self._signed_at = 0.0
         self._plan_heard = asyncio.Event()
         self._claims: IndexElection | None = None
+        self._said_claim = self._heard_claim = b""
+        """This peer's latest claim, and the first of its claims that came from the broker."""
+        self._transport = transport
+        self._strangers: dict[str, str] = {}
+        """Addresses of the peers whose signed presence is of no use here, by peer id."""
         self._swarm: Swarm | None = None
         self._contacts: Contacts | None = None
         self._early: dict[str, bytes] = {}
@@ -231,6 +264,9 @@ class Discovery:
             self._tasks.create_task(self._broker.run(), name="mqtt"),
             self._tasks.create_task(self._renew(), name="mqtt-renew"),
         ]
+        if self._transport is not None:
+            asking = self._ask_strangers(self._transport)
+            self._running.append(self._tasks.create_task(asking, name="mqtt-strangers"))
         return self
 
     async def __aexit__(
@@ -294,8 +330,12 @@ class Discovery:
             self._key.peer, n=plan.n, wanted=wanted, strict=strict, settled=settled, now=now()
         )
         self._claims = claims
-        self._broker.follow(self._topics.of("claims"))
         self._say_claim()
+        if claims.held is None:
+            await self._read_claims()
+            claims.lost_sight(now())
+        else:
+            self._broker.follow(self._topics.of("claims"))
         while claims.held is None:
             await asyncio.sleep(STEP)
             if not self._broker.settled:
@@ -310,6 +350,29 @@ class Discovery:
                 )
         log.info("this peer has index %d", claims.held)
         return claims.held
+
+    async def _read_claims(self) -> None:
+        """Subscribe to the claims, and return when those of all running peers have arrived.
+
+        A broker may send only the first of its retained messages, or none to a wildcard filter.
+        This peer's claim is the newest: if it comes back as a retained message, none was left out.
+        """
+        await self._broker.wait_settled()
+        retained = self._said_claim
+        self._broker.follow(self._topics.of("claims"))
+        await self._broker.wait_settled()
+        now = asyncio.get_running_loop().time
+        began, warned = now(), False
+        while self._heard_claim != retained and now() < began + RENEW + SETTLE:
+            if not warned and now() > began + SETTLE:
+                warned = True
+                log.warning(
+                    "the broker %s has not sent all retained claims; waiting %.0f s for peers to "
+                    "renew theirs. It must send retained messages to wildcard filters, more than "
+                    "one per peer (Mosquitto: max_queued_messages)",
+                    *(self._place, RENEW),
+                )
+            await asyncio.sleep(STEP)
 
     def meet(self, contacts: Contacts) -> None:
         """Be present without a model until `join`, and tell the contacts who else is."""
@@ -341,6 +404,25 @@ class Discovery:
     def _seal(self, purpose: SignedPurpose, content: BaseModel) -> bytes:
         return seal(self._key, purpose, content, self._context)
 
+    async def _ask_strangers(self, transport: Transport) -> None:
+        """While nobody else claims an index, let `transport.versions` hear the strangers' answers.
+
+        A presence names no version, and earlier releases refuse new fields. A peer of another
+        release looks like one of another plan: its digest of the same plan may differ.
+        """
+        while True:
+            await asyncio.sleep(ASK_AGAIN)
+            for peer, address in list(self._strangers.items()):
+                assert self._claims is not None
+                if self._claims.others(asyncio.get_running_loop().time()) - self._strangers.keys():
+                    break
+                with suppress(ProtocolError, RefusedError, UnreachableError):
+                    try:
+                        await transport.request(address, Members(), timeout=RENDEZVOUS_TIMEOUT)
+                    except VersionError:
+                        continue
+                self._strangers.pop(peer, None)  # until it renews its presence
+
     async def _renew(self) -> None:
         while True:
             await asyncio.sleep(RENEW)
@@ -361,7 +443,8 @@ class Discovery:
             number=next(self._numbers),
         )
         topic = self._topics.of("claims", self._key.peer)
-        self._broker.hold(topic, self._seal(SignedPurpose.CLAIM, register))
+        self._said_claim = self._seal(SignedPurpose.CLAIM, register)
+        self._broker.hold(topic, self._said_claim)
 
     def _say_presence(self) -> None:
         source = self._swarm or self._contacts
@@ -391,6 +474,8 @@ class Discovery:
         kind, peer = self._topics.split(topic)
         handler = self._handlers.get(kind)
         own = peer == self._key.peer
+        if own and kind == "claims":
+            self._heard_claim = self._heard_claim or message
         # What this peer said itself comes back; another process may be this very peer, too.
         if handler is None or (own and (kind != "peers" or not message)):
             return
@@ -438,13 +523,25 @@ class Discovery:
         stamp = Stamp(said.incarnation, said.number)
         self._claims.hear(peer, Claim(said.index, said.held), stamp, now)
 
+    def _note_stranger(self, peer: str, address: str) -> None:
+        assert self._plan is not None
+        if len(self._strangers) < 4 * self._plan.n:
+            self._strangers[peer] = address
+
     def _hear_presence(self, peer: str, message: bytes) -> None:
+        self._strangers.pop(peer, None)
         if not message:
             self._early.pop(peer, None)
             if self._swarm and (index := self._swarm.index_of(peer)) is not None:
                 self._swarm.doubt(index)
             return
-        said = self._open(peer, message, SignedPurpose.PRESENCE, Presence)
+        try:
+            said = self._open(peer, message, SignedPurpose.PRESENCE, Presence)
+        except ProtocolError:
+            where, signer = unseal(message, SignedPurpose.PRESENCE, _AnyPresence, self._context)
+            if signer == peer != self._key.peer:
+                self._note_stranger(peer, where.control)
+            raise
         if said.update.record.peer != peer or said.update.state is not State.ALIVE:
             raise ProtocolError("it speaks of another")
         age = time.time() - said.time
@@ -459,6 +556,8 @@ class Discovery:
             return  # it has no model yet, and asks for the encoding itself
         elif peer != self._key.peer:
             self._swarm.introduce(said.update)
+            if self._swarm.member(said.update.record.index) is None:  # another model or schema
+                self._note_stranger(peer, said.update.record.control)
         elif said.update.record.control != self._swarm.own.record.control:
             # Whoever says it holds this peer's key.
             self._swarm.hear([said.update], peer, named=True)

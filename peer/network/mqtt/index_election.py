@@ -138,6 +138,10 @@ class IndexElection:
         ]
         return min(rivals)[1] if rivals else None
 
+    def others(self, now: float) -> set[str]:
+        """Return the ids of the other peers whose claims are not void."""
+        return {peer for peer, rival in self._rivals.items() if not rival.void(now)}
+
     def hopeless(self, now: float) -> bool:
         """Return whether present others (that renew their claims) hold all suitable indices."""
         alive = {

@@ -76,6 +76,12 @@ def server(tmp_path: Path) -> Iterator[Mosquitto]:
         yield broker
 
 
+@pytest.fixture(autouse=True)
+def _whole_farewell(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a peer's last messages reach a broker that waits for a core."""
+    monkeypatch.setattr("peer.network.mqtt.discovery.FAREWELL", 20.0)
+
+
 class MqttFederation:
     """Peers of a plan that meet at a broker, and one who looks at what it holds."""
 
@@ -187,7 +193,10 @@ class Held(Softmax):
 
 @pytest.mark.slow
 async def test_members_take_the_plan_that_their_root_has_signed(
-    server: Mosquitto, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    server: Mosquitto,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     file, keys = tmp_path / "federation.toml", tmp_path / "keys"
     federation = found(file, keys, token=True)
@@ -196,7 +205,7 @@ async def test_members_take_the_plan_that_their_root_has_signed(
         members.join("a", plan=None, federation=file)
         # Not signed by the root, of another federation: the peer waits on.
         members.watcher.hold("panmesh/town/plan", sign_plan(KEY, PLAN))
-        await members.watcher.wait_settled()
+        await members.until(lambda: "not signed by the root" in caplog.text)
         other = PLAN.model_copy(update={"name": "city"})
         members.watcher.hold("panmesh/town/plan", sign_plan(root, other))
         await members.watcher.wait_settled()
