@@ -9,13 +9,8 @@
 
 x-contained: &contained
   image: panmesh
-  # All services are of one image, and whichever comes first may have to build it; for the others each
-  # step is in the cache of the build. One without would be looked for in a registry.
-  build:
-    context: .
-    network: host
-    args:
-      TORCH_INDEX: ${TORCH_INDEX-https://download.pytorch.org/whl/cpu}
+  # Only setup builds the image: builds of one tag would run side by side, and collide.
+  pull_policy: never
   read_only: true
   tmpfs:
     - /tmp
@@ -25,17 +20,26 @@ x-contained: &contained
     - no-new-privileges:true
   stop_grace_period: 15s
 
-# The long form: for a file that is not there, the short one makes a folder.
+# A plan that is not there must not become a folder. Current Compose makes one unless a bind has
+# options; this one is the default, and docker-compose 1.29 does not know create_host_path.
 x-plan: &plan
   type: bind
   source: ${PLAN:-./simulations/plans/demo.toml}
   target: /plan.toml
   read_only: true
+  bind:
+    propagation: rprivate
 
 services:
   # Before anything else starts: is the plan one that can be run? Then the keys, once.
   setup:
     <<: *contained
+    build:
+      context: .
+      # BUILD_NETWORK=host where only the host reaches the package index. Some builders refuse it.
+      network: ${BUILD_NETWORK:-default}
+      args:
+        TORCH_INDEX: ${TORCH_INDEX-https://download.pytorch.org/whl/cpu}
     entrypoint: ["sh", "-euc"]
     command:
       - |

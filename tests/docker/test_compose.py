@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import time
 import urllib.request
 from contextlib import suppress
 from pathlib import Path
@@ -22,6 +21,7 @@ from tests.support.compose import (
     documented,
     inspect,
 )
+from tests.support.live_federation import wait_for
 
 PEERS = 8
 
@@ -146,13 +146,13 @@ def documented_override() -> str:
 def test_the_page_of_a_federation_of_containers(image: None, project: Project) -> None:
     up = documented("README.md", "--profile web").replace("--build", "--detach")
     project.shell(up, timeout=RUN_SECONDS)
-    told = ""
-    for _ in range(120):
+
+    def shows_the_plan() -> bool:
         with suppress(OSError), urllib.request.urlopen("http://localhost:7780/", timeout=5) as page:
-            told = page.read().decode()
-            break
-        time.sleep(1)
-    assert f"of {PEERS} peers here" in told
+            return f"of {PEERS} peers here" in page.read().decode()
+        return False
+
+    wait_for(shows_the_plan, RUN_SECONDS)
     # It is served on the loopback of the machine alone.
     assert '"HostIp": "127.0.0.1"' in json.dumps(inspect(*project.containers("page")))
 
