@@ -1,14 +1,24 @@
 # Everything a checkout needs, given Python 3.11 or later, make and git.
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
 #   make test     the default tests        make check   ruff, mypy, the reference
-#   make system   the whole-system tests
-#   make slow     the long tests           make docker  the image and the tests in containers
+#   make system   the whole-system tests, with short forms of slow, soak and studies
+#   make slow     the long tests           make soak    the long runs under faults
+#   make studies  the tests that repeat measurements
+#   make lowest   the wheel in a clean environment of the lowest versions that pyproject.toml allows:
+#                 a federation, the laboratory, and the ONNX round trip
+#   make newest   the same with the newest versions, on the newest Python: micromamba's, or
+#                 NEWEST_PYTHON=/path/to/python3
+#   make installs lowest and newest, side by side
+#   make docker   the image and the tests in containers
+#   make docker-short   the README's compose command, from no image to the results
 #   make docs     the documentation as a site, in site/
 #   make dist     wheel and source archive
+#   make dev      only install what tests and checks need
 #   make clean    forget what was built
 #
 # On Linux, PyPI's torch is the CUDA build, gigabytes of it. A CPU build comes from elsewhere:
 #   make demo TORCH_INDEX=https://download.pytorch.org/whl/cpu
+#   make installs UV_TORCH_BACKEND=cpu
 
 TORCH_INDEX ?=
 PYTHON ?= $(shell command -v python3.11 || command -v python3 || command -v python)
@@ -26,11 +36,14 @@ unexport PYTHONDONTWRITEBYTECODE
 WORKERS ?= 2
 PARALLEL := --numprocesses $(WORKERS) --dist loadfile
 
-.PHONY: demo test system check slow docker docs dist clean
+.PHONY: demo dev test system slow soak studies lowest newest installs check docker docker-short \
+	docs dist clean
 .DEFAULT_GOAL := demo
 
 demo: $(RUNTIME)
 	@$(BIN)/simulate demo --out runs/demo
+
+dev: $(DEV)
 
 test: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL)
@@ -39,7 +52,19 @@ system: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) -m system --timeout 600
 
 slow: $(DEV)
-	$(BIN)/python -m pytest -m 'slow and not system' --timeout 1800
+	$(BIN)/python -m pytest -m 'slow and not system and not soak and not study' --timeout 1800
+
+soak: $(DEV)
+	$(BIN)/python -m pytest -m soak --timeout 3600
+
+studies: $(DEV)
+	$(BIN)/python -m pytest -m study --timeout 3600
+
+lowest newest: $(DEV)
+	$(BIN)/python -m pytest tests/deploy/test_installs.py -m install -k $@
+
+installs: $(DEV)
+	$(BIN)/python -m pytest tests/deploy/test_installs.py -m install --numprocesses $(WORKERS) --dist loadgroup
 
 check: $(DEV)
 	$(BIN)/ruff check .
@@ -55,6 +80,9 @@ dist: $(DEV)
 
 docker: $(DEV)
 	$(BIN)/python -m pytest -m docker --timeout 1800
+
+docker-short: $(DEV)
+	$(BIN)/python -m pytest tests/docker/test_compose.py -m docker -k 'readme or contained'
 
 docs: $(DEV)
 	$(BIN)/python docs/reference/generate.py

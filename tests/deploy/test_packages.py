@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 import sysconfig
@@ -16,21 +15,7 @@ import pytest
 pytest.importorskip("build")
 pytest.importorskip("twine")
 
-ROOT = Path(__file__).parents[2]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
-
-
-@pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return the folder of the packages, made of a copy of what git tracks."""
-    source, out = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("dist")
-    tracked = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT).decode()
-    for name in filter(None, tracked.split("\0")):
-        (source / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, source / name)
-    build = [sys.executable, "-m", "build", "--outdir", str(out), str(source)]
-    subprocess.run(build, check=True, stdout=subprocess.DEVNULL)
-    return out
 
 
 def wheel(folder: Path) -> Path:

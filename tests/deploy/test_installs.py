@@ -1,0 +1,232 @@
+"""The wheel in clean environments, at both ends of what pyproject.toml allows.
+
+`lowest` has the lowest Python and the lowest version of each dependency; `newest` has the newest of
+all. Neither has pytest or the checkout: the tests run the installed commands from outside.
+"""
+
+from __future__ import annotations
+
+import csv
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+from packaging.requirements import Requirement
+from packaging.version import Version
+
+from peer.storage.run_directory import read_metrics, read_topology
+from simulations.running.launcher import free_port
+
+PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
+PROJECT = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["project"]
+UV = [sys.executable, "-m", "uv", "--quiet"]
+SITES = ("north.csv", "south.parquet", "west.xlsx")
+ROUNDS = 8
+IMPORT_ALL = """
+import importlib, pkgutil, bootstrap, panmesh, peer, simulations
+for top in (bootstrap, peer, simulations):
+    for module in pkgutil.walk_packages(top.__path__, top.__name__ + "."):
+        try:
+            if not module.name.endswith("__main__"):
+                importlib.import_module(module.name)
+        except ModuleNotFoundError as error:
+            print(error.name)
+"""
+ROUND_TRIP = """
+import json, pathlib, sys, peer
+file, runtime = sys.argv[1:]
+peer.export_model(pathlib.Path("state-0"), pathlib.Path(file))
+if runtime == "torch":
+    import torch
+    module = torch.export.load(file).module()
+    call = lambda x: module(torch.from_numpy(x))
+elif runtime == "onnxruntime":
+    import onnxruntime
+    onnxruntime.disable_telemetry_events()
+    session = onnxruntime.InferenceSession(file)
+    call = lambda x: session.run(None, {session.get_inputs()[0].name: x})[0]
+else:
+    from onnx.reference import ReferenceEvaluator
+    session = ReferenceEvaluator(file)
+    call = lambda x: session.run(None, {session.input_names[0]: x})[0]
+cells = peer.load_model("state-0").cells("north.csv")
+print(json.dumps([call(x).ravel().tolist() for x in (cells, cells[:7])]))
+"""
+
+pytestmark = [pytest.mark.install, pytest.mark.timeout(900)]
+
+
+@dataclass(frozen=True)
+class Install:
+    """A virtual environment, and the folder in which its commands run."""
+
+    lowest: bool
+    wheel: Path
+    home: Path
+    folder: Path
+
+    def add(self, *arguments: str) -> None:
+        """Install the wheel and its dependencies, with further arguments of `uv pip install`."""
+        # The wheel's dependencies are direct ones, and so the lowest, only by pyproject.toml.
+        resolution = "lowest-direct" if self.lowest else "highest"
+        command = [*UV, "pip", "install", "--python", self.home, "--resolution", resolution]
+        command += ["--only-binary", ":all:", "--requirements", PYPROJECT, self.wheel]
+        subprocess.run([*command, *arguments], check=True)
+
+    def start(self, program: str, *arguments: str) -> subprocess.Popen[str]:
+        """Start an installed command; of its output, the caller reads stdout."""
+        own = {key: value for key, value in os.environ.items() if not key.startswith("PYTHON")}
+        command = [self.home / "bin" / program, *arguments]
+        return subprocess.Popen(
+            command, cwd=self.folder, env=own, stdout=subprocess.PIPE, text=True
+        )
+
+    def run(self, *commands: list[str]) -> str:
+        """Run commands side by side, of which all must succeed; return what the last printed."""
+        with ExitStack() as stack:
+            processes = [stack.enter_context(self.start(*command)) for command in commands]
+            for process in processes:
+                stack.callback(process.kill)
+            for process in processes:
+                printed = process.communicate(timeout=300)[0]
+                assert process.returncode == 0, process.args
+        return printed
+
+    def assert_at_bounds(self, requirements: list[str]) -> None:
+        """Fail if a version is above its lower bound: no test would have tried that bound."""
+        listing = [*UV, "pip", "list", "--python", self.home, "--format", "json"]
+        found = {
+            own["name"]: own["version"] for own in json.loads(subprocess.check_output(listing))
+        }
+        for requirement in map(Requirement, requirements):
+            (bound,) = (Version(s.version) for s in requirement.specifier if s.operator == ">=")
+            release = Version(found[requirement.name]).release
+            assert release[: len(bound.release)] == bound.release, (requirement, release)
+
+
+def lowest_python() -> str:
+    version = PROJECT["requires-python"].removeprefix(">=")
+    return sys.executable if sys.version.startswith(f"{version}.") else version
+
+
+def newest_python(prefix: Path) -> str:
+    if named := os.environ.get("NEWEST_PYTHON"):
+        return named
+    if shutil.which("micromamba") is None:
+        hint = "install micromamba, or run: make newest NEWEST_PYTHON=/path/to/python3"
+        pytest.fail(f"there is no way to the newest Python: {hint}", pytrace=False)
+    create = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(prefix)]
+    subprocess.run([*create, "--override-channels", "-c", "conda-forge", "python"], check=True)
+    return str(prefix / "bin" / "python")
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(end, marks=pytest.mark.xdist_group(end)) for end in ("lowest", "newest")],
+)
+def install(
+    request: pytest.FixtureRequest, made: Path, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Install]:
+    lowest, large = request.param == "lowest", tmp_path_factory.mktemp("environment")
+    (wheel,) = made.glob("*.whl")
+    install = Install(lowest, wheel, large / "venv", tmp_path_factory.mktemp(request.param))
+    try:
+        python = lowest_python() if lowest else newest_python(large / "python")
+        subprocess.run([*UV, "venv", "--python", python, install.home], check=True)
+        install.add()
+        if lowest:
+            install.assert_at_bounds(PROJECT["dependencies"])
+        yield install
+    finally:
+        shutil.rmtree(large)  # gigabytes, which pytest would keep
+
+
+@pytest.fixture(scope="module")
+def prices(install: Install) -> pd.Series:
+    """Write a table for each site, run the laboratory on them, and return north's labels."""
+    rng = np.random.default_rng(0)
+    tables = []
+    for _ in SITES:
+        area, kind = rng.uniform(30, 200, 200).round(1), rng.choice(["flat", "house"], 200)
+        price = (2 * area + 80 * (kind == "house") + rng.normal(0, 5, 200)).round(1)
+        area[::25] = np.nan
+        tables.append(pd.DataFrame({"area": area, "kind": kind, "price": price}))
+    tables[0].to_csv(install.folder / SITES[0], index=False)
+    tables[1].to_parquet(install.folder / SITES[1], index=False)
+    tables[2].to_excel(install.folder / SITES[2], index=False)
+    options = f"--methods panm-loss --rounds {ROUNDS} --set network.quantisation=4"
+    install.run(["simulate", "sites", *SITES, "--label", "price", *options.split(), "--out", "lab"])
+    return tables[0]["price"]
+
+
+@pytest.fixture(scope="module")
+def predicted(install: Install, prices: pd.Series) -> list[float]:
+    """Run the laboratory's plan live, with keys; return what north predicts for its rows."""
+    install.run(["peer", "federation", "new", "federation.toml"])
+    address, keys = f"127.0.0.1:{free_port()}", "--federation federation.toml"
+    peers = [
+        f"peer --bootstrap {address} {keys} --index {i} --state state-{i} --data {site} --quiet"
+        for i, site in enumerate(SITES)
+    ]
+    node = f"bootstrap --plan lab/plan.toml --listen {address} {keys} --key bootstrap.pem"
+    install.run(*map(str.split, [*peers, f"{node} --state node --exit-when-done"]))
+    printed = install.run(["peer", "predict", "--state", "state-0", SITES[0], "--csv"])
+    return [float(row["prediction"]) for row in csv.DictReader(printed.splitlines())]
+
+
+def assert_round_trip(install: Install, file: str, runtime: str, predicted: list[float]) -> None:
+    whole, few = json.loads(install.run(["python", "-c", ROUND_TRIP, file, runtime]))
+    np.testing.assert_allclose(whole, predicted, rtol=1e-4)
+    np.testing.assert_allclose(few, predicted[:7], rtol=1e-4)
+
+
+def test_every_module_imports_or_lacks_only_an_extra(install: Install) -> None:
+    lacking = set(install.run(["python", "-c", IMPORT_ALL]).split())
+    assert lacking <= {"nicegui", "opacus", "prometheus_client", "ray"}
+
+
+def test_a_federation_with_keys_and_quantisation_learns_tables(
+    install: Install, prices: pd.Series, predicted: list[float]
+) -> None:
+    plan = tomllib.loads((install.folder / "lab" / "plan.toml").read_text(encoding="utf-8"))
+    assert plan["network"]["quantisation"] == 4
+    for i in range(len(SITES)):
+        rows = read_metrics(install.folder / f"state-{i}")
+        assert [row.t for row in rows] == [*range(1, ROUNDS + 1)]
+        assert any(row.neighbours for row in read_topology(install.folder / f"state-{i}"))
+    assert np.std(prices - predicted) < 0.5 * np.std(prices)
+
+
+def test_the_laboratory_writes_its_reports(install: Install, prices: pd.Series) -> None:
+    assert "north" in (install.folder / "lab" / "report.html").read_text(encoding="utf-8")
+    plan = 'n = 4\nrounds = 3\nmethod = "kith"\n[matching]\nl = 3\nk = 1\n'
+    (install.folder / "digits.toml").write_text(plan, encoding="utf-8")
+    install.run(["simulate", "run", "digits.toml", "--backend", "laboratory", "--out", "digits"])
+    install.run(["simulate", "report", "digits"])
+    assert json.loads((install.folder / "digits" / "summary.json").read_text())["finished"] == 4
+    page = (install.folder / "digits" / "report.html").read_text(encoding="utf-8")
+    assert "data:image/png" in page
+
+
+def test_torch_gives_the_same_predictions(install: Install, predicted: list[float]) -> None:
+    assert_round_trip(install, "model.pt2", "torch", predicted)
+
+
+def test_onnx_gives_the_same_predictions(install: Install, predicted: list[float]) -> None:
+    """Last, so that the others run without the extra's packages."""
+    # onnxruntime's wheels follow a new Python by months: ONNX's own evaluator runs the file there.
+    runtime = "onnxruntime" if install.lowest else "onnx"
+    install.add("--extra", "onnx", *(["onnxruntime>=1.20"] if install.lowest else []))
+    if install.lowest:
+        install.assert_at_bounds(PROJECT["optional-dependencies"]["onnx"])
+    assert_round_trip(install, "model.onnx", runtime, predicted)
