@@ -26,10 +26,12 @@ _HINT = "a model of release f270cb2 needs the data and options that it had then"
 _IMAGES = (".png", ".jpg", ".jpeg")
 
 
-def reader_of_version_1(read: Reader, request: Request) -> Reader:
+def former_reader(read: Reader, request: Request) -> Reader:
     """Return what replaces today's reader of a request. Raises UserError for a later option."""
-    if (version := request.options["version"]) != "1":
-        raise UserError(f"there is no version={version} of data", "leave it out, or write 1")
+    if (version := request.options["version"]) == "2":
+        return read  # only the deal of test samples differs
+    if version != "1":
+        raise UserError(f"there is no version={version} of data", "leave it out, or write 1 or 2")
     if later := [key for key in request.options if key not in _OPTIONS]:
         raise UserError(f"{request.text}: data of version 1 take no option {later[0]!r}", _HINT)
     if request.targets != "classes" or request.encoding or request.classes.names:

@@ -1,8 +1,8 @@
 """Keeps the inputs of a study that an earlier release began.
 
 Release f270cb2 took columns in the file's order; both releases trained on identifiers and unscaled
-numbers. Further runs in the folder must, too: else a difference between two methods would be one
-between their inputs.
+numbers, and tested on class-balanced samples. Further runs in the folder must, too: else a
+difference between two methods would be one between their inputs.
 """
 
 from __future__ import annotations
@@ -39,10 +39,12 @@ def with_earlier_inputs(spec: str, runs: Iterable[Path], study: Path) -> str:
 
 
 def _options_of_version_2(spec: str, run: Path) -> list[str]:
-    data = read_data(spec, read_plan(run), dealt=True)
+    plan = read_plan(run)
+    data = read_data(spec, plan, dealt=True)
+    is_drawn = len(data.dataset(quiet=True).test_y) > plan.partition.test_per_peer
+    options = ["version=2"] if is_drawn else []
     if not isinstance(data, TableData):
-        return []
-    options = []
+        return options
     if identifiers := sorted(data.sites[0].identifiers):
         options.append(f"keep={'|'.join(map(encoded, identifiers))}")
     if data.standardise is None and (identifiers or data.summaries[0].far):

@@ -158,7 +158,8 @@ class Dealer:
         plan, most = self._plan, self._plan.partition.test_per_peer
         if not len(y):
             return lambda _index: np.empty(0, dtype=np.int64)
-        if self._balanced or plan.partition.skew == "dirichlet":
+        # Earlier releases balanced every test pool, and their studies go on with it.
+        if self._balanced or self._dataset.data_version or plan.partition.skew == "dirichlet":
             return _deal_tests(y, plan, n)
         # Where the balanced pool has the right shares, it stays: stored studies were tested on it.
         pool, counts = pool_indices(y, plan), np.bincount(y)

@@ -105,7 +105,7 @@ class DataSource:
     def _card_of_version_1(self) -> ModelCard | None:
         """Return a card that release f270cb2 left in round 1: others may have finished it."""
         card = self._state.card()
-        return card if card is not None and card.data_version is not None else None
+        return card if card is not None and card.data_version == 1 else None
 
     def _stored_card(self, checkpoint: Checkpoint) -> ModelCard | None:
         """Return the card of a checkpoint's model; None where its encoding is lost."""

@@ -38,6 +38,7 @@ from tests.support.faults import copied, killed
 
 STAGES = ["finished", "interrupted"]
 NEW = Path("new.csv")
+TREE = Path("interrupted/cfl/bootstrap/tree/tree.json")
 
 
 @pytest.fixture(scope="module")
@@ -144,7 +145,7 @@ async def test_other_data_are_refused_and_change_no_prediction(answers, tmp_path
 def test_a_newcomer_reads_its_table_as_the_members_do():
     _, card = prepare(plan_of("table"), 0, data="table-0.csv#label=State&version=1")
     assert card == load_model("finished/table/peer-0").card
-    for options, cause in (("version=2", "no version=2"), ("version=1&omit=pH", "option 'omit'")):
+    for options, cause in (("version=3", "no version=3"), ("version=1&omit=pH", "option 'omit'")):
         with pytest.raises(UserError, match=cause):
             prepare(plan_of("table"), 0, data=f"table-0.csv#label=State&{options}")
 
@@ -167,7 +168,7 @@ def _start_peer(path):
 def _start_coordinator(path):
     async def start():
         async with BootstrapNode(plan_of("cfl"), listen="127.0.0.1:0", state=path) as node:
-            assert node._coordinator.method.version == 3
+            assert node._coordinator.method.version == read_json(TREE)["t"] > 0
 
     asyncio.run(start())
 

@@ -17,7 +17,10 @@ from typer.testing import CliRunner
 
 from bootstrap.cli import app as bootstrap_app
 from panmesh import Plan, export_model, load_model
+from peer.compat.studies import with_earlier_inputs
+from peer.learning.build import load_data
 from peer.learning.learner import ModelCard
+from peer.learning.partition import deal
 from peer.storage.export import predict_file
 from peer.storage.run_directory import read_json, read_metrics
 from peer.storage.state import PEERS, StateDirectory
@@ -141,6 +144,17 @@ def test_a_state_exports_the_same_program(
     old = torch.export.load(f"exports/{case}.pt2").module()(rows)
     assert old.argmax(1).tolist() == answers["classes"][state]
     torch.testing.assert_close(torch.export.load(tmp_path / "new.pt2").module()(rows), old)
+
+
+def test_a_study_of_uneven_classes_keeps_its_balanced_test_samples(tmp_path: Path) -> None:
+    np.savez(tmp_path / "uneven.npz", x=np.eye(200), y=(np.arange(200) < 50).astype(int))
+    spec, runs = f"npz:{tmp_path / 'uneven.npz'}", list(Path("comparison/cells").iterdir())
+    plan = Plan.load(runs[0] / "plan.toml")
+    shares = [
+        deal(load_data(plan, data, dealt=True), plan, 0, own=False).test_y.mean()
+        for data in (with_earlier_inputs(spec, runs, tmp_path), spec)
+    ]
+    assert shares == pytest.approx([0.5, 0.25], abs=0.06)
 
 
 def test_the_tree_of_a_coordinator_is_drawn(tmp_path: Path) -> None:

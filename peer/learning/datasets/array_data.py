@@ -47,7 +47,7 @@ class ArrayData(LocalData):
         data = _parted(samples, name, seed, share, request.classes.count, targets=self.targets)
         if (part := shard(request.options.get("shard"))) is not None:
             data = _sharded(data, shard_indices(len(data.train_y), part, seed, name))
-        self._data = replace(data, data_version=1) if "version" in request.options else data
+        self._data = data
 
     @cached_property
     def summaries(self) -> list[Summary]:

@@ -13,7 +13,7 @@ A spec is a source's name, an argument after a colon where it takes one, and opt
 testing where the data have no test set of their own (0.2 if not given). `standardise` centres
 and scales every feature, by one encoding for the whole federation. FILES are paths
 and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`. `version=1` reads
-the data as release f270cb2 did.
+the data as release f270cb2 did; it and `version=2` (5db6c07) deal class-balanced test samples.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from peer.catalog import CUSTOM
-from peer.compat.sources import reader_of_version_1
+from peer.compat.sources import former_reader
 from peer.data_plan import Encoding, Targets
 from peer.learning.datasets.array_data import ArrayData
 from peer.learning.datasets.classes import ClassPlan
@@ -62,7 +62,7 @@ def read_data(
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
     if "version" in request.options:
-        read = reader_of_version_1(read, request)
+        read = former_reader(read, request)
     found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
     return ArrayData(found, reading) if isinstance(found, Samples) else TableData(found, reading)
 

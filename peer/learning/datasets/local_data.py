@@ -86,6 +86,8 @@ class LocalData(ABC):
             dataset = self._by_itself("give the data of before, or another --state")
         else:
             dataset = self._by_itself(f"under [privacy] no summary is made; {_IN_THE_PLAN}")
+        if version := self.reading.request.options.get("version"):
+            dataset = replace(dataset, data_version=int(version))
         if not quiet:
             advise(dataset, self.reading.spec, self.plan, dealt=self.reading.dealt)
         return dataset

@@ -41,7 +41,7 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
                 return model_inputs(read_npz_inputs(file), card, what=str(file))
             case _ if card.schema.text:
                 return read_prompts(file, card.schema)
-            case _ if card.data_version is not None:
+            case _ if card.data_version == 1:
                 return _inputs_of_version_1(file, card, given)
             case _ if card.schema.features is not None or is_table(file):
                 return model_inputs(read_cells(file, card, given), card, what=str(file))
