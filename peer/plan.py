@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal, Self
 
 import tomli_w
 from pydantic import Field, ValidationError, model_validator
+from pydantic_core import ErrorDetails
 
 from peer.catalog import OWN
 from peer.compat.digests import digest_of, without_new_defaults
@@ -738,14 +739,18 @@ class Plan(_Table):
         return cls.from_toml(text_of(path, "the plan"), source=str(path))
 
 
+def cause_of(item: ErrorDetails) -> str:
+    """Return why pydantic refuses a value, with a pattern in words."""
+    rule = _IN_WORDS.get(item.get("ctx", {}).get("pattern", ""))
+    return f"write {rule}" if rule else item["msg"].removeprefix("Value error, ")
+
+
 def describe(error: ValidationError) -> str:
     """Return one line that names each wrong key and why, for people."""
     parts = []
     for item in error.errors(include_url=False):
         key = ".".join(str(part) for part in item["loc"]) or "plan"
-        message = item["msg"].removeprefix("Value error, ")
-        if rule := _IN_WORDS.get(item.get("ctx", {}).get("pattern", "")):
-            message = f"write {rule}"
+        message = cause_of(item)
         parts.append(
             "unknown key " + key if item["type"] == "extra_forbidden" else f"{key}: {message}"
         )

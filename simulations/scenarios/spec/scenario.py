@@ -20,7 +20,7 @@ from pydantic import Field, ValidationError
 from peer.compat.digests import digest_of
 from peer.errors import UserError
 from peer.files.user_files import parse_toml, text_of, user_path
-from peer.plan import Name, Plan
+from peer.plan import Name, Plan, cause_of
 from simulations.scenarios.spec.devices import (
     Centre,
     Device,
@@ -272,7 +272,7 @@ def _refuse(error: ValidationError, table: Mapping[str, Any], source: str, text:
     key = _plain_key(item["loc"], table)
     if item["type"] == "missing":
         key = (*key, item["loc"][-1])
-    message = item["msg"].removeprefix("Value error, ")
+    message = cause_of(item)
     match item["type"]:
         case "extra_forbidden":
             message = "there is no such key"
