@@ -40,6 +40,8 @@ def import_module(name: str, what: str) -> ModuleType:
     imported.
     """
     here = str(Path.cwd())
+    if name in ("peer", "bootstrap", "simulations") and Path(f"{name}.py").exists():
+        raise UserError(f"{what}: {name} is a package of panmesh", f"rename {name}.py")
     if here not in sys.path:
         sys.path.append(here)
     hint = f"it is looked for in {here} and among the installed packages"

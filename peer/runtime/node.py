@@ -530,6 +530,7 @@ class Peer:
             key=key,
             incarnation=identity.incarnation,
             **members,
+            transport=transport,
             blame=lambda topic, detail: transport.blame(
                 Fault.CONTENT, topic, f"{login.place} {topic}: {detail}"
             ),

@@ -161,6 +161,10 @@ class PeerSettings(BaseSettings):
         """Mask a password that somebody wrote into the URL: it is refused, but only later."""
         return None if url is None else without_password(url)
 
+    @field_serializer("track", when_used="json")
+    def _shown_trackers(self, targets: list[str]) -> list[str]:
+        return [without_password(target) for target in targets]
+
     @classmethod
     def gather(cls, *, config: Path | None, **flags: Any) -> PeerSettings:
         """Return the settings of a process. None and empty values count as not given.

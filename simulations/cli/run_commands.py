@@ -343,9 +343,10 @@ def export(
         return
     if out is None:
         raise UserError(f"where is the tracker, {to.value}?", "give --out: folder, URI or project")
-    if track_run(run, [Target.parse(f"{to.value}:{out}")]):
-        raise FederationError(f"{to.value}:{out} has not taken all")
-    print(f"put {run} into {to.value}:{out}")
+    target = Target.parse(f"{to.value}:{out}")  # as a text, it has no password
+    if track_run(run, [target]):
+        raise FederationError(f"{target} has not taken all")
+    print(f"put {run} into {target}")
 
 
 @app.command()

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from peer.errors import UserError
+from peer.errors import UserError, install
 from peer.metrics import MetricRow
 from peer.network.address import HostPort
 from peer.network.messages import Status
@@ -119,7 +119,7 @@ async def test_where_metrics_are_not_served(
     monkeypatch.setitem(sys.modules, "peer.runtime.prometheus", None)
     with pytest.raises(UserError, match="prometheus_client, which is not installed") as caught:
         await host(settings(tmp_path, port), plan=PLAN)
-    assert caught.value.hint.startswith("pip install 'panmesh[prometheus]'")
+    assert caught.value.hint == install("prometheus")
 
 
 @pytest.mark.parametrize("private", [False, True])

@@ -143,8 +143,8 @@ async def test_a_waiting_peer_is_healthy_and_a_peer_with_arrays_is_refused(
     np.savez(tmp_path / "a.npz", x=np.linspace(0, 1, 80).reshape(40, 2), y=np.arange(40) % 2)
     async with serving(small()) as node:
         waiting = begin(tmp_path, 1, bootstrap=[node.address])
+        await until(lambda: "waiting for the start: 1 of 2 present" in caplog.text)
         await until((tmp_path / "1" / HEALTH).exists)
-        assert "waiting for the start: 1 of 2 present" in caplog.text
         with pytest.raises(UserError, match="peer 1 has a table with named columns; this peer"):
             await begin(tmp_path, 0, bootstrap=[node.address], data=f"npz:{tmp_path}/a.npz")
         assert not waiting.done()
