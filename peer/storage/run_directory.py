@@ -98,7 +98,7 @@ class RunWriter:
         rows = [path for name in (METRICS, TOPOLOGY) if (path := self.path / name).exists()]
         if file.exists() and any(path.stat().st_size for path in rows):
             raise StateError(f"{self.path} holds a run of another plan")
-        write_atomically(file, RUN.comment + _provenance() + self.plan.to_toml())
+        write_atomically(file, _provenance() + RUN.comment + self.plan.to_toml())
 
     def append(self, metric: MetricRow, topology: TopologyRow) -> None:
         """Add a finished round of one peer. Raises StateError when the disk does not take it."""

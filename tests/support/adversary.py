@@ -10,6 +10,7 @@ import asyncio
 import json
 import math
 import socket
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
@@ -23,6 +24,7 @@ from unittest import mock
 
 import numpy as np
 import psutil
+import pytest
 import zmq
 import zmq.asyncio
 from safetensors.numpy import load_file
@@ -304,6 +306,8 @@ class Growth:
 def memory_of(worker: ManagedProcess) -> Iterator[Growth]:
     """Watch the resident memory of a process: from what it has now to its peak."""
     assert worker.process is not None
+    if sys.platform != "linux":
+        pytest.skip("only Linux tells the peak memory of another process")
     pid = worker.process.pid
     before = psutil.Process(pid).memory_info().rss
     Path(f"/proc/{pid}/clear_refs").write_text("5")  # forgets the peak until now

@@ -152,6 +152,13 @@ def certify(directory: Path) -> None:
 
     ca = certificate(ca_name, ca_key.public_key()).add_extension(basic, critical=True)
     server = certificate(name, key.public_key()).add_extension(address, critical=False)
+    # Python 3.13 and later require these extensions.
+    signs_certificates = x509.KeyUsage(*[False] * 5, True, *[False] * 3)
+    ca = ca.add_extension(signs_certificates, critical=True).add_extension(
+        x509.SubjectKeyIdentifier.from_public_key(ca_key.public_key()), critical=False
+    )
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
+    server = server.add_extension(issuer, critical=False)
     pem = serialization.Encoding.PEM
     secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     (directory / "server.key").write_bytes(secret)

@@ -12,6 +12,7 @@ from safetensors.numpy import save_file
 
 from bootstrap.coordination.tree import ParameterTree
 from bootstrap.coordination.tree_store import INDEX, TreeStore, read_index
+from peer.compat import formats
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
 
@@ -21,6 +22,7 @@ SIZE, TRAINABLE = 5, 4
 class Anything(Checksummed):
     """A whole file, whatever it says."""
 
+    FORMAT = formats.TREE
     model_config = ConfigDict(extra="allow")
 
 

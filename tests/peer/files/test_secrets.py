@@ -63,6 +63,7 @@ READ = (
 )
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs mount namespaces")
 def test_a_container_secret_is_taken_as_it_is_mounted(tmp_path: Path) -> None:
     path = written(tmp_path / "secret", mode=0o444)
     script = 'mount --bind "$1" "$1" && mount -o remount,bind,ro "$1" || exit 77; shift; exec "$@"'

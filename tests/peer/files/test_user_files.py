@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import sys
 from pathlib import Path
 
 import pytest
@@ -108,8 +109,9 @@ def test_an_output_is_whole_or_not_there(tmp_path: Path) -> None:
     device = os.stat("/dev/null")  # noqa: PTH116
     write_output(Path("/dev/null"), "gone")
     assert os.path.samestat(device, os.stat("/dev/null"))  # noqa: PTH116
-    with pytest.raises(UserError, match="No space left on device"):
-        write_output(Path("/dev/full"), "too much")
+    if sys.platform == "linux":  # macOS has no /dev/full
+        with pytest.raises(UserError, match="No space left on device"):
+            write_output(Path("/dev/full"), "too much")
     with pytest.raises(UserError, match="Is a directory"):
         write_output(tmp_path, "nowhere")
     with pytest.raises(UserError, match=r"there is no folder .*missing"):

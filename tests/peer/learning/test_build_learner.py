@@ -90,4 +90,6 @@ def test_costs_little_beside_torch() -> None:
     output = subprocess.run(
         [sys.executable, "-c", SCRIPT], check=True, capture_output=True, text=True
     ).stdout
-    assert float(output) < 60, "MB beside what torch itself takes"
+    assert float(output) / (1024 if sys.platform == "darwin" else 1) < 60, (
+        "MB beside what torch itself takes"
+    )

@@ -37,11 +37,13 @@ MANY = tuple(f"c{i:02}" for i in range(20))
         ),
         (
             TABLE, ARRAY, "a table with named columns", "inputs without names",
-            "give all peers tables, or all peers arrays",
+            "give all peers tables, or all peers arrays; where release f270cb2 began the "
+            "federation, add &version=1 to a new peer's table",
         ),
         (
             ARRAY, TABLE, "inputs without names", "a table with named columns",
-            "give all peers tables, or all peers arrays",
+            "give all peers tables, or all peers arrays; where release f270cb2 began the "
+            "federation, add &version=1 to a new peer's table",
         ),
         (
             IMAGES, replace(IMAGES, shape=(3, 8, 8), colour="rgb"), "grey images", "rgb images",

@@ -338,6 +338,7 @@ cp -r {state}/. {state}.kept
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs mount namespaces")
 def test_a_full_and_a_read_only_disk(tmp_path: Path) -> None:
     state, plan = tmp_path / "state", tmp_path / "plan.toml"
     state.mkdir()

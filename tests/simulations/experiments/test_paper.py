@@ -226,7 +226,9 @@ def test_a_table_by_the_engine(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Engines are what tables are made with; the reference is here to be quick."""
-    monkeypatch.setattr(os, "sched_getaffinity", lambda _: {0})  # one worker starts sooner
+    monkeypatch.setattr(
+        os, "sched_getaffinity", lambda _: {0}, raising=False
+    )  # one worker starts sooner
     run_paper("cosines", tmp_path, overrides=[*TINY, "data=digits"], compute=ComputeOptions())
     with (tmp_path / "table.csv").open() as file:
         rows = list(csv.DictReader(file))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.errors import UserError
+from peer.errors import UserError, install
 from peer.learning.datasets import downloads
 from peer.learning.datasets.downloads import PARTS, Remote, RemoteDataSet, fetch
 
@@ -162,4 +162,4 @@ def test_an_unknown_name_and_a_missing_library_are_mistakes(
     monkeypatch.setitem(__import__("sys").modules, "pooch", None)
     with pytest.raises(UserError, match="needs pooch") as raised:
         fetch("mnist", tmp_path)
-    assert "panmesh[data]" in raised.value.hint
+    assert raised.value.hint == install("data")
