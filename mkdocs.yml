@@ -72,7 +72,7 @@ nav:
       - Attacks and defences: attacks.md
       - Scale: scale.md
       - Performance: performance.md
-      - Releasing: releasing.md
+      - Upgrades and releases: releasing.md
   - Device engineer:
       - Running peers: peers.md
       - Data: data.md
