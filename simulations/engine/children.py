@@ -27,8 +27,11 @@ def environment() -> dict[str, str]:
 
 def search_path() -> list[str]:
     """Return `sys.path` with panmesh's folder before every folder that would hide panmesh."""
-    folders = dict.fromkeys(str(Path(folder).absolute()) for folder in (*sys.path, str(ROOT)))
-    return sorted(folders, key=hides_panmesh)
+    own = [str(Path(folder).absolute()) for folder in (*sys.path, str(ROOT))]
+    # A program may set PYTHONPATH after its own start, for its children alone.
+    named = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
+    added = [place for folder in named if (place := str(Path(folder).absolute())) not in own]
+    return sorted(dict.fromkeys((*added, *own)), key=hides_panmesh)
 
 
 def hides_panmesh(folder: str) -> bool:
