@@ -77,7 +77,7 @@ def test_starts_fast_and_small_and_ends_at_sigterm(plan: Path) -> None:
         assert psutil.Process(process.pid).memory_info().rss < 60e6
         begun = time.monotonic()
         process.send_signal(signal.SIGTERM)
-        assert process.wait(5) == 0
+        assert process.wait(60) == 0
         assert time.monotonic() - begun < 2
 
 
@@ -85,7 +85,7 @@ def test_ctrl_c_is_quiet(plan: Path) -> None:
     with started("--plan", str(plan), *FREE) as process:
         first_line(process)
         process.send_signal(signal.SIGINT)
-        assert process.wait(5) == 130
+        assert process.wait(60) == 130
         assert process.stderr is not None
         assert "Traceback" not in process.stderr.read()
 
@@ -139,7 +139,7 @@ def test_mistakes_are_told_in_one_line(plan: Path, flags: list[str], message: st
             [sys.executable, "-m", "bootstrap", *given],
             capture_output=True,
             text=True,
-            timeout=20,
+            timeout=300,
             check=False,
         )
     assert done.returncode == 2

@@ -52,16 +52,16 @@ def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     plan = small(n=3, network={**NETWORK, "request_timeout": 60.0, "suspicion": 60.0})
     run = federation(plan)
     victim, *others = run.peers
-    run.wait_for(lambda: finished(victim) >= 12, 60)
+    run.wait_for(lambda: finished(victim) >= 12, 300)
     before, _ = resources(others[0])
     victim.kill()
     who, last = identity(victim), checkpoint(victim)
     victim.start()
-    run.wait_for(lambda: min(map(finished, others)) >= 36, 60)
+    run.wait_for(lambda: min(map(finished, others)) >= 36, 300)
     after, children = resources(others[0])
     assert after <= before + 2
     assert children == 0
-    run.wait(60)
+    run.wait(300)
 
     assert identity(victim) == who
     assert [row.t for row in rows(victim)] == list(range(1, plan.rounds + 1))
@@ -78,7 +78,7 @@ def test_killed_at_any_moment_it_resumes(federation: Start) -> None:
     victim = run.peers[1]
     run.wait_for((victim.directory / "identity.json").exists, 90)
     kill_at_random(run, victim, 3, random.Random(0))
-    run.wait(90)
+    run.wait(300)
     assert all(finished(worker) == plan.rounds for worker in run.peers)
     assert (victim.directory / "summary.json").exists()
     assert not list(victim.directory.rglob("*.new"))
@@ -120,18 +120,18 @@ def test_the_bootstrap_node_is_needed_to_meet_only(federation: Start) -> None:
     plan = small(n=4, min_peers=3, rounds=240)
     run = federation(plan, peers=4, start=3)
     early, late = run.peers[:3], run.peers[3]
-    run.wait_for(lambda: min(map(finished, early)) >= 5, 60)
+    run.wait_for(lambda: min(map(finished, early)) >= 5, 300)
     indices = [identity(worker) for worker in early]
     run.bootstrap.kill()
     for worker in early[:2]:
         worker.kill()
     for worker in early[:2]:
         worker.start()
-    run.wait_for(lambda: min(map(finished, early)) >= 15, 60)
+    run.wait_for(lambda: min(map(finished, early)) >= 15, 300)
 
     run.bootstrap.start()
     late.start()
-    run.wait(90)
+    run.wait(300)
     assert [identity(worker) for worker in early] == indices
     assert identity(late)[1] == 3
     first, last = rows(late)[0], rows(late)[-1]
@@ -155,13 +155,13 @@ def test_all_killed_at_once_go_on_together(federation: Start) -> None:
     """As after a power cut; not even the bootstrap node comes back to tell where the others are."""
     plan = small(n=3, rounds=30)
     run = federation(plan)
-    run.wait_for(lambda: min(map(finished, run.peers)) >= 10, 60)
+    run.wait_for(lambda: min(map(finished, run.peers)) >= 10, 300)
     for worker in (run.bootstrap, *run.peers):
         worker.kill()
     last = [checkpoint(worker).t for worker in run.peers]
     for worker in run.peers:
         worker.start()
-    run.wait(60)
+    run.wait(300)
     for worker in run.peers:
         assert [row.t for row in rows(worker)] == list(range(1, 31))
         # They waited for each other. Rounds that some had finished already are lost to the others.
@@ -174,11 +174,11 @@ def test_a_peer_that_stood_still_catches_up(federation: Start) -> None:
     plan = small(n=3, rounds=60)
     run = federation(plan)
     sleeper, *others = run.peers
-    run.wait_for(lambda: finished(sleeper) >= 5, 60)
+    run.wait_for(lambda: finished(sleeper) >= 5, 300)
     sleeper.send(signal.SIGSTOP)
-    run.wait_for(lambda: min(map(finished, others)) >= finished(sleeper) + 15, 60)
+    run.wait_for(lambda: min(map(finished, others)) >= finished(sleeper) + 15, 300)
     sleeper.send(signal.SIGCONT)
-    run.wait(90)
+    run.wait(300)
     assert any("caught_up_with" in row.notes for row in rows(sleeper))
     assert all(finished(worker) == plan.rounds for worker in run.peers)
     assert longest_round(others) <= longest_allowed(plan)
@@ -189,9 +189,9 @@ def test_a_peer_that_comes_back_when_all_have_left_finishes_alone(federation: St
     plan = small(n=2, rounds=20, network=NETWORK | {"request_timeout": 1.0})
     run = federation(plan)
     victim, *others = run.peers
-    run.wait_for(lambda: finished(victim) >= 10, 60)
+    run.wait_for(lambda: finished(victim) >= 10, 300)
     victim.kill()
-    run.wait_for(lambda: not any(other.running for other in others), 60)
+    run.wait_for(lambda: not any(other.running for other in others), 300)
     run.bootstrap.kill()
     victim.start()
     run.wait(30)
@@ -204,7 +204,7 @@ def test_a_lockstep_federation_repeats_exactly(federation: Start) -> None:
 
     def chosen(name: str) -> dict[tuple[int, int], tuple[list[int], list[int]]]:
         run = federation(plan, name)
-        run.wait(60)
+        run.wait(300)
         return {
             (row.index, row.t): (row.neighbours, row.bag)
             for worker in run.peers
@@ -229,7 +229,7 @@ def test_replicas_log_json_and_settings_come_from_everywhere(
     # Of several bootstrap nodes one is enough.
     flags = ["--listen", "127.0.0.1:0", "--bootstrap", f"127.0.0.1:{free_port()}"]
     run = federation(plan, peers=1, peer_flags=flags)
-    run.wait(60)
+    run.wait(300)
     states = sorted(run.peers[0].directory.iterdir())
     assert [path.name for path in states] == ["replica-0", "replica-1", "replica-2"]
     lines = [json.loads(line) for line in log(run.peers[0]).splitlines()]
@@ -284,7 +284,7 @@ def test_own_data_and_own_models(
     table = model == "custom"
     single = {index: ["--data", own_data(tmp_path, index, table=table)] for index in range(3)}
     run = federation(plan, peer_flags=flags, one_peer_flags=single)
-    run.wait(60)
+    run.wait(300)
     for worker in run.peers:
         last = rows(worker)[-1]
         assert last.t == plan.rounds

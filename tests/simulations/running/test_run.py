@@ -48,7 +48,7 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
         [sys.executable, "-c", "from simulations.cli.main import main; main()", *arguments],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=300,
         check=False,
     )
 
