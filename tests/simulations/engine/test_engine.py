@@ -387,7 +387,7 @@ def test_models_that_are_not_finite_reach_nobody(
     assert np.isfinite(laboratory.models[others]).all()
 
 
-@pytest.mark.slow
+@pytest.mark.study
 def test_a_thousand_peers_of_the_cnn_fit_in_eight_gigabytes() -> None:
     """Of a round all but the training of the others, which takes no more memory than that of two.
 
