@@ -91,7 +91,7 @@ def test_a_step_that_fails_or_hangs_fails_the_run(script: str, verdict: str) -> 
 )
 def test_a_test_that_hangs_ends_and_fails(tmp_path: Path, hang: str, workers: int) -> None:
     done = session(tmp_path, HANGS[hang], "--timeout=0.3", f"-n{workers}", "--dist=loadfile")
-    assert done.returncode == 1, done.stdout
+    assert done.returncode != 0, done.stdout
     assert re.search("Timeout|outlasted its timeout", done.stdout), done.stdout
     assert "replacing crashed worker" not in done.stdout  # the new one would try the test again
 

@@ -34,4 +34,4 @@ def project(engine: None) -> Iterator[Project]:
     try:
         yield project
     finally:
-        project.run("down", "--volumes", "--timeout", "5")
+        project.run("--profile", "web", "down", "--volumes", "--timeout", "5")

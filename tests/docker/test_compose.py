@@ -49,7 +49,8 @@ def shares(summary: dict[str, float], *keys: str) -> list[str]:
 def test_the_command_of_the_readme_from_no_image_to_results(
     project: Project, tmp_path: Path
 ) -> None:
-    project.run("down", "--rmi", "all", "--volumes")
+    # By force: containers of a run that was cut off may still name the image.
+    subprocess.run(["docker", "rmi", "--force", "panmesh"], capture_output=True, check=False)
     assert not subprocess.check_output(["docker", "images", "--quiet", "panmesh"])
     up = documented("README.md", "compose up --build")
     output = project.shell(up, timeout=BUILD_SECONDS + RUN_SECONDS)
