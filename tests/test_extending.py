@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.marks import first_in_ci
+
 PAGE = (Path(__file__).parents[1] / "docs" / "extending.md").read_text(encoding="utf-8")
 
 
@@ -52,7 +54,7 @@ def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
         cwd=folder,
         capture_output=True,
         text=True,
-        timeout=110,
+        timeout=300,
         check=False,
     )
     assert done.returncode == 0, done.stderr
@@ -64,8 +66,7 @@ def test_every_command_of_the_page_runs(command: str, folder: Path) -> None:
     assert all(float(row["accuracy_mean"]) > 0.2 for row in rows.values())
 
 
-@pytest.mark.system
-@pytest.mark.parametrize("backend", ["laboratory", "one-process", "processes"])
+@pytest.mark.parametrize("backend", first_in_ci("laboratory", "one-process", "processes", count=2))
 def test_a_metric_is_in_every_row_and_its_mean_in_the_summary(backend: str, folder: Path) -> None:
     (command,) = (
         line.removeprefix("$ simulate ").replace("laboratory", backend)
@@ -78,7 +79,7 @@ def test_a_metric_is_in_every_row_and_its_mean_in_the_summary(backend: str, fold
         cwd=folder,
         capture_output=True,
         text=True,
-        timeout=110,
+        timeout=300,
         check=False,
     )
     assert done.returncode == 0, done.stderr

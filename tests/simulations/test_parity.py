@@ -30,6 +30,7 @@ from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.learners_training import LearnersLearning
+from tests.support.marks import first_in_ci
 from tests.support.notes import said
 
 Script = Sequence[dict[str, Any]]
@@ -156,8 +157,7 @@ def check_choices(state: Path, rows: list[Row]) -> None:
     assert received == list(accumulate(row["payload_received"] for row in rows))
 
 
-@pytest.mark.system
-@pytest.mark.parametrize("method", ["panm-grad", "random", "kith"])
+@pytest.mark.parametrize("method", first_in_ci("panm-grad", "kith", "random", count=2))
 def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: str) -> None:
     pytest.importorskip("opacus", reason="Opacus is not installed")
     plan = eight(method).model_copy(
@@ -172,8 +172,7 @@ def test_trainings_with_privacy_are_the_same_everywhere(tmp_path: Path, method: 
     check_virtual(plan, results)
 
 
-@pytest.mark.system
-@pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "pens", "random"])
+@pytest.mark.parametrize("method", first_in_ci("panm-grad", "panm-loss", "pens", "random", count=2))
 def test_a_neighbour_that_is_not_there_is_nobodys_choice(tmp_path: Path, method: str) -> None:
     """The laboratory has no such peer; live and virtual peers choose among the same others."""
     plan = eight(method).model_copy(update={"min_peers": 7})

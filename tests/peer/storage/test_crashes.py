@@ -47,6 +47,7 @@ from peer.storage.run_directory import RunWriter, read_json, read_metrics
 from peer.storage.state import Checkpoint, Identity, StateDirectory, newest_checkpoint
 from tests.support.coordinated_federation import Target
 from tests.support.faults import copied, damage, damages, killed
+from tests.support.marks import first_in_ci
 
 PLAN = Plan.model_validate(
     {
@@ -578,8 +579,7 @@ def opened(plan: Plan, directory: Path) -> tuple[Registry, Saved | None]:
     return registry, saved
 
 
-@pytest.mark.system
-@pytest.mark.parametrize("method", ["cfl", "ifca", "fedavg"])
+@pytest.mark.parametrize("method", first_in_ci("cfl", "ifca", "fedavg"))
 def test_killed_before_any_file_operation_a_coordinator_goes_on(
     tmp_path: Path, method: str
 ) -> None:

@@ -110,7 +110,7 @@ def stubbed(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
     return rows
 
 
-@pytest.mark.system
+@pytest.mark.study
 def test_the_command_writes_a_list_of_rows_and_the_rules_elsewhere(
     tmp_path: Path, stubbed: list[dict[str, Any]]
 ) -> None:

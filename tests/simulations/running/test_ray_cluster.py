@@ -196,7 +196,7 @@ def test_ctrl_c_keeps_what_is_finished_and_the_same_command_goes_on(
     assert sum(file.stat().st_mtime < began for file in summaries) == finished
 
 
-@pytest.mark.system
+@pytest.mark.slow
 def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
     cluster: Any, tmp_path: Path
 ) -> None:
