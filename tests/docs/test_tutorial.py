@@ -40,16 +40,30 @@ def prepare(folder: Path) -> None:
     (folder / ".venv" / ".runtime").touch()
 
 
-@pytest.mark.slow
+def shortened(command: str) -> str:
+    """Return a command whose runs have two rounds."""
+    if command.startswith(("simulate run", "simulate sites")):
+        return f"{command} --rounds 2"
+    return f"{command} --set rounds=2" if command.startswith("simulate compare") else command
+
+
 @pytest.mark.timeout(900)
-def test_every_command_of_the_tutorial_runs(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "whole",
+    [
+        pytest.param(True, id="as written", marks=pytest.mark.slow),
+        pytest.param(False, id="two rounds, no demo", marks=pytest.mark.system),
+    ],
+)
+def test_every_command_of_the_tutorial_runs(tmp_path: Path, whole: bool) -> None:
+    commands = COMMANDS if whole else [shortened(c) for c in COMMANDS if c != "make demo"]
     prepare(tmp_path)
     port = free_port()
     path = f"{tmp_path / '.venv' / 'bin'}{os.pathsep}{os.environ['PATH']}"
     terminals: list[tuple[str, subprocess.Popen[str]]] = []
     ran = 0
     try:
-        for line in COMMANDS:
+        for line in commands:
             command = line.replace(":7700", f":{port}")
             process = subprocess.Popen(
                 ["bash", "-c", command],
@@ -71,8 +85,9 @@ def test_every_command_of_the_tutorial_runs(tmp_path: Path) -> None:
     finally:
         for _, process in terminals:
             process.kill()
-    assert ran == len(COMMANDS)
-    for made in ("demo/report.html", "compare/comparison.csv", "houses/predictions.csv"):
+    assert ran == len(commands)
+    assert (tmp_path / "runs" / "demo" / "report.html").is_file() == whole
+    for made in ("compare/comparison.csv", "houses/predictions.csv"):
         assert (tmp_path / "runs" / made).is_file()
     assert (tmp_path / "runs" / "by-hand" / "report.html").is_file()
     assert (tmp_path / "model.pt2").is_file()
