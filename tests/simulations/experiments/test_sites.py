@@ -164,10 +164,12 @@ def test_class_names_stay_text(tmp_path):
     np.testing.assert_allclose(full.iloc[:, 2:].sum(axis=1), 1, rtol=1e-6)
 
 
-@pytest.mark.system
 @pytest.mark.parametrize(
     ("method", "flags"),
-    [("panm-loss", "--label state --omit cost"), ("cfl", "--label cost --split-by-time seen")],
+    [
+        pytest.param("panm-loss", "--label state --omit cost", marks=pytest.mark.slow),
+        pytest.param("cfl", "--label cost --split-by-time seen", marks=pytest.mark.system),
+    ],
 )
 def test_live_peers_with_keys_equal_the_laboratory(tmp_path, method, flags):
     files, out, members = clinics(tmp_path), tmp_path / "out", str(tmp_path / "federation.toml")
