@@ -194,7 +194,8 @@ class LearnedModel:
         if encoding and encoding.target and isinstance(task_of(self.card.task), Regression):
             module = Unscaled(module, encoding.target).eval()
         example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
-        return module, example, ({0: torch.export.Dim("batch")},)
+        # torch 2.6 cannot trace the encoding of a table for batches without a bound.
+        return module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},)
 
 
 def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -> list[list[str]]:
