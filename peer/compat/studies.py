@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
+from peer.compat.formats import RUN
 from peer.learning.datasets.loading import read_data
 from peer.learning.datasets.spec import encoded, split_spec
 from peer.learning.datasets.tabular.table_data import TableData
@@ -36,6 +37,16 @@ def with_earlier_inputs(spec: str, runs: Iterable[Path], study: Path) -> str:
         "Another --out reads the data by today's rules"
     )
     return f"{spec}{'&' if '#' in spec else '#'}{added}"
+
+
+def warn_of_former_rules(cells: Path) -> None:
+    """Warn of finished runs in a study's `cells` whose method has since been corrected."""
+    summaries = map(read_json, cells.glob(f"pfedgraph-*/{SUMMARY}"))
+    if any(RUN.key not in summary for summary in summaries):
+        warn_once(
+            f"{cells.parent} has runs of pfedgraph by an earlier release's rule, which is now "
+            "pfedgraph-panm. They count as they are; --overwrite runs them by the authors' rule"
+        )
 
 
 def _options_of_version_2(spec: str, run: Path) -> list[str]:

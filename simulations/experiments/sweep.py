@@ -31,6 +31,7 @@ from rich.progress import (
 )
 from rich.table import Table
 
+from peer.compat.studies import warn_of_former_rules
 from peer.errors import FederationError, UserError
 from peer.files.atomic import write_atomically
 from peer.formatting import human_bytes, ratio
@@ -105,6 +106,7 @@ def make_cells(
     # By content: the digests in the names differ between releases.
     done = (file.with_name(SCENARIO) for file in sorted((out / CELLS).glob(f"*/{SUMMARY}")))
     kept = {load(file).digest: file.parent for file in done if file.is_file()}
+    warn_of_former_rules(out / CELLS)
     cells = []
     for chosen in itertools.product(*(values for _, values in grid)):
         labels = dict(zip((key for key, _ in grid), chosen, strict=True))

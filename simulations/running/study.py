@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from rich.console import Console
 
 from peer.compat.digests import former_digests
-from peer.compat.studies import with_earlier_inputs
+from peer.compat.studies import warn_of_former_rules, with_earlier_inputs
 from peer.errors import UserError
 from peer.files.user_files import parse_toml
 from peer.headline import ACCURACY, Headline, headline_in
@@ -261,6 +261,7 @@ def run_studies(
     if overwrite:
         for folder in tasks:
             (folder / SUMMARY).unlink(missing_ok=True)
+    warn_of_former_rules(out / CELLS)
     console = console or Console()
     pending = [task for task in tasks.values() if not task.is_finished]
     kept = {own: _as_begun(own, out) for own in {t.compute for t in pending}}

@@ -145,7 +145,7 @@ def documented_override() -> str:
 
 
 def test_the_page_of_a_federation_of_containers(image: None, project: Project) -> None:
-    up = documented("README.md", "--profile web").replace("--build", "--detach")
+    up = documented("README.md", "--profile web up").replace("--build", "--detach")
     project.shell(up, timeout=RUN_SECONDS)
 
     def shows_the_plan() -> bool:

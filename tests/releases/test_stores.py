@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 
 from bootstrap.cli import app as bootstrap_app
 from panmesh import Plan, export_model, load_model
-from peer.compat.studies import with_earlier_inputs
+from peer.compat.studies import warn_of_former_rules, with_earlier_inputs
 from peer.learning.build import load_data
 from peer.learning.learner import ModelCard
 from peer.learning.partition import deal
@@ -155,6 +155,14 @@ def test_a_study_of_uneven_classes_keeps_its_balanced_test_samples(tmp_path: Pat
         for data in (with_earlier_inputs(spec, runs, tmp_path), spec)
     ]
     assert shares == pytest.approx([0.5, 0.25], abs=0.06)
+
+
+@pytest.mark.parametrize(("summary", "warns"), [({}, True), ({"format": 3}, False)])
+def test_runs_of_pfedgraphs_earlier_rule_are_named(summary, warns, tmp_path, caplog) -> None:
+    (tmp_path / "pfedgraph-0").mkdir()
+    (tmp_path / "pfedgraph-0" / "summary.json").write_text(json.dumps(summary))
+    warn_of_former_rules(tmp_path)
+    assert ("now pfedgraph-panm" in caplog.text) is warns
 
 
 def test_the_tree_of_a_coordinator_is_drawn(tmp_path: Path) -> None:
