@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import fmean
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, SerializerFunctionWrapHandler, model_serializer
 
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
@@ -22,7 +22,17 @@ RESULTS = "results.json"
 """The file of a bootstrap node's state directory that holds them."""
 
 
-class PeerResult(BaseModel):
+class _WithScores(BaseModel):
+    """Omits the headline's keys while they are empty, as release 5db6c07 wrote the file."""
+
+    @model_serializer(mode="wrap")
+    def _without_empty(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        later = ("score", "metric", "direction", "score_mean", "score_worst")
+        fields: dict[str, Any] = serialise(self)
+        return {k: value for k, value in fields.items() if value is not None or k not in later}
+
+
+class PeerResult(_WithScores):
     """A peer's progress, as it reports; `accuracy` and `precision` in [0, 1], None if not told.
 
     `score` is the headline metric, unless that is accuracy.
@@ -38,7 +48,7 @@ class PeerResult(BaseModel):
     score: float | None = None
 
 
-class _Saved(Checksummed):
+class _Saved(Checksummed, _WithScores):
     """What the state directory holds: the results, and what they were of, as in a summary.json."""
 
     plan: Digest
