@@ -536,7 +536,8 @@ class Transport:
             except RefusedError as refusal:
                 refused = _refused(refusal)
                 if refused.reason in MISTAKES:
-                    who = f"{request.sender or 'nobody'} at {host}"
+                    proved = self._credentials is not None  # then `host` names the sender
+                    who = host if proved else f"{request.sender or 'nobody'} at {host}"
                     why = f"{refused.reason}: {refused.detail}"
                     self.blame(Fault.REFUSED, who, f"{request.kind} of {who}: {why}")
                 await self._respond(router, routing_id, request, refused)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from peer.errors import (
@@ -57,6 +57,9 @@ from peer.storage.state import Checkpoint
 
 log = logging.getLogger(__name__)
 
+_FORMER_P = "permutation"
+"""Key of a checkpoint whose peer permutes as release f270cb2 did."""
+
 QUICK, SLOWEST, GROWTH = 0.1, 5.0, 1.6
 """Seconds between attempts at a silent coordinator: the first, the most, and the growth."""
 IDLE = 0.3
@@ -86,7 +89,7 @@ class Coordinated:
         coordinator: str,
         coordinator_peer: str | None,
         permutation: Permutation | None,
-        former_permutations: Iterable[Permutation] = (),
+        former_permutation: Callable[[], Permutation] | None = None,
     ) -> None:
         plan = context.plan
         self.plan = plan
@@ -103,7 +106,8 @@ class Coordinated:
         self._coordinator_peer = coordinator_peer
         self._data = self._coordinator_id = ""
         self._p = permutation
-        self._former_p = iter(former_permutations)
+        # P derives from the plan's digest, and a tree keeps the P that it was begun with.
+        self._other_p, self._p_is_former = former_permutation, False
         self._c = plan.c
         self._initial = self.learner.initial()
         size = self._initial.size * WIDTH[plan.network.precision]
@@ -180,6 +184,13 @@ class Coordinated:
             restore(self.learner, checkpoint.local)
         except (ValueError, ProtocolError):
             raise StateError(f"the checkpoint in {self.state.path} is of no use") from None
+        if (
+            self._other_p
+            and self._p
+            and (checkpoint.is_version_1 or _FORMER_P in checkpoint.matcher)
+        ):
+            current = self._p
+            self._p, self._other_p, self._p_is_former = self._other_p(), lambda: current, True
         self._recorder.resume(checkpoint)
         self._model = checkpoint.model
         self._advance(checkpoint.t, None)
@@ -282,9 +293,9 @@ class Coordinated:
     async def _refused(self, refusal: RefusedError) -> None:
         """Wait after a refusal. Raises UserError when a person must act."""
         if refusal.reason == Reason.PERMUTATION_MISMATCH and not self._accepted:
-            # P derives from the plan's digest, and a tree keeps the P that it was begun with.
-            if (former := await self._in_worker(next, self._former_p, None)) is not None:
-                self._p = former
+            if self._other_p is not None:
+                self._p, self._other_p = await self._in_worker(self._other_p), None
+                self._p_is_former = not self._p_is_former
                 return
             raise UserError(
                 f"the coordinator refuses this peer's secret: {refusal.detail}",
@@ -376,6 +387,8 @@ class Coordinated:
             notes=assignment.notes(self.index, self.plan),
         )
         kept = {"standing": assignment.encode(self.plan.n).hex()}
+        if self._p_is_former:
+            kept[_FORMER_P] = "f270cb2"
         await self._in_worker(self._recorder.save, t, self._model, kept, local_state(self.learner))
         self._advance(t, self._scores)
         self._clock = Stopwatch()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from functools import partial
@@ -289,8 +289,7 @@ class Peer:
         contacts = agreement.contacts
         contacts.transport.introduce(sender=contacts.own.record.peer, plan=contacts.plan.digest)
         self._agreement = agreement
-        for record in state.remembered():
-            contacts.hear(record)
+        contacts.recall(state.remembered())
         if discovery is not None:
             discovery.meet(contacts)
         start(contacts.run(), "contacts")
@@ -396,16 +395,17 @@ class Peer:
         if not plan.traits.is_central:
             return GossipRounds(context, self._hooks)
         permutation, secret = None, self._settings.shared_secret()
-        former: Iterable[Permutation] = ()
+        former: Callable[[], Permutation] | None = None
         if plan.permutes and secret is not None:
             permutation = Permutation(secret, plan.digest, learner.manifest)
-            former = (Permutation(secret, old, learner.manifest) for old in former_digests(plan))
+            for old in former_digests(plan):
+                former = partial(Permutation, secret, old, learner.manifest)
         return Coordinated(
             context,
             coordinator=dial_address(self._settings.bootstrap[0]),
             coordinator_peer=None if credentials is None else credentials.federation.bootstrap.peer,
             permutation=permutation,
-            former_permutations=former,
+            former_permutation=former,
         )
 
     def _swarm(

@@ -99,7 +99,7 @@ def test_remembered_peers_are_read():
     ("case", "stage"),
     [*((case, "interrupted") for case in CASES), ("table", "finished"), ("cfl", "finished")],
 )
-async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp_path):
+async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp_path, caplog):
     plan, folder = plan_of(case), copy_of(stage, case, tmp_path)
     states, before = sorted(folder.glob("peer-*")), files_in(folder)
     reached = [load_model(state).checkpoint.t for state in states]
@@ -110,6 +110,7 @@ async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp
 
     assert ran == {(i, t + 1) for i in range(plan.n) for t in range(reached[i], plan.rounds)}
     assert_originals_kept(folder, before)
+    assert "mismatch" not in caplog.text
     for index, state in enumerate(states):
         old, model = Path("finished", case, state.name), f"models/peer-{index:03}.safetensors"
         assert_same_weights(state / model, old / model, more="num_batches_tracked")
@@ -127,6 +128,26 @@ async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, ans
     await federate("table", folder)
     for name in ("peer-0", "peer-1"):
         assert predict_file(folder / name, NEW) == answers["labels"][f"finished/table/{name}"]
+
+
+async def test_a_permuted_tree_serves_later_starts_and_a_new_device(tmp_path, caplog):
+    folder = copy_of("interrupted", "cfl", tmp_path)
+    await federate("cfl", folder)
+    await federate("cfl", folder)
+    assert "mismatch" not in caplog.text
+    node = BootstrapNode(
+        plan_of("cfl"), listen="127.0.0.1:0", state=folder / "bootstrap", reclaim_after=0
+    )
+    async with node:
+        serving = asyncio.create_task(node.serve())
+        given = {"state": tmp_path / "new", "data": "table-0.csv#label=State&version=1"}
+        result = await Peer(
+            settings_of("cfl", folder, 0, node.address).model_copy(update=given)
+        ).run()
+        serving.cancel()
+    np.testing.assert_allclose(
+        result.model, load_model(folder / "peer-0").checkpoint.model, atol=1e-5
+    )
 
 
 async def test_other_data_are_refused_and_change_no_prediction(answers, tmp_path):

@@ -155,3 +155,23 @@ def test_a_peer_among_those_of_f270cb2_says_what_to_upgrade_and_exits(dials, sta
     assert process.returncode == 2
     assert f"speaks protocol version 1, and this panmesh version {PROTOCOL}" in output
     assert "hint: upgrade panmesh there" in output
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("release", ["f270cb2", "5db6c07"])
+def test_keys_and_federation_files_of_a_release_serve_after_the_upgrade(release, start, tmp_path):
+    both = peer(0, "--plan plan.toml --replicas 2 --federation federation.toml")
+    for commit, command in ((release, "peer federation new federation.toml"), (release, both)):
+        process = start(commit, command)
+        output, _ = process.communicate()
+        assert process.returncode == 0, output
+    for state in tmp_path.glob("s0/replica-*"):
+        (state / "checkpoint-0.safetensors").unlink()  # the last round is run again
+    keys = {file: file.read_bytes() for file in tmp_path.glob("s0/*/identity.pem")}
+    process = start(None, both)
+    output, _ = process.communicate()
+    assert process.returncode == 0, output
+    assert "resuming after round 3" in output
+    assert "WARNING" not in output
+    assert keys == {file: file.read_bytes() for file in keys} != {}
+    assert read_topology(tmp_path / "s0" / "replica-0")[-1].neighbours == [1]

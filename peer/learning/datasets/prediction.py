@@ -65,7 +65,9 @@ def _inputs_of_version_1(file: Path, card: ModelCard, given: Given) -> Array:
             raise UserError(f"the model takes inputs of shape {shape}, not images")
         pixels = version_1.read_pixels(file, shape)[None]
         return to_inputs(pixels, 1.0 if card.schema.scale == 1 else 1 / 255)
-    warn_once(f"{file}: the model knows no names of columns, and takes them in the file's order")
+    warn_once(
+        f"{file}: the model knows no names of columns: they must be in the training file's order"
+    )
     omitted = {name for name in (given.label, *given.omit) if name is not None}
     if given._replace(label=None, omit=()) == NOTHING_GIVEN:
         with suppress(UserError):

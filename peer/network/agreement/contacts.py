@@ -169,6 +169,12 @@ class Contacts:
         elif len(self._contacts) < self.limit:
             self._add(Contact(record.control, record))
 
+    def recall(self, records: Sequence[PeerRecord]) -> None:
+        """Take in stored records. One with an outdated signature is nobody's fault."""
+        for record in records:
+            if not self._objection(record):
+                self.hear(record)
+
     def meet(self, request: Meet) -> Met:
         """Answer a `Meet`. Raises RefusedError."""
         members = [] if self._swarm is None else self._swarm.members()
