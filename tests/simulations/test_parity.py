@@ -211,7 +211,7 @@ def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: s
         ("panm-grad", {"matching.evidence": "exact", "network.quantisation": 2}),
         ("kith", {"network.quantisation": 0, "rounds": 10}),
         ("dpfl", {}),
-    ("pfedgraph", {"matching.alpha": 1.0, "matching.fade": 0.0}),
+        ("pfedgraph", {"matching.alpha": 1.0, "matching.fade": 0.0}),
         ("panm-loss", {"network.quantisation": 2}),
     ],
 )
