@@ -4,42 +4,27 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from typing import Any, ClassVar
-
-import numpy as np
+from typing import Any
 
 from peer.errors import UserError
-from peer.matching.base import Evidence, MatcherSettings
+from peer.matching.base import MatcherSettings
+from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among, others
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, check_round, draw, read_peers
+from peer.matching.selection import check_keys, draw, read_peers
 from peer.rng import Purpose, generator
 
 
-class Uniform:
+class Uniform(BaseMatcher):
     """Draws k neighbours anew every round from those of `pool` that are known."""
 
-    evidence: ClassVar[Evidence] = Evidence.NONE
-
     def __init__(self, settings: MatcherSettings) -> None:
-        self._settings = settings
+        super().__init__(settings)
         self.pool: Sequence[int] = others(settings.n, settings.index)
 
-    def candidates(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:  # noqa: ARG002
-        """Return nobody: these methods compare no models."""
-        check_round(self._settings, t, known)
-        return []
-
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return k of the known peers of the pool, all when there are fewer."""
-        check_round(self._settings, t, known, similarities)
-        return draw(self._here(known), self._settings.k, rng)
+        return draw(self._here(now.known), self._settings.k, now.rng)
 
     def _here(self, known: Sequence[int]) -> Sequence[int]:
         """Return the known peers of the pool."""
@@ -50,19 +35,6 @@ class Uniform:
     def bag(self) -> frozenset[int]:
         """The pool: the peers that this method holds to be worth learning with."""
         return frozenset(self.pool)
-
-    @property
-    def notes(self) -> dict[str, Any]:
-        """Nothing to say."""
-        return {}
-
-    def state(self) -> dict[str, Any]:
-        """Nothing to keep: the pool follows from the settings."""
-        return {}
-
-    def restore(self, state: Mapping[str, Any]) -> None:
-        """Take back nothing. Raises ValueError for anything more."""
-        check_keys(state)
 
 
 @method("fixed")
@@ -94,16 +66,9 @@ class Oracle(Uniform):
 class OracleMean(Oracle):
     """Averages with its whole true cluster: what perfect matching without a bound on k reaches."""
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return all known peers of the cluster."""
-        check_round(self._settings, t, known, similarities)
-        return [*self._here(known)]
+        return [*self._here(now.known)]
 
 
 @lru_cache(maxsize=4)
@@ -126,15 +91,9 @@ class Random(Uniform):
         super().__init__(settings)
         self._neighbours: list[int] = []
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return k of the known peers, all when there are fewer."""
-        self._neighbours = super().settle(t, known, similarities, rng)
+        self._neighbours = super().choose(now)
         return self._neighbours.copy()
 
     @property

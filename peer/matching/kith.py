@@ -14,16 +14,17 @@ The defaults (outer momentum, gate, merging, quantisation) are in `peer.methods`
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
 import numpy as np
 
 from peer.matching.base import Choice, Evidence, MatcherSettings, PulledModels
+from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, check_round, draw, read_count, read_scores
+from peer.matching.selection import check_keys, draw, read_count, read_scores
 
 ENTER = 0.9
 """[choice] A peer joins from this corrected cosine on. It is about 1 within a cluster, and was 0.8
@@ -63,52 +64,46 @@ class _Counts:
 
 
 @method("kith")
-class Kith:
-    """Keeps a bag of those whose corrected cosine says that they are of one cluster."""
+class Kith(BaseMatcher):
+    """Keeps a bag of those whose corrected cosine says that they are of one cluster.
+
+    The notes say whose model the peer took over in this round, if any.
+    """
 
     evidence: ClassVar[Evidence] = Evidence.DIRECTION
 
     def __init__(self, settings: MatcherSettings) -> None:
-        self._settings = settings
+        super().__init__(settings)
         self._likeness: dict[int, float] = {}
         self._counts = _Counts()
         self._checks = False
         self._usual: float | None = None  # the least loss of a member, smoothed
-        self._notes: dict[str, Any] = {}
 
-    def candidates(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:
+    def hear(self, now: Round) -> list[int]:
         """Return everybody known when a check is due; of many, some of the bag and of all."""
-        check_round(self._settings, t, known)
-        self._checks = self._counts.quiet < INTERVAL or t % INTERVAL == 0
+        self._checks = self._counts.quiet < INTERVAL or now.t % INTERVAL == 0
         if not self._checks:
             return []
-        if len(known) <= HEARD:
-            return [*known]
-        members = draw(among(self._likeness, known), HEARD // 4, rng)
-        return sorted({*members, *draw(known, HEARD - len(members), rng)})
+        if len(now.known) <= HEARD:
+            return [*now.known]
+        members = draw(among(self._likeness, now.known), HEARD // 4, now.rng)
+        return sorted({*members, *draw(now.known, HEARD - len(members), now.rng)})
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Update the bag; return k random members, and l strangers if the peer searches."""
-        check_round(self._settings, t, known, similarities)
-        counts, self._notes = self._counts, {}
+        counts = self._counts
         counts.quiet += 1
-        self._update_bag(similarities)
-        members = among(self._likeness, known)
+        self._update_bag(now.similarities)
+        members = among(self._likeness, now.known)
         if not members:
             counts.quiet = 0
             return []
-        if t == self._settings.rounds and counts.unserved > max(1, OFTEN * t):
+        if now.t == self._settings.rounds and counts.unserved > max(1, OFTEN * now.t):
             return []
-        pulled = draw(members, self._settings.k, rng)
+        pulled = draw(members, self._settings.k, now.rng)
         searches = 0 < counts.alarms <= SEARCHES or counts.alarms.bit_count() == 1
         if searches and not self._settings.robust:
-            pulled += draw(Without(known, members), self._settings.l, rng)
+            pulled += draw(Without(now.known, members), self._settings.l, now.rng)
         return sorted(pulled)
 
     def _update_bag(self, similarities: Mapping[int, float]) -> None:
@@ -157,11 +152,6 @@ class Kith:
     def bag(self) -> frozenset[int]:
         """B_i."""
         return frozenset(self._likeness)
-
-    @property
-    def notes(self) -> dict[str, Any]:
-        """Whose model the peer took over in this round, if any."""
-        return self._notes
 
     def state(self) -> dict[str, Any]:
         """Return B_i with each member's mean similarity, the counts of rounds, the usual loss."""

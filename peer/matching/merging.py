@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from peer.matching.base import Choice, Matcher, MatcherSettings, PulledModels, choice_of
+from peer.matching.common import Similarities
 from peer.matching.indices import among
 
 
@@ -35,11 +36,7 @@ class MergingAtEnd:
         return self._matcher.candidates(t, known, rng)
 
     def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
+        self, t: int, known: Sequence[int], similarities: Similarities, rng: np.random.Generator
     ) -> list[int]:
         """Return the method's neighbours, in the last rounds the whole bag or everybody."""
         neighbours = self._matcher.settle(t, known, similarities, rng)

@@ -2,39 +2,31 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any
 
 import numpy as np
 
-from peer.matching.base import Evidence, MatcherSettings
+from peer.matching.base import MatcherSettings
+from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import among
-from peer.matching.selection import (
-    check_keys,
-    check_round,
-    draw,
-    most_similar,
-    read_count,
-    read_peers,
-)
+from peer.matching.selection import check_keys, draw, most_similar, read_count, read_peers
 
 
-class TwoStages(ABC):
+class TwoStages(BaseMatcher):
     """Stage 1: the k most similar of the candidates are N_i^t. Stage 2: k are drawn from a bag.
 
     Subclasses say who is a candidate, what the first bag is and how it changes. While the bag is
-    not set the peer searches; it is set once, in the first round after stage 1.
+    not set the peer searches; it is set once, in the first round after stage 1. The notes say
+    `searching` when a search outlasts T1.
     """
 
-    evidence: ClassVar[Evidence]
-
     def __init__(self, settings: MatcherSettings) -> None:
-        self._settings = settings
+        super().__init__(settings)
         self._neighbours: list[int] = []
         self._searches = 0
         self._bag: frozenset[int] | None = None
-        self._notes: dict[str, Any] = {}
 
     @abstractmethod
     def _search(self, known: Sequence[int], rng: np.random.Generator) -> list[int]:
@@ -62,29 +54,21 @@ class TwoStages(ABC):
         """Return the bag after the candidates of stage 2 were heard from."""
         return bag
 
-    def candidates(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:
+    def hear(self, now: Round) -> list[int]:
         """Return the peers to compare with, sorted."""
-        check_round(self._settings, t, known)
+        t, known, _, rng = now
         bag = self._enter(t)
         chosen = self._search(known, rng) if bag is None else self._probe(t, bag, known, rng)
         return sorted(chosen)
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return N_i^t, sorted; a round in which nobody was heard from in stage 1 has none."""
-        check_round(self._settings, t, known, similarities)
-        bag = self._enter(t)
-        self._notes = {}
+        bag = self._enter(now.t)
         if bag is None:
-            return self._settle_search(t, similarities)
-        if similarities:
-            bag = self._bag = self._update_bag(bag, similarities)
-        self._neighbours = draw(among(bag, known), self._settings.k, rng)
+            return self._settle_search(now.t, now.similarities)
+        if now.similarities:
+            bag = self._bag = self._update_bag(bag, now.similarities)
+        self._neighbours = draw(among(bag, now.known), self._settings.k, now.rng)
         return self._neighbours.copy()
 
     def _settle_search(self, t: int, similarities: Mapping[int, float]) -> list[int]:
@@ -116,11 +100,6 @@ class TwoStages(ABC):
     def bag(self) -> frozenset[int]:
         """The bag; in stage 1 N_i^t."""
         return frozenset(self._neighbours) if self._bag is None else self._bag
-
-    @property
-    def notes(self) -> dict[str, Any]:
-        """`searching` when a search outlasts T1; what else the method has to say."""
-        return self._notes
 
     def state(self) -> dict[str, Any]:
         """Return N_i^t, the number of searches and the bag.

@@ -11,7 +11,7 @@ estimate those of peers that they never met. Here a peer never met counts as the
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from statistics import fmean
 from typing import Any, ClassVar
 
@@ -19,8 +19,9 @@ import numpy as np
 
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.baselines import Random
+from peer.matching.common import Round
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, check_round, read_scores
+from peer.matching.selection import check_keys, read_scores
 
 TAU = 30.0
 """tau: what tau_t - 1 rises to."""
@@ -41,26 +42,18 @@ class Dac(Random):
         super().__init__(settings)
         self._met: dict[int, float] = {}
 
-    def candidates(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:
+    def hear(self, now: Round) -> list[int]:
         """Return k peers drawn by their similarities."""
-        check_round(self._settings, t, known)
         usual = fmean(self._met.values()) if self._met else 0.0
-        s = np.array([self._met.get(j, usual) for j in known])
+        s = np.array([self._met.get(j, usual) for j in now.known])
         # The largest of these are a draw without replacement: Gumbel noise on the logarithms.
-        keys = temperature(t) * s + rng.gumbel(size=len(s))
-        return sorted(known[place] for place in np.argsort(-keys)[: self._settings.k].tolist())
+        keys = temperature(now.t) * s + now.rng.gumbel(size=len(s))
+        return sorted(now.known[place] for place in np.argsort(-keys)[: self._settings.k].tolist())
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return all who were heard."""
-        check_round(self._settings, t, known, similarities)
-        self._met.update(similarities)
-        self._neighbours = sorted(similarities)
+        self._met.update(now.similarities)
+        self._neighbours = sorted(now.similarities)
         return self._neighbours.copy()
 
     def state(self) -> dict[str, Any]:

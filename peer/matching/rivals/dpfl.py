@@ -12,32 +12,24 @@ docs/plans.md lists the other differences of this variant.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-
 import numpy as np
 
 from peer.matching.base import Choice, PulledModels
 from peer.matching.baselines import Random
+from peer.matching.common import Round
 from peer.matching.indices import Without, among
 from peer.matching.registry import method
-from peer.matching.selection import check_round, draw
+from peer.matching.selection import draw
 
 
 @method("dpfl")
 class Dpfl(Random):
     """Averages with the set that the search finds; this set is its bag."""
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return the candidates: the last choice, and l others."""
-        check_round(self._settings, t, known, similarities)
-        last = among(self._neighbours, known)
-        return sorted([*last, *draw(Without(known, last), self._settings.l, rng)])
+        last = among(self._neighbours, now.known)
+        return sorted([*last, *draw(Without(now.known, last), self._settings.l, now.rng)])
 
     def weigh(self, pulled: PulledModels, rng: np.random.Generator) -> Choice:
         """Return X without the peer itself. Where neither a nor b is positive, j joins."""

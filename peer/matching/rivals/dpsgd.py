@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from functools import lru_cache
-
-import numpy as np
 
 from peer.matching.base import MatcherSettings
 from peer.matching.baselines import Uniform
+from peer.matching.common import Round
 from peer.matching.registry import method
-from peer.matching.selection import check_round
 from peer.rng import Purpose, generator
 
 
@@ -35,16 +33,9 @@ class DPsgd(Uniform):
         self.pool = sorted(degrees)
         self.weights: Mapping[int, float] | None = None
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return all known neighbours."""
-        check_round(self._settings, t, known, similarities)
-        here = [*self._here(known)]
+        here = [*self._here(now.known)]
         shares = {j: self._shares[j] for j in here}
         self.weights = {self._settings.index: 1 - sum(shares.values()), **shares}
         return here

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-import numpy as np
-
 from peer.matching.baselines import Random
+from peer.matching.common import Round
 from peer.matching.indices import others
 from peer.matching.registry import method
-from peer.matching.selection import check_round, draw
+from peer.matching.selection import draw
 from peer.rng import Purpose, generator
 
 
@@ -24,18 +22,11 @@ class Epidemic(Random):
     pulls: nobody sends what is not wanted. N_i^t may be empty, and has k members on average.
     """
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return those whose push of round t reaches this peer."""
         s = self._settings
-        check_round(s, t, known, similarities)
-        pushes = _pushes(s.n, s.k, s.seed, t)
-        self._neighbours = [j for j in known if s.index in pushes[j]]
+        pushes = _pushes(s.n, s.k, s.seed, now.t)
+        self._neighbours = [j for j in now.known if s.index in pushes[j]]
         return self._neighbours.copy()
 
 

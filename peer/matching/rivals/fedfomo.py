@@ -15,16 +15,17 @@ of this round. Each peer keeps its own row of affinities; the paper's server kee
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 
 from peer.matching.base import Choice, MatcherSettings, PulledModels
 from peer.matching.baselines import Uniform
+from peer.matching.common import Round
 from peer.matching.indices import Without, among
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, check_round, draw, most_similar, read_scores
+from peer.matching.selection import check_keys, draw, most_similar, read_scores
 from peer.matching.similarity import length
 
 EPSILON, DECAY = 0.3, 0.95
@@ -39,15 +40,9 @@ class FedFomo(Uniform):
         super().__init__(settings)
         self._affinity: dict[int, float] = {}
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return l peers: some at random, the rest by affinity. A peer never met has affinity 0."""
-        check_round(self._settings, t, known, similarities)
+        t, known, _, rng = now
         l, met = self._settings.l, among(self._affinity, known)  # noqa: E741
         new = draw(Without(known, met), l, rng)
         affinities = {j: self._affinity.get(j, 0.0) for j in (*met, *new)}

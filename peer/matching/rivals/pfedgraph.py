@@ -19,14 +19,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar
+from typing import ClassVar
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.matching.base import Evidence, MatcherSettings
+from peer.matching.baselines import Random
+from peer.matching.common import Round
 from peer.matching.registry import method
-from peer.matching.selection import check_keys, check_round, read_peers
 
 LAMBDA = 0.8
 """lambda: the larger, the more equal the weights. The authors' default."""
@@ -55,33 +56,24 @@ def collaboration_weights(similarities: Sequence[float]) -> npt.NDArray[np.float
 
 
 @method("pfedgraph")
-class PFedGraph:
+class PFedGraph(Random):
     """Averages with all others by their weights; the bag is whoever has one."""
 
     evidence: ClassVar[Evidence] = Evidence.GRADIENT
     alike: ClassVar[float] = ALIKE
 
     def __init__(self, settings: MatcherSettings) -> None:
-        self._settings = settings
-        self._neighbours: list[int] = []
+        super().__init__(settings)
         self._weights: dict[int, float] | None = None
 
-    def candidates(self, t: int, known: Sequence[int], rng: np.random.Generator) -> list[int]:  # noqa: ARG002
+    def hear(self, now: Round) -> list[int]:
         """Return everybody known."""
-        check_round(self._settings, t, known)
-        return [*known]
+        return [*now.known]
 
-    def settle(
-        self,
-        t: int,
-        known: Sequence[int],
-        similarities: Mapping[int, float],
-        rng: np.random.Generator,  # noqa: ARG002
-    ) -> list[int]:
+    def choose(self, now: Round) -> list[int]:
         """Return those of positive weight."""
-        check_round(self._settings, t, known, similarities)
-        heard = sorted(similarities)
-        s = [1.0 if similarities[j] > self.alike else similarities[j] for j in heard]
+        heard = sorted(now.similarities)
+        s = [1.0 if now.similarities[j] > self.alike else now.similarities[j] for j in heard]
         own, *others = collaboration_weights(s).tolist()
         found = {j: weight for j, weight in zip(heard, others, strict=True) if weight > 0}
         self._neighbours = list(found)
@@ -92,25 +84,6 @@ class PFedGraph:
     def weights(self) -> Mapping[int, float] | None:
         """w_i of the last round, one's own included."""
         return self._weights
-
-    @property
-    def bag(self) -> frozenset[int]:
-        """Those of positive weight in the last round."""
-        return frozenset(self._neighbours)
-
-    @property
-    def notes(self) -> dict[str, Any]:
-        """Nothing to say."""
-        return {}
-
-    def state(self) -> dict[str, Any]:
-        """Return N_i^t; weights are found anew every round."""
-        return {"neighbours": self._neighbours.copy()}
-
-    def restore(self, state: Mapping[str, Any]) -> None:
-        """Take back N_i^t. Raises ValueError when the state is not of this method."""
-        check_keys(state, "neighbours")
-        self._neighbours = read_peers(state["neighbours"], self._settings)
 
 
 @method("pfedgraph-panm")
