@@ -9,16 +9,13 @@ and none sees a backdoor.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from statistics import median_low
 from typing import NamedTuple
 
 from peer.aggregation import robust
 from peer.aggregation.mean import Vector, average
 from peer.plan import DefencePlan
-
-Judge = Callable[[list[Vector]], list[float]]
-"""Models, each [e] -> their losses on one's own held-out samples."""
 
 
 class Measure(NamedTuple):
@@ -37,16 +34,6 @@ def admitted(loss: float, own: float, defence: DefencePlan) -> bool:
 def refusals(refused: Sequence[int]) -> dict[str, list[int]]:
     """Return the note of the metrics that says whom the gate refused, if anybody."""
     return {"refused": list(refused)} if refused else {}
-
-
-def gate(
-    defence: DefencePlan, own: Vector, received: Mapping[int, Vector], judge: Judge
-) -> list[int]:
-    """Return the peers whose models [e] pass the gate, beside w_i^{t-1/2}, `own` [e]."""
-    if not defence.gate or not received:
-        return [*received]
-    at_home, *losses = judge([own, *received.values()])
-    return [j for j, loss in zip(received, losses, strict=True) if admitted(loss, at_home, defence)]
 
 
 def aggregate(

@@ -52,6 +52,7 @@ from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
 from peer.rounds.snapshots import PATIENCE
+from peer.storage.peer_state import PeerState
 from peer.storage.recorder import Stopwatch
 from peer.storage.state import Checkpoint
 
@@ -389,7 +390,8 @@ class Coordinated:
         kept = {"standing": assignment.encode(self.plan.n).hex()}
         if self._p_is_former:
             kept[_FORMER_P] = "f270cb2"
-        await self._in_worker(self._recorder.save, t, self._model, kept, local_state(self.learner))
+        state = PeerState(t, self._model, self._model, kept, local=local_state(self.learner))
+        await self._in_worker(self._recorder.save, state)
         self._advance(t, self._scores)
         self._clock = Stopwatch()
 

@@ -1,6 +1,6 @@
-"""The rounds of one peer: train, publish, match, aggregate (PANM, Algorithm 1).
+"""The live driver of `peer.rounds.program`: it answers the requests over the network.
 
-They begin when the quorum is present, or with catching up with a federation that has begun. After
+Rounds begin when the quorum is present, or with catching up with a federation that has begun. After
 the last round the peer serves the others until they have finished, too.
 """
 
@@ -22,30 +22,20 @@ from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
 from peer.files.user_files import user_path
 from peer.headline import ACCURACY, Headline, headline_of
-from peer.learning.learner import (
-    UNTESTED,
-    Scores,
-    Vector,
-    columns_of,
-    local_state,
-    proximal,
-    restore,
-)
+from peer.learning.learner import UNTESTED, Scores, Vector, columns_of, local_state
 from peer.learning.trial import SCALE_HINT
-from peer.matching.base import Evidence, Matcher, MatcherSettings
+from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.metrics import MetricRow
 from peer.network.messages import Await, Lookup, Probe, Pull, Reason, Reply, Request, Status
-from peer.network.quantisation import Quantised
 from peer.network.transport import Buffer
-from peer.rng import Purpose, generator
-from peer.rounds import rules
+from peer.rounds import program, rules
 from peer.rounds.context import PeerContext
 from peer.rounds.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.hooks import Hooks
-from peer.rounds.rules import Aggregated, Trained
+from peer.rounds.local_work import LocalWork
 from peer.rounds.snapshots import Snapshot, SnapshotStore
 from peer.storage.recorder import Stopwatch
 from peer.storage.state import Checkpoint
@@ -121,8 +111,9 @@ class GossipRounds:
         self.swarm = context.swarm
         self._recorder = context.recorder
         self._in_worker = context.in_worker
-        self._initial = learner.initial()
-        self._trainable = learner.manifest.trainable
+        settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
+        self._matcher = create_matcher(plan.method, settings)
+        self._work = LocalWork(plan, self.index, self._matcher, learner, self._set_aside)
         self._quorum = plan.quorum if hooks is None else hooks.quorum
         self._forge = None if hooks is None else hooks.forge
         self.snapshots = SnapshotStore(plan.network.history)
@@ -131,20 +122,12 @@ class GossipRounds:
             transport=context.transport,
             swarm=context.swarm,
             snapshots=self.snapshots,
-            initial=self._initial,
-            trainable=self._trainable,
+            initial=self._work.initial,
+            trainable=learner.manifest.trainable,
             samples=learner.samples,
             folder=context.state.path,
             credentials=context.credentials,
         )
-        self._matcher: Matcher = create_matcher(
-            plan.method,
-            MatcherSettings.from_plan(plan, context.index, hooks.degrees if hooks else None),
-        )
-        self._model = self._own = self._initial
-        self._previous: Vector | None = None  # w^{t-2}, where outer momentum needs it
-        self._personal: Vector | None = None
-        self._restored: int | None = None
         self._scores = UNTESTED
         self._notes: dict[str, Any] = {}
 
@@ -155,7 +138,7 @@ class GossipRounds:
 
     @property
     def _exported(self) -> Vector:
-        return self._model if self._personal is None else self._personal
+        return self._work.state.exported
 
     async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
         """Answer one request. Raises RefusedError."""
@@ -167,17 +150,9 @@ class GossipRounds:
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
-        self._restored = checkpoint.t
-        self._model = self._own = checkpoint.model
-        if checkpoint.own is not checkpoint.model:
-            self._own = self._set_aside(checkpoint.own)
-        if checkpoint.previous is not None:
-            self._previous = self._set_aside(checkpoint.previous)
-        self._personal = checkpoint.personal
         self._recorder.resume(checkpoint)
         try:
-            self._matcher.restore(checkpoint.matcher)
-            restore(self.learner, checkpoint.local)
+            self._work.restore(checkpoint)
         except ValueError as error:
             raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
         if checkpoint.t < self.plan.rounds:
@@ -205,14 +180,14 @@ class GossipRounds:
 
     async def _begin(self) -> int:
         """Wait until the federation has begun, and return the round to run next."""
-        finished = self._restored or 0
-        if self._restored is not None:
+        finished, restarted = self._work.state.t, self._work.state.t > 0
+        if restarted:
             self.snapshots.first = finished + 1
             await self._advance(Status(finished=finished))
         if finished >= self.plan.rounds:
             self._scores = await self._in_worker(self.learner.evaluate, self._exported)
             return finished + 1
-        await self._gather_quorum(restarted=self._restored is not None)
+        await self._gather_quorum(restarted=restarted)
         return await self._keep_up(finished + 1)
 
     def _living(self) -> list[Status]:
@@ -265,171 +240,127 @@ class GossipRounds:
             await self.swarm.changed(1.0)
 
     async def _keep_up(self, t: int) -> int:
-        """Return the round to run next: `t`, or a later one if this peer has fallen behind.
+        """Answer `program.keep_up`, and return the round to run next."""
+        rumour = rules.typical(status.reached for status in self._living())
+        steps = program.keep_up(self.plan, self.index, self._matcher, t, rumour)
+        answer: object = None
+        while True:
+            match await self._in_worker(self._work.advance, steps, answer):
+                case program.AskProgress():
+                    reached = await self._reached()
+                    answer = self.swarm.trusted(self.plan.rounds), reached
+                case program.PullNewest(front, sources):
+                    await self._skip_to(front + 1)
+                    async with asyncio.TaskGroup() as group:
+                        progress = group.create_task(self._reached(), name="ask-progress")
+                        pull = partial(self.exchange.pull, t=front, newest=True)
+                        received = await self.exchange.gather(sources, pull)
+                    answer = {j: item.model for j, item in received.items()}, progress.result()
+                case program.Join(first):
+                    await self._skip_to(first)
+                    self.swarm.set_first_round(first)
+                    log.info("caught up with the federation: next is round %d", first)
+                case program.Begin(first, notes):
+                    if first > t and not notes:
+                        log.warning("no peer sent a model; starting from the initial model")
+                    self._notes = notes
+                    return first
 
-        While the others still store the snapshots of its next round, a peer was only slow and goes
-        on. After a longer absence (late, restarted, stopped, cut off) it continues at the others'
-        round. A method without exchange has nothing to catch up with. Gossip may lie about the
-        others' rounds, so each of them is asked.
-        """
-        if self._alone:
-            return t
-        gossip = rules.typical(status.reached for status in self._living())
-        if not rules.has_fallen_behind(self.plan, t, gossip):
-            return t
-        front = rules.confirmed(status.reached for status in await self.exchange.progress())
-        if not rules.has_fallen_behind(self.plan, t, front):
-            return t
-        t = await self._catch_up(rules.round_to_join(self.plan, front) - 1)
-        log.info("caught up with the federation: next is round %d", t)
-        return t
-
-    async def _catch_up(self, front: int) -> int:
-        """Continue from the most suitable model; return the round after the others'.
-
-        [choice] Models come from the bag, or else from l random peers; the least loss on the peer's
-        training data decides. All peers are asked for the present round, as one could lie.
-        """
-        models = {self.index: self._model} if self.snapshots.status.finished else {}
-        # From here on nobody needs to wait for this peer's earlier rounds.
-        await self._skip_to(front + 1)
-        async with asyncio.TaskGroup() as group:
-            progress = group.create_task(self.exchange.progress(), name="ask-progress")
-            received = await self.exchange.gather(
-                self._advisers(front), lambda index: self.exchange.pull(index, front, newest=True)
-            )
-        now = rules.confirmed(status.reached for status in progress.result())
-        t = rules.round_to_join(self.plan, front, now)
-        await self._skip_to(t)
-        self.swarm.set_first_round(t)
-        models |= {index: item.model for index, item in received.items()}
-        if not models:
-            log.warning("no peer sent a model to start from; starting from the initial model")
-            return t
-        chosen: int = await self._in_worker(
-            rules.choose_catch_up_model, self.plan, self.index, t, models,
-            lambda own: self.learner.train_losses(own, t),
-        )  # fmt: skip
-        self._model, self._previous = models[chosen], None
-        self._notes = {"caught_up_with": chosen}
-        return t
+    async def _reached(self) -> list[int]:
+        return [status.reached for status in await self.exchange.progress()]
 
     async def _skip_to(self, t: int) -> None:
-        """Declare that this peer has no snapshots of rounds before `t`."""
+        """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""
         self.snapshots.first = t
         await self._advance(self.snapshots.status.model_copy(update={"finished": t - 1}))
 
-    def _advisers(self, t: int) -> list[int]:
-        known = self.swarm.trusted(self.plan.rounds)
-        return rules.catch_up_sources(self.plan, self.index, t, known, self._matcher.bag)
-
     async def _round(self, t: int) -> None:
-        """Round t of Algorithm 1: train, publish, match, aggregate."""
+        """Answer `program.round_of`. It runs in the worker thread: a matcher may ask for losses."""
         clock = Stopwatch()
-        known = self.swarm.trusted(t)
+        steps = program.round_of(self.plan, self.index, self._matcher, t, self.swarm.trusted(t))
         if left_out := self.swarm.left_out():
             self._notes["left_out"] = left_out
-        rng = generator(self.plan.seed, Purpose.CANDIDATES, index=self.index, t=t)
-        candidates = self._matcher.candidates(t, known, rng)
-        training, encoded = await self._train(t)
-        self._model, self._own = training.start, training.model
-        trained = training.model
-        step = rules.outer_step(self.plan, t, training, self._previous, self._trainable)
-        if self.plan.outer_momentum:
-            self._previous = await self._in_worker(self._set_aside, training.start)
-        clock.lap("train")
+        answer: object = None
+        while True:
+            match await self._in_worker(self._work.advance, steps, answer):
+                case program.Train():
+                    answer, encoded = await self._in_worker(self._train, t)
+                    clock.lap("train")
+                case program.Publish():
+                    snapshot, own = await self._publish(t, encoded)
+                case program.Compare(_, candidates):
+                    answer, probed, models = await self._hear(snapshot, candidates, own)
+                case program.Pull(_, neighbours):
+                    answer = await self._pull(t, neighbours, probed, models)
+                    models.clear()
+                    clock.lap("match")
+                case program.Evaluate() as end:
+                    clock.lap("aggregate")
+                    return await self._close_round(end, clock)
+
+    def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
+        training, encoded = self._work.train(t)
+        self._recorder.keep_spent()
+        if training.went_back:
+            self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
+        elif training.diverged:
+            self._recorder.warn_of_divergence(t, "this peer's own last model stays as it is")
+        return training, encoded
+
+    async def _publish(
+        self, t: int, encoded: memoryview | None
+    ) -> tuple[Snapshot, GradientEvidence | None]:
+        """Return what this peer has published of its training, and its own evidence."""
         if self.plan.lockstep and not self._alone and t > self.plan.network.history:
             # The oldest snapshot must not be dropped while another peer still needs it.
             await self.exchange.wait_for_stragglers(t - self.plan.network.history)
         self.exchange.begin_round()
-        snapshot, own = await self._in_worker(self._snapshot, t, training, encoded)
+        snapshot, own = await self._in_worker(self._snapshot, t, encoded)
         await self.snapshots.publish(snapshot)
         if not self.plan.defence.measures:
             # Nobody asks for w^{t-1} any more: it makes room for the others' models.
-            self._model, training = trained, training._replace(start=trained)
+            self._work.state.model = self._work.state.own
         self.swarm.set_status(self.snapshots.status)
-        similarities, probed, models = await self._hear(snapshot, candidates, own)
-        rng = generator(self.plan.seed, Purpose.SETTLE, index=self.index, t=t)
-        neighbours = self._matcher.settle(t, known, similarities, rng)
-        models |= await self.exchange.gather(
-            [index for index in neighbours if index not in models],
-            lambda index: self.exchange.pull(index, t, probed=probed.get(index)),
-        )
-        used = [index for index in neighbours if index in models]
-        clock.lap("match")
-        mixed = await self._aggregate(t, training, {index: models[index] for index in used}, step)
-        self._model = mixed.model
-        models.clear()
-        if mixed.took_over:
-            self._previous = self._personal = None
-        if self.plan.has_personal_model:
-            self._personal = await self._in_worker(
-                rules.personal_model, self.plan, self._personal, self._model,
-                lambda model, anchor: proximal(self.learner).fit_near(model, anchor, t),
-            )  # fmt: skip
-        clock.lap("aggregate")
-        await self._close_round(t, training, mixed, clock)
+        return snapshot, own
 
-    async def _close_round(
-        self, t: int, training: Trained, mixed: Aggregated, clock: Stopwatch
-    ) -> None:
+    def _snapshot(
+        self, t: int, encoded: memoryview | None
+    ) -> tuple[Snapshot, GradientEvidence | None]:
+        before, shown = self._work.state.model, self._work.state.own
+        if self._forge is not None and (forged := self._forge(t, before, shown)) is not shown:
+            shown, encoded = self._work.as_sent(t, before, forged)
+        return self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
+
+    async def _pull(
+        self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]
+    ) -> PulledModels:
+        """Pull the models of the neighbours that did not come with their evidence."""
+        found = heard | await self.exchange.gather(
+            [j for j in neighbours if j not in heard],
+            lambda j: self.exchange.pull(j, t, probed=probed.get(j)),
+        )
+        models = {j: found[j].model for j in neighbours if j in found}
+        return self._work.pulled(t, models, {j: found[j].samples for j in models})
+
+    async def _close_round(self, end: program.Evaluate, clock: Stopwatch) -> None:
         """Evaluate, write the row and the checkpoint, and tell the others."""
         self._scores = await self._in_worker(self.learner.evaluate, self._exported)
         clock.lap("evaluate")
         # The row first: a round whose row was not written is run again after a crash.
         self._recorder.record(
-            t,
+            end.t,
             scores=self._scores,
-            neighbours=mixed.used,
+            neighbours=end.neighbours,
             bag=self._matcher.bag,
             clock=clock,
-            diverged=training.diverged,
-            notes=rules.notes_of(self._matcher.notes, mixed.refused, went_back=training.went_back)
-            | self._notes,
-            exchanges=self.exchange.tally.exchanges,
-            late=self.exchange.tally.late,
-            missing=self.exchange.tally.missing,
+            diverged=end.diverged,
+            notes=end.notes | self._notes,
+            **vars(self.exchange.tally),
         )
-        self._notes = {}
-        local = local_state(self.learner)
-        save = partial(
-            self._recorder.save, own=self._own, previous=self._previous, personal=self._personal
-        )
-        await self._in_worker(save, t, self._model, self._matcher.state(), local)
-        self._own = await self._in_worker(self._set_aside, self._own)
-        await self._advance(self._recorder.status(t, self._scores))
-
-    async def _train(self, t: int) -> tuple[Trained, memoryview | None]:
-        """Return the local training of round t, and its model's bytes if it is quantised."""
-        training: Trained = await self._in_worker(
-            rules.train, lambda model: self.learner.fit(model, t), self._model, self._own, self.plan
-        )
-        await self._in_worker(self._recorder.keep_spent)
-        if training.went_back:
-            self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
-        elif training.diverged:
-            self._recorder.warn_of_divergence(t, "this peer's own last model stays as it is")
-        if not self.plan.quantisation:
-            return training, None
-        model, encoded = await self._in_worker(self._quantised, t, training.start, training.model)
-        return training._replace(model=model), encoded
-
-    def _quantised(self, t: int, before: Vector, model: Vector) -> Quantised:
-        initial = self._initial[: self._trainable]
-        return rules.quantised(
-            self.plan, self.index, t, before=before, model=model, initial=initial
-        )
-
-    def _snapshot(
-        self, t: int, training: Trained, encoded: memoryview | None
-    ) -> tuple[Snapshot, GradientEvidence | None]:
-        """Return what this peer publishes of its training, and its own evidence."""
-        before, shown = training.start, training.model
-        if self._forge is not None:
-            shown = self._forge(t, before, shown)
-        if encoded is not None and shown is not training.model:
-            shown, encoded = self._quantised(t, before, shown)
-        return self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
+        self._notes, state = {}, self._work.state
+        await self._in_worker(lambda: self._recorder.save(self._work.saved()))
+        state.own = await self._in_worker(self._set_aside, state.own)
+        await self._advance(self._recorder.status(end.t, self._scores))
 
     def _set_aside(self, vector: Vector) -> Vector:
         """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""
@@ -478,29 +409,6 @@ class GossipRounds:
         for j, item in models.items():
             if item.gradient is not None:
                 yield j, GradientEvidence(item.gradient, self.exchange.drift(item.model))
-
-    async def _aggregate(
-        self, t: int, training: Trained, received: dict[int, Received], step: Vector | None
-    ) -> Aggregated:
-        """Return w^t [e] from w^{t-1/2} and the neighbours' models, as the plan defends it, and the
-        outer step."""
-        mixed: Aggregated = await self._in_worker(
-            partial(
-                rules.aggregate,
-                self.plan,
-                training,
-                {index: item.model for index, item in received.items()},
-                matcher=self._matcher,
-                index=self.index,
-                t=t,
-                trainable=self._trainable,
-                samples=lambda j: self.learner.samples if j == self.index else received[j].samples,
-                train_losses=lambda models: self.learner.train_losses(models, t),
-                held_losses=self.learner.held_losses,
-                step=step,
-            )
-        )
-        return mixed
 
     async def _advance(self, status: Status) -> None:
         await self.snapshots.advance(status)

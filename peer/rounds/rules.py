@@ -1,4 +1,4 @@
-"""The rules of a round, written once: live peers, the laboratory and the virtual network call them.
+"""The rules of a round's single steps, whose order is in `peer.rounds.program`.
 
 They are pure: training and losses are passed in as functions, and nothing waits.
 """
@@ -12,9 +12,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from peer.aggregation import defence
-from peer.aggregation.defence import refusals
-from peer.aggregation.mean import with_own_statistics
+from peer.aggregation.defence import admitted, refusals
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
@@ -36,6 +34,13 @@ Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
 SKETCH_PRECISION: Precision = "float32"
 """Sketches are small: they travel as they are, whatever the plan says of models."""
+
+
+class Divergence(NamedTuple):
+    """What `Trained` says beside its models."""
+
+    diverged: bool = False
+    went_back: bool = False
 
 
 class Trained(NamedTuple):
@@ -159,6 +164,17 @@ def outer_step(
     return step
 
 
+def gate(plan: Plan, pulled: PulledModels, losses: Sequence[float]) -> PulledModels:
+    """Return the verdicts of the gate, by the held-out `losses` of one's own model and of those
+    that have arrived. Without losses all are accepted."""
+    if not losses:
+        return pulled
+    defence, arrived = plan.defence_in_use, pulled.accepted
+    judged = zip(arrived, losses[1:], strict=True)
+    accepted = [j for j, loss in judged if admitted(loss, losses[0], defence)]
+    return pulled._replace(accepted=accepted, refused=[j for j in arrived if j not in accepted])
+
+
 OWN_WEIGHT = -1
 """Key of one's own weight in what `choose` returns."""
 _LEAST_OWN = 1e-9
@@ -189,62 +205,6 @@ def choose(plan: Plan, matcher: Matcher, index: int, t: int, pulled: PulledModel
             "every neighbour needs a finite weight of 0 or more",
         )
     return Choice(neighbours, shares | {OWN_WEIGHT: max(_LEAST_OWN, shares[OWN_WEIGHT])})
-
-
-class Aggregated(NamedTuple):
-    """The end of a round: w_i^t [e], whose models are in it, and whose the gate refused.
-
-    `took_over`: it is another peer's model; the next round has no outer momentum.
-    """
-
-    model: Vector
-    used: list[int]
-    refused: list[int]
-    took_over: bool
-
-
-def aggregate(
-    plan: Plan,
-    training: Trained,
-    received: Mapping[int, Vector],
-    *,
-    matcher: Matcher,
-    index: int,
-    t: int,
-    trainable: int,
-    samples: Callable[[int], int],
-    train_losses: Losses,
-    held_losses: Losses,
-    step: Vector | None = None,
-) -> Aggregated:
-    """Return w_i^t of peer `index` from w_i^{t-1/2} and the models [e] that arrived, by peer.
-
-    The gate comes first, then the matcher's choice, then the plan's rule. The plan decides whether
-    a peer keeps its own BatchNorm statistics (the values after the first `trainable`). `samples`
-    returns a peer's number of training samples. `step` is the `outer_step`. Raises like `choose`.
-    """
-    own, used = training.model, plan.defence_in_use
-    if plan.held_out(samples(index)):
-        accepted = defence.gate(used, own, received, held_losses)
-    else:
-        accepted, held_losses = [*received], train_losses
-    refused = [j for j in received if j not in accepted]
-    models = {index: own, **received}
-    pulled = PulledModels(accepted, refused, models.__getitem__, train_losses, held_losses)
-    neighbours, weights, take_over = choose(plan, matcher, index, t, pulled)
-    shares = None
-    if weights is not None:
-        shares = [weights[j] for j in (OWN_WEIGHT, *neighbours)]
-    elif plan.matching.weighting == "samples":
-        shares = [float(samples(j)) for j in (index, *neighbours)]
-    chosen = [received[j] for j in neighbours]
-    mixed = chosen[0] if take_over else defence.aggregate(used, own, training.start, chosen, shares)
-    if plan.training.statistics == "local":
-        mixed = with_own_statistics(mixed, own, trainable)
-    if step is not None and not take_over:
-        mixed = mixed.copy()  # a robust rule may return one of the models themselves
-        mixed[:trainable] += step
-    return Aggregated(mixed, neighbours, refused, take_over)
 
 
 def personal_model(

@@ -25,6 +25,7 @@ from peer.network.counters import Counters
 from peer.network.messages import Status
 from peer.plan import Plan
 from peer.storage.journal import Journal
+from peer.storage.peer_state import PeerState
 from peer.storage.run_directory import RunWriter, read_metrics, read_topology
 from peer.storage.state import Checkpoint, StateDirectory
 
@@ -140,35 +141,10 @@ class Recorder:
         if self._budget is not None:
             self._state.keep_spent(self._budget.spent)
 
-    def save(
-        self,
-        t: int,
-        model: Vector,
-        matcher: dict[str, Any],
-        local: LocalState,
-        *,
-        own: Vector | None = None,
-        previous: Vector | None = None,
-        personal: Vector | None = None,
-    ) -> None:
-        """Write the checkpoint of round t: w^t [e], the states of matcher and learner, the last
-        model `own` [e] that the peer trained itself, if it trains its own, w^{t-1} [e] if the
-        next round needs it, and its `personal` model [e] if it has one."""
-        self._state.save(
-            Checkpoint(
-                plan=self.plan.digest,
-                index=self.index,
-                t=t,
-                model=model,
-                own=model if own is None else own,
-                matcher=matcher,
-                counters=self._byte_counts(),
-                schema=self._schema,
-                local=local,
-                previous=previous,
-                personal=personal,
-            )
-        )
+    def save(self, state: PeerState) -> None:
+        """Write the checkpoint of a state."""
+        told: dict[str, Any] = {"counters": self._byte_counts(), "schema": self._schema}
+        self._state.save(Checkpoint(self.plan.digest, self.index, **vars(state), **told))
 
     def record(
         self,

@@ -19,7 +19,7 @@ import secrets
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Self
 
@@ -39,10 +39,11 @@ from peer.files.secrets import close_to_group
 from peer.files.tensor_file import raw, tensor_file
 from peer.learning.budget import Spent
 from peer.learning.datasets.sides import Sides
-from peer.learning.learner import LocalState, ModelCard, Vector
+from peer.learning.learner import LocalState, ModelCard
 from peer.learning.schema import Schema
 from peer.network.membership import STRIDE
 from peer.network.messages import Index, PeerId, PeerRecord, Round
+from peer.storage.peer_state import PeerState
 from peer.storage.run_directory import MODELS, holds_rows
 
 if TYPE_CHECKING:
@@ -92,35 +93,23 @@ class _Meta(BaseModel):
     data_schema: Schema | None = None
 
 
-@dataclass(frozen=True)
-class Checkpoint:
-    """A peer after round `t`: its model w^t [e], its matcher's state and its traffic so far, and
-    what inputs and classes mean to the model, None of a learner that does not say; `local` is what
-    its learner keeps beside the model.
+@dataclass
+class _Owner:
+    plan: str
+    index: int
 
-    `own` [e] is the last model that it trained itself, for `peer.rounds.rules.train`; the same
-    array as `model` where there is no other. `previous` [e] is w^{t-1}, where outer momentum needs
-    it. `personal` [e] is the `peer.rounds.rules.personal_model`, where the plan has one.
+
+@dataclass
+class Checkpoint(PeerState, _Owner):
+    """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
+    and classes mean to the model, None of a learner that does not say.
+
     `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`.
     """
 
-    plan: str
-    index: int
-    t: int
-    model: Vector
-    own: Vector
-    matcher: dict[str, Any]
     counters: dict[str, int]
     schema: Schema | None = None
-    local: LocalState = field(default_factory=dict)
-    previous: Vector | None = None
-    personal: Vector | None = None
     is_version_1: bool = False
-
-    @property
-    def exported(self) -> Vector:
-        """The model [e] that is the peer's result."""
-        return self.model if self.personal is None else self.personal
 
 
 class _Ledger(Checksummed):

@@ -11,16 +11,17 @@ import itertools
 import os
 import subprocess
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from multiprocessing import Pipe
 from multiprocessing.connection import Connection
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.catalog import model_of
 from peer.errors import FederationError, UserError
+from peer.learning.budget import spent_by
 from peer.learning.build import check_inputs, load_data
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import UNTESTED, Manifest, Scores, Vector, digest
@@ -49,6 +50,8 @@ _ENVIRONMENT = {
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
     "MALLOC_TRIM_THRESHOLD_": str(1 << 31),
 }
+
+Item = TypeVar("Item")
 
 LENT = 1 << 24
 """Values of lent models that a shard has room for, or one model."""
@@ -234,12 +237,14 @@ class Engine:
         """
         self._crew.everyone("personalise", t, restarted)
 
+    def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
+        """Return `function(learner, *arguments)` of the device's own learner of peer i."""
+        found: Item = self._crew.one(int(self._owner[i]), "at_learner", i, function, *arguments)
+        return found
+
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon in this run, None without privacy."""
-        if not self.plan.privacy.enabled:
-            return None
-        epsilon: float | None = self._crew.one(int(self._owner[i]), "epsilon_of", i)
-        return epsilon
+        return self.at_learner(i, spent_by) if self.plan.privacy.enabled else None
 
     def sketch(self, peers: Sequence[int] | None = None) -> None:
         """Sketch every g_i and h_i of the last training, or those of `peers` alone."""
@@ -350,11 +355,6 @@ class Engine:
                 row[:] = model
             found += self._crew.one(worker, "losses_of", i, len(part), t, held)
         return found
-
-    def scores_of(self, i: int, model: Vector) -> Scores:
-        """Return what the device's own learner of peer i says of `model` [e]."""
-        scores: Scores = self._crew.one(int(self._owner[i]), "scores_of", i, model)
-        return scores
 
     def peak(self) -> float:
         """Return the operations a second of square matrix products on all workers."""

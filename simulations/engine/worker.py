@@ -30,7 +30,6 @@ from peer.aggregation.mean import average
 from peer.catalog import model_of
 from peer.data_plan import Scale
 from peer.errors import UserError
-from peer.learning.budget import spent_by
 from peer.learning.datasets.dataset import is_text
 from peer.learning.learner import (
     Learner,
@@ -286,10 +285,6 @@ class Worker:
             anew = t == 1 or self._job.first + i in restarted
             last, fit = None if anew else personal[i], partial(self.fit_alone, i, t=t)
             personal[i] = rules.personal_model(self._plan, last, self.fetch("models", i), fit)
-
-    def epsilon_of(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon, None without privacy."""
-        return spent_by(self._learner(i))
 
     def _named(self, own: Sequence[int]) -> list[int]:
         """Return the plan's indices of the engine's peers."""
@@ -550,9 +545,9 @@ class Worker:
         own = self._learner(i)
         return own.held_losses(models) if held else own.train_losses(models, t)
 
-    def scores_of(self, i: int, model: Vector) -> Scores:
-        """Return what the learner of peer i answers."""
-        return self._learner(i).evaluate(model)
+    def at_learner(self, i: int, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Return `function(learner, *arguments)` of the learner of peer i."""
+        return function(self._learner(i), *arguments)
 
     def _learner(self, i: int) -> Learner:
         """Return the learner of peer i, which stays, for it may keep state of its own."""

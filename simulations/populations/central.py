@@ -7,7 +7,7 @@ learners, one after another, or the engine.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from bootstrap.coordination import fedavg
@@ -25,7 +25,8 @@ from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
 from simulations.populations.attacks import Models
-from simulations.populations.reference import Row, arrive, offered, run_rounds
+from simulations.populations.lockstep import Population, Row
+from simulations.populations.snapshots import arrive, offered
 
 if TYPE_CHECKING:
     from simulations.engine.pool import Engine
@@ -54,6 +55,11 @@ class Clients(Protocol):
         """Number of training samples of every peer [n]."""
         ...
 
+    @property
+    def learners(self) -> Sequence[Learner]:
+        """Every peer's learner [n], for what they do one at a time."""
+        ...
+
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Return `models`[i] after local training, valid for `peers` until the next training."""
         ...
@@ -66,16 +72,12 @@ class Clients(Protocol):
         """Return every peer's scores of `models`[i] on its own test set."""
         ...
 
-    def epsilon(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon, None without privacy."""
-        ...
-
 
 class LearnerClients:
     """Learners, one after another."""
 
     def __init__(self, learners: Sequence[Learner]) -> None:
-        self._learners = learners
+        self.learners = learners
         self.manifest = learners[0].manifest
         self.initial = learners[0].initial()
         self.samples = [learner.samples for learner in learners]
@@ -84,33 +86,32 @@ class LearnerClients:
         """Return what the learners of `peers` make of their models; others stay as they are."""
         trained = list(models)
         for i in peers:
-            trained[i] = self._learners[i].fit(models[i], t)
+            trained[i] = self.learners[i].fit(models[i], t)
         return trained
 
     def losses(self, models: Sequence[Vector], peers: Sequence[int], t: int) -> list[list[float]]:
         """Return the losses [peers][models]."""
-        return [self._learners[i].train_losses(list(models), t) for i in peers]
+        return [self.learners[i].train_losses(list(models), t) for i in peers]
 
     def evaluate(self, models: Models) -> list[Scores]:
         """Return every learner's scores of its model."""
         return [
-            learner.evaluate(model) for learner, model in zip(self._learners, models, strict=True)
+            learner.evaluate(model) for learner, model in zip(self.learners, models, strict=True)
         ]
-
-    def epsilon(self, i: int) -> float | None:
-        """Return what the learner of peer i says."""
-        return spent_by(self._learners[i])
 
 
 class EngineClients:
     """The engine, all peers at once, from its w_0 on."""
 
     def __init__(self, engine: Engine) -> None:
+        from simulations.engine.learner import learners_of
+
         engine.begin()
         self._engine = engine
         self.manifest = engine.manifest
         self.initial = engine.initial.copy()
         self.samples = engine.samples
+        self.learners = learners_of(engine)
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Train `peers`, side by side; what the others trained before stays where it was."""
@@ -134,10 +135,6 @@ class EngineClients:
         self._engine.reset(models)
         return self._engine.evaluate()
 
-    def epsilon(self, i: int) -> float | None:
-        """Return what the engine says of peer i."""
-        return self._engine.epsilon_of(i)
-
 
 class ClientsUnderAttack:
     """Clients of which some attack: they send the coordinator what the threat forges."""
@@ -148,6 +145,7 @@ class ClientsUnderAttack:
         self.manifest = clients.manifest
         self.initial = clients.initial
         self.samples = clients.samples
+        self.learners = clients.learners
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Return what peers send: what they trained, or what attackers make of that."""
@@ -165,12 +163,8 @@ class ClientsUnderAttack:
         """Return every peer's scores of its model."""
         return self._clients.evaluate(models)
 
-    def epsilon(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon, None without privacy."""
-        return self._clients.epsilon(i)
 
-
-class CentralPopulation:
+class CentralPopulation(Population):
     """The peers of `plan` and their coordinator, by the central method `method`.
 
     The rounds are those of `bootstrap.coordination.exchanges`, as a live coordinator runs them;
@@ -185,7 +179,8 @@ class CentralPopulation:
         """Raises UserError when there are more models than peers, or the secret is too short."""
         self.plan = plan.model_copy(update={"method": method})
         self.clients = clients
-        self.t = 0
+        self.exported: Models = []
+        """The model [e] that each peer evaluates and exports, after a round."""
         if self.plan.c > plan.n:
             raise UserError(
                 f"{self.plan.c} models are too many for {plan.n} peers", "set central.clusters"
@@ -227,15 +222,6 @@ class CentralPopulation:
         update = self._sent(known)
         return self.clients.initial + (update if self._p is None else self._p.undo(update))
 
-    @property
-    def exported(self) -> Models:
-        """The same: with a coordinator no peer has a personal model."""
-        return self.models
-
-    def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
-        """Yield the rows of every round that is left, as `ReferencePopulation.run` does."""
-        return run_rounds(self, evaluate_every)
-
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round and return every peer's row, by index."""
         self.t += 1
@@ -246,7 +232,8 @@ class CentralPopulation:
         rounds = self.method.round(self.t, list(everyone), taking_part, self._weights)
         outcome = drive(rounds, self._answer)
         assert outcome is not None, "somebody takes part in every round"
-        scores = self.clients.evaluate(self.models) if evaluate else [None] * plan.n
+        self.exported = self.models
+        scores = self.clients.evaluate(self.exported) if evaluate else [None] * plan.n
         assignment = ClusterAssignment(dict(self.method.places), outcome.trained)
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}
         return [self._row(i, assignment, attempts.get(i), scores[i]) for i in everyone]
@@ -318,6 +305,6 @@ class CentralPopulation:
             "payload_received": c * (self._draws if drawn else trainings) * model,
             "payload_sent": (trainings - (i in self._diverged)) * model,
             "diverged": i in self._diverged,
-            "epsilon": self.clients.epsilon(i),
+            "epsilon": spent_by(self.clients.learners[i]),
             "notes": notes,
         }

@@ -8,34 +8,31 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 import numpy.typing as npt
 
-from peer.aggregation.defence import admitted
-from peer.learning.learner import Manifest, Scores, Vector, columns_of
-from peer.matching.base import Choice, Evidence, MatcherSettings, PulledModels
-from peer.matching.indices import others
-from peer.matching.registry import create_matcher
+from peer.learning.learner import Scores, Vector, columns_of
+from peer.matching.base import Choice, Evidence, PulledModels
 from peer.matching.similarity import (
     GradientEvidence,
     direction_similarities,
     faded,
     loss_similarity,
 )
-from peer.metrics import TrueClusters, precision_and_recall
 from peer.network.vectors import is_sound
 from peer.plan import Plan
-from peer.rng import Purpose, generator
-from peer.rounds import rules
+from peer.rounds import program, rules
+from simulations.engine.learner import learners_of
 from simulations.engine.pool import Engine
 from simulations.engine.sharded import ShardedEngine
 from simulations.engine.shares import Holding
-from simulations.populations.reference import ReferencePopulation, Row, offered, run_rounds
+from simulations.populations.lockstep import Lockstep, Row
+from simulations.populations.reference import ReferencePopulation
+from simulations.populations.snapshots import offered
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
@@ -44,14 +41,13 @@ Similarities = dict[int, dict[int, float]]
 """s_ij by i and j, of those whose evidence arrives."""
 
 
-class StackedPopulation:
-    """The peers of `plan`, all matching by `method` (which need not be the plan's own).
+class StackedPopulation(Lockstep):
+    """Peers whose models are the rows of an engine's matrices.
 
-    `t` is the last finished round, `models` are w_i^t [n, e], `seconds` the wall time spent so far
-    on train, match, aggregate and evaluate. With `exact` the rows and weights are bit by bit those
-    of live peers in lockstep. A given engine, which may be on several nodes, starts from its w_0,
-    and stays open; it may serve several populations of the same data, model and training, one after
-    another.
+    `seconds` are the wall time spent so far on train, match, aggregate and evaluate. With `exact`
+    the rows and weights are bit by bit those of live peers in lockstep. A given engine, which may
+    be on several nodes, starts from its w_0, and stays open; it may serve several populations of
+    the same data, model and training, one after another.
     """
 
     def __init__(
@@ -74,11 +70,7 @@ class StackedPopulation:
         `threat` says who attacks, and how; an engine that is given has its poisoned data already.
         Raises UserError for a method, model, data or device that cannot be used.
         """
-        self.plan = plan
-        self.method = method
-        first = MatcherSettings.from_plan(plan, 0)
-        self.matchers = [create_matcher(method, replace(first, index=i)) for i in range(plan.n)]
-        self.evidence = self.matchers[0].evidence
+        super().__init__(plan, method)
         self._owns = engine is None
         self.engine = engine or Engine(
             plan,
@@ -92,27 +84,20 @@ class StackedPopulation:
             holdings=poisoned_holdings(plan, threat),
         )
         self.engine.begin()
-        self.t = 0
-        self._diverged: dict[int, bool] = {}
-        self._quantised: dict[int, int] = {}
+        self.manifest = self.engine.manifest
         self.seconds = dict.fromkeys(("train", "match", "aggregate", "evaluate"), 0.0)
+        self._lapped = 0.0
         self._sketched = rules.sketches(plan, self.evidence)
-        self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
-        manifest = self.engine.manifest
-        self._payload = rules.Payload.of(plan, self.evidence, manifest.size, manifest.trainable)
         # The engine mixes by means alone; other rules, and attackers, are the reference's affair.
         self._reference: ReferencePopulation | None = None
         if isinstance(self.engine, Engine) and (
             exact or threat is not None or plan.defence.rule != "mean"
         ):
-            learners = [_DeviceLearner(self.engine, i) for i in range(plan.n)]
-            self._reference = ReferencePopulation(plan, method, learners=learners, threat=threat)
+            learners, trained_by = learners_of(self.engine), self.engine.trained_by
+            self._reference = ReferencePopulation(
+                plan, method, learners=learners, threat=threat, trained_by=trained_by
+            )
             self.matchers = self._reference.matchers
-
-    @property
-    def manifest(self) -> Manifest:
-        """The layout of the models."""
-        return self.engine.manifest
 
     @property
     def models(self) -> npt.NDArray[np.float32]:
@@ -124,52 +109,68 @@ class StackedPopulation:
         """The models [n, e] that peers evaluate and export."""
         return self.engine.exported
 
-    def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
-        """Yield the rows of every round that is left, as `ReferencePopulation.run` does."""
-        return run_rounds(self, evaluate_every)
-
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""
+        self._lapped = time.perf_counter()
+        if self._reference is None:
+            return super().step(evaluate=evaluate)
+        assert isinstance(self.engine, Engine)
         self.t += 1
-        clock = _Clock(self.seconds, self.engine.synchronize)
-        # The reference follows the rule for trainings that diverge by itself.
-        self._diverged = self.engine.train(self.t, go_back=self._reference is None)
-        clock.lap("train")
-        if self._reference is not None:
-            assert isinstance(self.engine, Engine)
-            rows = self._reference.step(evaluate=False)
+        self.engine.train(self.t)  # the reference follows the rule for trainings that diverge
+        self._lap("train")
+        rows = self._reference.step(evaluate=False)
+        if self.plan.has_personal_model:
             self.engine.reset(self._reference.models)
-            if self.plan.has_personal_model:
-                self.engine.exported[:] = self._reference.exported
-            clock.lap("match")
-            return self._judged(rows, clock) if evaluate else rows
-        if self.plan.quantisation:
-            self._quantised = self.engine.quantise(self.t)
-            clock.lap("aggregate")
-        similarities = self._similarities(self._candidates())
-        neighbours = [self._settle(i, similarities.get(i, {})) for i in range(self.plan.n)]
-        clock.lap("match")
-        pulled = self._gate(neighbours)
-        clock.lap("aggregate")
-        choices = [
-            rules.choose(self.plan, matcher, i, self.t, pulled[i])
-            for i, matcher in enumerate(self.matchers)
-        ]
-        clock.lap("match")
-        self._mix(choices)
-        clock.lap("aggregate")
-        rows = [
-            self._row(i, choices[i].neighbours, pulled[i], similarities.get(i, {}))
-            for i in range(self.plan.n)
-        ]
-        return self._judged(rows, clock) if evaluate else rows
-
-    def _judged(self, rows: list[Row], clock: _Clock) -> list[Row]:
-        """Return the rows with every peer's scores of w_i^t."""
-        for row, scores in zip(rows, self.engine.evaluate(), strict=True):
+            self.engine.exported[:] = self._reference.exported
+        else:
+            self.engine.reset(self._reference.exported)
+        self._lap("match")
+        for row, scores in zip(rows, self._evaluate() if evaluate else (), strict=evaluate):
             row.update(columns_of(scores))
-        clock.lap("evaluate")
         return rows
+
+    def _advance(self, programs: Sequence[program.Program], answers: Sequence[object]) -> list[Any]:
+        requests = [*map(program.resume, programs, answers)]
+        self._lap("match")
+        return requests
+
+    def _answer(self, requests: Sequence[Any]) -> Sequence[object] | None:
+        everyone = range(self.plan.n)
+        match requests[0]:
+            case program.Train(t):
+                told = self.engine.train(t, go_back=True)
+                self._lap("train")
+                return [rules.Divergence(i in told, told.get(i, False)) for i in everyone]
+            case program.Publish(t) if self.plan.quantisation:
+                self._quantised = self.engine.quantise(t)
+            case program.Compare():
+                asked = [(i, j) for i in everyone for j in requests[i].candidates]
+                found = self._similarities(asked)
+                return [found.get(i, {}) for i in everyone]
+            case program.Pull():
+                return [self._pull(i, requests[i].neighbours) for i in everyone]
+            case program.Judge():
+                return self._judge([request.arrived for request in requests])
+            case program.Mix():
+                self._mix([request.choice for request in requests])
+            case program.Personalise(t):
+                self.engine.personalise(t, [i for i in everyone if requests[i].anew])
+        self._lap("aggregate")
+        return None
+
+    def _evaluate(self) -> list[Scores]:
+        scores = self.engine.evaluate()
+        self._lap("evaluate")
+        return scores
+
+    def _epsilon(self, i: int) -> float | None:
+        return self.engine.epsilon_of(i)
+
+    def _lap(self, part: str) -> None:
+        """Book the time since the last lap; a GPU is still at work when a call returns."""
+        self.engine.synchronize()
+        last, self._lapped = self._lapped, time.perf_counter()
+        self.seconds[part] += self._lapped - last
 
     def close(self) -> None:
         """End the engine, unless it was given."""
@@ -181,17 +182,6 @@ class StackedPopulation:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def _candidates(self) -> list[tuple[int, int]]:
-        """Return every (i, j) where peer i wants to hear from peer j."""
-        t, seed = self.t, self.plan.seed
-        return [
-            (i, j)
-            for i, matcher in enumerate(self.matchers)
-            for j in matcher.candidates(
-                t, others(self.plan.n, i), generator(seed, Purpose.CANDIDATES, index=i, t=t)
-            )
-        ]
 
     def _similarities(self, asked: list[tuple[int, int]]) -> Similarities:
         """Return s_ij of the pairs asked for whose evidence arrives."""
@@ -283,30 +273,21 @@ class StackedPopulation:
             [value for value, there in zip(values, heard, strict=True) if there],
         )
 
-    def _settle(self, i: int, similarities: Mapping[int, float]) -> list[int]:
-        """Return N_i^t: those of the matcher's choice whose models arrive."""
-        rng = generator(self.plan.seed, Purpose.SETTLE, index=i, t=self.t)
-        settled = self.matchers[i].settle(self.t, others(self.plan.n, i), similarities, rng)
-        return [j for j in settled if self._arrives(j)]
+    def _pull(self, i: int, neighbours: list[int]) -> PulledModels:
+        losses = partial(self.engine.losses_of, i, t=self.t)
+        held = partial(losses, held=self._holds_out(i))
+        arrived = [j for j in neighbours if self._arrives(j)]
+        return PulledModels(arrived, [], partial(self._model_at, i), losses, held)
 
-    def _gate(self, neighbours: Sequence[list[int]]) -> list[PulledModels]:
-        """Return what each peer has pulled from its neighbours, with the verdicts of its gate."""
-        defence, engine = self.plan.defence_in_use, self.engine
-        holds_out = [bool(self.plan.held_out(own)) for own in engine.samples]
-        judges = [i for i, own in enumerate(neighbours) if own and defence.gate and holds_out[i]]
-        pairs = [(i, j) for i in judges for j in (i, *neighbours[i])]
-        losses = dict(zip(pairs, engine.losses(self.t, pairs, held=True), strict=True))
-        refused = {(i, j) for i, j in pairs if not admitted(losses[i, j], losses[i, i], defence)}
-        return [
-            PulledModels(
-                accepted=[j for j in own if (i, j) not in refused],
-                refused=[j for j in own if (i, j) in refused],
-                model=partial(self._model_at, i),
-                train_losses=partial(engine.losses_of, i, t=self.t),
-                held_losses=partial(engine.losses_of, i, t=self.t, held=holds_out[i]),
-            )
-            for i, own in enumerate(neighbours)
-        ]
+    def _judge(self, arrived: Sequence[list[int]]) -> list[list[float]]:
+        judges = [i for i, own in enumerate(arrived) if own and self._holds_out(i)]
+        pairs = [(i, j) for i in judges for j in (i, *arrived[i])]
+        found = _by_peer(pairs, self.engine.losses(self.t, pairs, held=True))
+        self._lap("aggregate")
+        return [[*found.get(i, {}).values()] for i in range(self.plan.n)]
+
+    def _holds_out(self, i: int) -> bool:
+        return bool(self.plan.held_out(self.engine.samples[i]))
 
     def _model_at(self, i: int, j: int) -> Vector:
         """Return w_j^{t-1/2} [e] as peer i has it."""
@@ -332,8 +313,6 @@ class StackedPopulation:
         self.engine.mix(
             used, self._weights(), clips, shares, momentum=momentum, restarted=restarted
         )
-        if self.plan.has_personal_model:
-            self.engine.personalise(self.t, restarted)
 
     def _arrives(self, j: int) -> bool:
         """Tell whether others would take the model of peer j: finite, and within the norm limit."""
@@ -343,26 +322,6 @@ class StackedPopulation:
         if self.plan.matching.weighting == "samples":
             return self.engine.samples
         return [1.0] * self.plan.n
-
-    def _row(
-        self, i: int, used: list[int], pulled: PulledModels, heard: Mapping[int, float]
-    ) -> Row:
-        bag = self.matchers[i].bag
-        refused, arrived = pulled.refused, pulled.accepted + pulled.refused
-        went_back = self._diverged.get(i, False)
-        return {
-            "t": self.t,
-            "index": i,
-            "cluster": self.plan.true_cluster(i),
-            **columns_of(None),
-            "bag": sorted(bag),
-            "neighbours": used,
-            **precision_and_recall(self.method, bag, used, i, self._clusters),
-            "payload_received": self._payload.received(heard, arrived, self._quantised),
-            "diverged": i in self._diverged,
-            "epsilon": self.engine.epsilon_of(i),
-            "notes": rules.notes_of(self.matchers[i].notes, refused, went_back=went_back),
-        }
 
 
 def _compare_directions(
@@ -385,73 +344,6 @@ def poisoned_holdings(plan: Plan, threat: Threat | None) -> list[Holding] | None
     if not poisons:
         return None
     return [Holding(i, plan.cluster_of(i), poison=poisons.get(i)) for i in range(plan.n)]
-
-
-class _DeviceLearner:
-    """The learner of one peer, whose work the engine's workers do.
-
-    The first `fit` of a round returns what the engine has trained for all peers at once.
-    """
-
-    def __init__(self, engine: Engine, i: int) -> None:
-        self._engine, self._i, self._t = engine, i, 0
-        self.samples: int = engine.samples[i]
-
-    @property
-    def manifest(self) -> Manifest:
-        """The layout of the model."""
-        return self._engine.manifest
-
-    def initial(self) -> Vector:
-        """Return w_0 [e]."""
-        return self._engine.initial.copy()
-
-    @property
-    def epsilon(self) -> float | None:
-        """What is spent of epsilon, None without privacy."""
-        return self._engine.epsilon_of(self._i)
-
-    def fit(self, model: Vector, t: int) -> Vector:
-        """Return w_i^{t-1/2} [e] from the engine; a second call in round t trains `model` [e]."""
-        if t == self._t:
-            return self._engine.fit_alone(self._i, model, t)
-        self._t = t
-        return self._engine.trained_by(self._i)
-
-    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
-        """Return `model` [e], trained with the proximal term towards `anchor` [e]."""
-        return self._engine.fit_alone(self._i, model, t, anchor)
-
-    def train_losses(self, models: list[Vector], t: int) -> list[float]:
-        """Return F_i of each model."""
-        return self._engine.losses_of(self._i, models, t)
-
-    def held_losses(self, models: list[Vector]) -> list[float]:
-        """Return the loss of each model on the samples held out."""
-        return self._engine.losses_of(self._i, models, 1, held=True)  # in whichever round
-
-    def evaluate(self, model: Vector) -> Scores:
-        """Return the scores of `model` on the peer's own test set."""
-        return self._engine.scores_of(self._i, model)
-
-    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Populations never ask."""
-        raise NotImplementedError
-
-
-class _Clock:
-    """Adds the time between laps to the totals of their names; `settle` waits for what began."""
-
-    def __init__(self, totals: dict[str, float], settle: Callable[[], None]) -> None:
-        self._totals = totals
-        self._settle = settle
-        self._last = time.perf_counter()
-
-    def lap(self, name: str) -> None:
-        self._settle()
-        now = time.perf_counter()
-        self._totals[name] += now - self._last
-        self._last = now
 
 
 def _by_peer(pairs: Sequence[tuple[int, int]], values: Any) -> Similarities:

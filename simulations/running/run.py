@@ -44,7 +44,7 @@ from simulations.populations.central import (
     EngineClients,
     LearnerClients,
 )
-from simulations.populations.reference import Row
+from simulations.populations.lockstep import Row
 from simulations.running.launcher import NO_INPUTS, FederationProcesses, ProcessInputs
 
 if TYPE_CHECKING:

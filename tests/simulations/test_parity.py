@@ -24,7 +24,8 @@ from peer.metrics import MetricRow
 from peer.plan import PrivacyPlan
 from peer.rounds import rules
 from peer.storage.run_directory import read_metrics, read_topology
-from simulations.populations.reference import ReferencePopulation, Row, make_learners
+from simulations.populations.lockstep import Row
+from simulations.populations.reference import ReferencePopulation, make_learners
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
@@ -102,7 +103,7 @@ def check_quantised(plan: Plan, model: str | None = None, workers: int = 0) -> N
                 # A value on another step changes the code by a byte or two, of thousands.
                 assert other["payload_received"] == pytest.approx(one["payload_received"], 0.005)
             for own, right in (
-                (laboratory.engine.trained, reference._own),
+                (laboratory.engine.trained, [peer.state.own for peer in reference.peers]),
                 (laboratory.exported, reference.exported),
             ):
                 apart = (own - np.stack(right)) / step

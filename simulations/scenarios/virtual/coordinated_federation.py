@@ -40,11 +40,10 @@ from peer.rounds.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.exchange import PULLS_AT_ONCE
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.rules import has_diverged
-from simulations.populations.reference import arrive, offered
+from simulations.populations.snapshots import Rules, arrive, offered
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import (
     DeferredTraining,
-    Rules,
     Training,
     VirtualSnapshot,
 )
@@ -155,7 +154,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         self.world.on_believed = self._count_the_present
         self.world.on_reachable = self._find_again
         self.served = self.collected = 0
-        self._rules = Rules.of(self.plan, learning, Evidence.NONE)
+        self._rules = Rules.of(self.plan, learning.manifest, learning.initial, Evidence.NONE)
         self._model_bytes = learning.manifest.size * WIDTH[self.plan.network.precision]
         self._running: set[int] = set()
         manifest = learning.manifest
@@ -276,7 +275,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
     def _heard(self, peer: CoordinatedPeer, finished: int, deed: TaskResult | None) -> None:
         """A report: take in what is done, and give the next task."""
         i = peer.index
-        self._decisions.report(i, Client(str(i), self.learning.samples[i], finished))
+        self._decisions.report(i, Client(str(i), self.learning.learners[i].samples, finished))
         self._decisions.arrive(i)
         peer.waits = True
         if deed is not None:
@@ -408,7 +407,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
                 self._choose(peer, task, [peer.held[j] for j in range(self.plan.c)])
 
     def _choose(self, peer: CoordinatedPeer, task: Task, models: Sequence[Vector]) -> None:
-        losses = self.learning.losses(peer.index, models, task.round)
+        losses = self.learning.learners[peer.index].train_losses([*models], task.round)
         peer.deed = TaskResult(task, choice=best_model(losses))
         self._report(peer, self._life(peer))
 
@@ -426,9 +425,9 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         if life != self._life(peer):
             return
         peer.trained = self.clock.now
-        samples = self.learning.samples[peer.index]
-        made = VirtualSnapshot(training, samples, peer.attack, self._rules, self.backlog).published
-        peer.epsilon = training.epsilon
+        samples = self.learning.learners[peer.index].samples
+        snapshot = VirtualSnapshot(training, samples, peer.attack, self._rules, self.backlog)
+        made, peer.epsilon = snapshot.content.sent, training.epsilon
         if self.plan.traits.sends_updates:
             made = made - training.before
         diverged = has_diverged(made, self.plan)

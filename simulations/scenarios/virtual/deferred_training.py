@@ -12,16 +12,17 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Protocol, Self, TypeVar
 
-from peer.learning.learner import Manifest, Scores, Vector
+from peer.learning.budget import spent_by
+from peer.learning.learner import Learner, Manifest, Scores, Vector
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
-from peer.matching.sketch import CountSketch
-from peer.plan import Plan
-from peer.rounds.rules import SKETCH_PRECISION, quantised, sketches, train
+from peer.rounds.local_work import LocalWork
+from peer.rounds.rules import sketches
+from simulations.engine.learner import learners_of
 from simulations.engine.pool import Engine
 from simulations.engine.shares import Holding
-from simulations.populations.reference import arrive
+from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.running.run import ComputeOptions
 from simulations.scenarios.spec.devices import forged, poison_of
 from simulations.scenarios.spec.scenario import Scenario
@@ -32,21 +33,20 @@ class Training:
     """One local training: peer, round, w^{t-1} [e]; then w^{t-1/2} [e], and the sketches of g and h
     where whoever trained made them.
 
-    `own` [e] is the last model that the peer trained itself, None with a coordinator: where it was
-    gone back to, it is `before`. `epsilon` is what the peer has spent with this training.
-    `size`: the bytes of w^{t-1/2}, if it is quantised.
+    `work` is the peer's, None with a coordinator. `epsilon` is what the peer has spent with this
+    training. `encoded`: the bytes of w^{t-1/2}, if it is quantised.
     """
 
     index: int
     t: int
     before: Vector
-    own: Vector | None = None
+    work: LocalWork | None = None
     after: Vector | None = None
     sketches: GradientEvidence | None = None
     diverged: bool = False
     went_back: bool = False
     epsilon: float | None = None
-    size: int | None = None
+    encoded: memoryview | None = None
 
 
 @dataclass(eq=False)
@@ -75,31 +75,16 @@ class DeferredTraining(Protocol):
         ...
 
     @property
-    def samples(self) -> Sequence[int]:
-        """Number of training samples of every peer [n], now."""
+    def learners(self) -> Sequence[Learner]:
+        """Every peer's learner [n], now, for what is not deferred."""
         ...
 
     def train(self, trainings: Sequence[Training]) -> None:
         """Fill in what the trainings, of distinct peers, lead to."""
         ...
 
-    def fit(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
-        """Return what peer i makes of `model` [e] in round t, near `anchor` [e] if there is one."""
-        ...
-
-    def epsilon(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon, None without privacy."""
-        ...
-
     def judge(self, judgements: Sequence[Judgement]) -> None:
         """Fill in the scores of models of distinct peers."""
-        ...
-
-    def losses(
-        self, i: int, models: Sequence[Vector], t: int, *, held: bool = False
-    ) -> list[float]:
-        """Return F_i of each model on round t's draw of peer i's training samples; `held`: on those
-        that it holds out for the gate."""
         ...
 
     def hold(self, i: int, cluster: int, attack: str | None) -> None:
@@ -138,12 +123,8 @@ class EngineLearning:
         # Quantisation comes after the training, and changes the sketches.
         self._sketched = sketches(plan, evidence) and not plan.quantisation
         self.manifest = self._engine.manifest
-        self.initial = self._engine.initial.copy()
-
-    @property
-    def samples(self) -> Sequence[int]:
-        """Number of training samples of every peer [n], now."""
-        return self._engine.samples
+        self.learners = learners_of(self._engine)
+        self.initial = self.learners[0].initial()
 
     def train(self, trainings: Sequence[Training]) -> None:
         """Those of one round together: they share a learning rate."""
@@ -163,14 +144,6 @@ class EngineLearning:
                 g, h = engine.sketches[own.index].copy()
                 own.sketches = GradientEvidence(g, h)
 
-    def fit(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
-        """By whoever has the data of peer i."""
-        return self._engine.fit_alone(i, model, t, anchor)
-
-    def epsilon(self, i: int) -> float | None:
-        """As the engine has it."""
-        return self._engine.epsilon_of(i)
-
     def judge(self, judgements: Sequence[Judgement]) -> None:
         """All together."""
         for own in judgements:
@@ -178,12 +151,6 @@ class EngineLearning:
         scores = self._engine.evaluate([own.index for own in judgements])
         for own in judgements:
             own.scores = scores[own.index]
-
-    def losses(
-        self, i: int, models: Sequence[Vector], t: int, *, held: bool = False
-    ) -> list[float]:
-        """By the stack where there is one."""
-        return self._engine.losses_of(i, models, t, held=held)
 
     def hold(self, i: int, cluster: int, attack: str | None) -> None:
         """The engine has had all that may come from the beginning."""
@@ -208,16 +175,14 @@ class Backlog:
     """
 
     learning: DeferredTraining
-    plan: Plan
     batches: int = 0
     trained: int = 0
     _trainings: list[Training] = field(default_factory=list)
     _judgements: list[Judgement] = field(default_factory=list)
 
-    def train(self, i: int, t: int, model: Vector, own: Vector | None = None) -> Training:
-        """Note that peer i begins the training of round t from `model`; from `own` where that
-        diverges, if there is one. Neither must change."""
-        training = Training(i, t, model, own)
+    def train(self, i: int, t: int, model: Vector, work: LocalWork | None = None) -> Training:
+        """Note that peer i begins the training of round t from `model`, which must not change."""
+        training = Training(i, t, model, work)
         self._trainings.append(training)
         return training
 
@@ -242,31 +207,13 @@ class Backlog:
 
     def _settle(self, training: Training) -> None:
         """Follow the rule for trainings that diverge, and note what is spent."""
-        i, t, first = training.index, training.t, training.after
-        assert first is not None
-        if training.own is not None:
-            result = train(
-                lambda model: self.learning.fit(i, model, t),
-                training.before,
-                training.own,
-                self.plan,
-                first=first,
-            )
-            training.before = result.start
-            training.diverged, training.went_back = result.diverged, result.went_back
-            if result.diverged:
+        if (work := training.work) is not None:
+            divergence, training.encoded = work.train(training.t, training.after)
+            training.diverged, training.went_back = divergence
+            training.before, training.after = work.state.model, work.state.own
+            if training.diverged:
                 training.sketches = None
-            training.after, training.size = self.as_sent(training, result.model)
-        training.epsilon = self.learning.epsilon(i)
-
-    def as_sent(self, training: Training, model: Vector) -> tuple[Vector, int | None]:
-        """Return a model [e] that comes of a training as it is sent, and its bytes if quantised."""
-        if not self.plan.quantisation:
-            return model, None
-        initial = self.learning.initial[: self.learning.manifest.trainable]
-        i, t, before = training.index, training.t, training.before
-        sent = quantised(self.plan, i, t, before=before, model=model, initial=initial)
-        return sent.model, len(sent.encoded)
+        training.epsilon = spent_by(self.learning.learners[training.index])
 
 
 def _distinct(items: Iterable[Item]) -> list[list[Item]]:
@@ -281,102 +228,32 @@ def _distinct(items: Iterable[Item]) -> list[list[Item]]:
     return [list(batch.values()) for batch in batches]
 
 
-@dataclass(frozen=True)
-class Rules:
-    """What snapshots are made by: plan, model layout, w_0, and the sketch if one is used."""
-
-    plan: Plan
-    manifest: Manifest
-    initial: Vector
-    evidence: Evidence
-    sketch: CountSketch | None
-
-    @classmethod
-    def of(cls, plan: Plan, learning: DeferredTraining, evidence: Evidence) -> Self:
-        """Return the rules of a plan's peers."""
-        sketch = None
-        if sketches(plan, evidence):
-            trainable = learning.manifest.trainable
-            sketch = CountSketch(trainable, plan.sketch_buckets(trainable), plan.seed)
-        return cls(plan, learning.manifest, learning.initial, evidence, sketch)
-
-
+@dataclass(eq=False)
 class VirtualSnapshot:
-    """What a peer publishes after its training of a round, and what of it arrives at others.
+    """What a peer of so many `samples` publishes of a training that may not be computed yet."""
 
-    Values are computed when they are asked for. A model or an evidence that a receiver would refuse
-    (not finite, norm over the limit) is None.
-    """
-
-    def __init__(
-        self, training: Training, samples: int, attack: str | None, rules: Rules, backlog: Backlog
-    ) -> None:
-        self.index, self.t = training.index, training.t
-        self.samples = samples
-        self._training = training
-        self._attack = attack
-        self._rules = rules
-        self._backlog = backlog
+    training: Training
+    samples: int
+    attack: str | None
+    rules: Rules
+    backlog: Backlog
 
     @cached_property
-    def honest(self) -> Vector:
-        """w^{t-1/2} [e]."""
-        if self._training.after is None:
-            self._backlog.clear()
-        assert self._training.after is not None
-        return self._training.after
-
-    @property
-    def training(self) -> Training:
-        """The training that it comes from, computed."""
-        assert self.honest is not None
-        return self._training
-
-    @cached_property
-    def _sent(self) -> tuple[Vector, int | None]:
-        honest, training, plan = self.honest, self.training, self._rules.plan
-        shown = forged(
-            self._attack, plan, self.index, self.t, before=training.before, trained=honest
-        )
-        return (
-            (honest, training.size) if shown is honest else self._backlog.as_sent(training, shown)
-        )
-
-    @property
-    def published(self) -> Vector:
-        """What the peer gives out as its model [e]."""
-        return self._sent[0]
+    def content(self) -> SimulatedSnapshot:
+        """What the peer gives out: with this, the training is computed."""
+        own = self.training
+        if own.after is None:
+            self.backlog.clear()
+        assert own.after is not None
+        plan, before = self.rules.plan, own.before
+        sent = forged(self.attack, plan, own.index, own.t, before=before, trained=own.after)
+        if sent is not own.after and own.work is not None:
+            sent, own.encoded = own.work.as_sent(own.t, before, sent)
+        sketches = own.sketches if self.attack is None else None
+        return SimulatedSnapshot(self.rules, before, sent, sketches)
 
     @property
     def size(self) -> int | None:
-        """The bytes of that model if it is quantised; only then the training is computed now."""
-        return self._sent[1] if self._rules.plan.quantisation else None
-
-    @cached_property
-    def model(self) -> Vector | None:
-        """The model [e] as it arrives."""
-        return arrive(self.published, self._rules.plan)
-
-    @cached_property
-    def own(self) -> GradientEvidence:
-        """What the peer compares others with: its g and h [trainable], or their sketches."""
-        after, m, sketch = self.published, self._rules.manifest.trainable, self._rules.sketch
-        if sketch is not None and self._training.sketches is not None and self._attack is None:
-            return self._training.sketches
-        g = (after - self._training.before)[:m]
-        h = (after - self._rules.initial)[:m]
-        if sketch is not None:
-            g, h = sketch.apply(g), sketch.apply(h)
-        return GradientEvidence(g, h)
-
-    @cached_property
-    def evidence(self) -> GradientEvidence | None:
-        """The evidence as it arrives: both sketches, or g, and h from the model."""
-        plan = self._rules.plan
-        if self._rules.sketch is not None:
-            g, h = (arrive(part, plan, SKETCH_PRECISION) for part in self.own)
-        else:
-            g = arrive(self.own.g, plan)
-            w = self.model
-            h = None if w is None else (w - self._rules.initial)[: self._rules.manifest.trainable]
-        return None if g is None or h is None else GradientEvidence(g, h)
+        """The bytes of the model if it is quantised; only then the training is computed now."""
+        is_quantised = self.rules.plan.quantisation and self.content
+        return len(self.training.encoded or b"") if is_quantised else None

@@ -26,9 +26,8 @@ from simulations.scenarios.virtual.network_view import NetworkView
 
 @dataclass(eq=False, kw_only=True)
 class Member:
-    """A peer as script and rows see it: w_i [e], last finished round, payload bytes sent and
-    received, epsilon spent, and the last round in which its training diverged. `personal` [e] is
-    the `peer.rounds.rules.personal_model`."""
+    """A peer as script and rows see it: the model [e] that it exports, last finished round, payload
+    bytes sent and received, epsilon spent, and the last round in which its training diverged."""
 
     index: int
     model: Vector
@@ -43,12 +42,6 @@ class Member:
     epsilon: float | None = None
     diverged_in: int = 0
     notes: dict[str, Any] = field(default_factory=dict)
-    personal: Vector | None = None
-
-    @property
-    def exported(self) -> Vector:
-        """The model [e] that the peer evaluates and exports."""
-        return self.model if self.personal is None else self.personal
 
 
 Peer = TypeVar("Peer", bound=Member)
@@ -99,7 +92,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         self.peers = peers
         self.clock = world.clock
         self.wire = LinkModel(self.clock, conditions, world.n, self.plan.seed)
-        self.backlog = Backlog(learning, scenario.plan)
+        self.backlog = Backlog(learning)
         self.lost = 0
         self._evaluate_every = evaluate_every
         self._clusters = [*scenario.people.clusters]
@@ -112,7 +105,7 @@ class VirtualFederation(ABC, Generic[Peer]):
     @property
     def models(self) -> list[Vector]:
         """The exported model of every peer, each [e]."""
-        return [peer.exported for peer in self.peers]
+        return [peer.model for peer in self.peers]
 
     def run(self) -> Iterator[tuple[MetricRow, TopologyRow]]:
         """Yield the rows of every round that a peer finishes, in the order of their ends."""
@@ -187,8 +180,8 @@ class VirtualFederation(ABC, Generic[Peer]):
 
     def _training_seconds(self, peer: Peer) -> float:
         trainings = 2 if self.plan.proximal else 1
-        samples = trainings * samples_per_round(self.plan, self.learning.samples[peer.index])
-        return samples / self.scenario.devices[peer.index].speed * peer.slowness
+        samples = samples_per_round(self.plan, self.learning.learners[peer.index].samples)
+        return trainings * samples / self.scenario.devices[peer.index].speed * peer.slowness
 
     def _record(
         self,
@@ -201,7 +194,7 @@ class VirtualFederation(ABC, Generic[Peer]):
     ) -> None:
         """Write the rows of round t, which the peer has finished now."""
         due = t % self._evaluate_every == 0 or t == self.plan.rounds
-        judgement = self.backlog.judge(peer.index, peer.exported) if due else None
+        judgement = self.backlog.judge(peer.index, peer.model) if due else None
         index, now, clusters = peer.index, self.clock.now, self._clusters
         known = clusters[index] if self.plan.knows_clusters else None
         place = {"t": t, "index": index, "cluster": known}

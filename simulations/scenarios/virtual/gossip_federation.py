@@ -1,10 +1,8 @@
 """The virtual federation of gossip: live peers' rounds and exchanges in virtual time.
 
-A peer's round is that of `peer.rounds.gossip`: train, publish, probe the candidates, settle, pull,
-average. Requests, waits, time-outs and catching up follow `peer.rounds.exchange` and
-`peer.rounds.gossip`, as events. [choice] A finished peer serves until the end; progress of others
-is known without delay; repeating a diverged training takes no extra time; nobody is left out for an
-offence.
+It answers the requests of `peer.rounds.program` as events, with the waits and time-outs of
+`peer.rounds.exchange`. [choice] A finished peer serves until the end; progress of others is known
+without delay; repeating a diverged training takes no extra time; nobody is left out for an offence.
 """
 
 from __future__ import annotations
@@ -12,19 +10,21 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
+from peer.learning.budget import spent_by
 from peer.learning.learner import Vector
-from peer.matching.base import Evidence, Matcher, MatcherSettings
+from peer.matching.base import MatcherSettings
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
-from peer.rng import Purpose, generator
-from peer.rounds import rules
+from peer.rounds import program, rules
 from peer.rounds.exchange import PULLS_AT_ONCE
+from peer.rounds.local_work import LocalWork
+from peer.storage.peer_state import PeerState
+from simulations.populations.snapshots import Rules
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import (
     DeferredTraining,
-    Rules,
     Training,
     VirtualSnapshot,
 )
@@ -34,8 +34,6 @@ from simulations.scenarios.virtual.network_view import Delays, NetworkView
 
 Kind = Literal["probe", "pull", "pull-both", "pull-newest"]
 """Sketches; a model; a model with g; whatever model there is."""
-
-Stage = Literal["away", "training", "held", "hearing", "pulling", "catching-up", "done"]
 
 
 @dataclass(eq=False, slots=True)
@@ -53,18 +51,6 @@ class PendingExchange:
     open: bool = True
     lost: bool = False
     slot: bool = False
-
-
-class SavedState(NamedTuple):
-    """What a peer has on its disk: its last finished round t, w^t [e], the last model that it
-    trained itself [e], w^{t-1} [e], its personal model [e], the matcher's state."""
-
-    t: int
-    model: Vector
-    own: Vector
-    previous: Vector | None
-    personal: Vector | None
-    matcher: dict[str, Any]
 
 
 class Progress:
@@ -99,30 +85,23 @@ class Progress:
 
 @dataclass(eq=False, kw_only=True)
 class VirtualPeer(Member):
-    """One peer: what it knows, the last model [e] that it trained itself, w^{t-2} [e] if there is
-    one, and where in its round it is."""
+    """One peer: the program that it runs, the `request` that it waits for, what others have sent it
+    in this round (`heard`), and what it has `saved` on its disk."""
 
-    matcher: Matcher
-    trained_itself: Vector
-    previous: Vector | None = None
-    stage: Stage = "away"
+    work: LocalWork
+    steps: program.Program | None = None
+    request: Any = None
     t: int = 0
     published: int = 0
     first: int = 1
-    known: list[int] = field(default_factory=list)
-    candidates: list[int] = field(default_factory=list)
-    settled: list[int] = field(default_factory=list)
     training: Training | None = None
-    own: VirtualSnapshot | None = None
     snapshots: dict[int, VirtualSnapshot] = field(default_factory=dict)
     waiting: list[PendingExchange] = field(default_factory=list)
     asked: dict[int, PendingExchange] = field(default_factory=dict)
     queued: deque[PendingExchange] = field(default_factory=deque)
     pulls: int = 0
     heard: dict[int, VirtualSnapshot] = field(default_factory=dict)
-    models: dict[int, VirtualSnapshot] = field(default_factory=dict)
-    saved: SavedState | None = None
-    resumes: bool = False
+    saved: PeerState | None = None
 
     @property
     def reached(self) -> int:
@@ -136,16 +115,10 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
     def __init__(
         self, scenario: Scenario, learning: DeferredTraining, *, evaluate_every: int = 1
     ) -> None:
-        plan = scenario.plan
+        plan, w_0 = scenario.plan, learning.initial
         peers = [
-            VirtualPeer(
-                index=i,
-                model=learning.initial,
-                trained_itself=learning.initial,
-                attack=device.attack,
-                matcher=_matcher(scenario, i),
-            )
-            for i, device in enumerate(scenario.devices)
+            VirtualPeer(index=i, model=w_0, attack=own.attack, work=_work(scenario, learning, i))
+            for i, own in enumerate(scenario.devices)
         ]
         world = NetworkView(
             EventLoop(), scenario.graph, absent=scenario.absent, delays=Delays.of_swarm(plan)
@@ -160,21 +133,24 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         )
         self.world.on_believed = self._drop_the_dead
         self.world.on_reachable = self._ask_again
-        self.evidence = self.peers[0].matcher.evidence
-        self._rules = Rules.of(self.plan, learning, self.evidence)
+        self.evidence = self.peers[0].work.matcher.evidence
         manifest = learning.manifest
+        self._rules = Rules.of(self.plan, manifest, learning.initial, self.evidence)
         self._payload = rules.Payload.of(
             self.plan, self.evidence, manifest.size, manifest.trainable
         )
         staleness = self.plan.network.staleness
         self._staleness = None if staleness == "async" else staleness
-        self._alone = isinstance(self.peers[0].matcher, Local)
+        self._alone = isinstance(self.peers[0].work.matcher, Local)
         self._lockstep = self.plan.lockstep
         self._progress = Progress()
         self._held: list[VirtualPeer] = []
         self._front = 0
 
     def _open(self) -> None:
+        if self._script.restarts:
+            for peer in self.peers:
+                peer.saved = peer.work.saved()
         present = [peer for peer in self.peers if self.world.alive[peer.index]]
         for peer in present:
             self._progress.note(peer.index, 0)
@@ -184,31 +160,83 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
     def _over(self) -> bool:
         return not self._progress and not self._script.awaits
 
-    # A round
+    # The requests of the programs
 
     def _begin(self, peer: VirtualPeer, t: int) -> None:
-        """Choose candidates and start training."""
         self._script.reach(t)
         if not self._script.meet(peer.index, t):
             return
-        peer.t, peer.stage, peer.began, peer.missing = t, "training", self.clock.now, 0
-        peer.known = self.world.known(peer.index, t)
-        rng = generator(self.plan.seed, Purpose.CANDIDATES, index=peer.index, t=t)
-        peer.candidates = peer.matcher.candidates(t, peer.known, rng)
-        peer.training = self.backlog.train(peer.index, t, peer.model, peer.trained_itself)
-        self.clock.after(self._training_seconds(peer), self._trained, peer, self._life(peer))
+        peer.t, peer.began, peer.missing = t, self.clock.now, 0
+        known = self.world.known(peer.index, t)
+        peer.steps = program.round_of(self.plan, peer.index, peer.work.matcher, t, known)
+        self._answer(peer)
+
+    def _keep_up(self, peer: VirtualPeer, t: int) -> None:
+        peer.steps = program.keep_up(self.plan, peer.index, peer.work.matcher, t, self._front)
+        self._answer(peer)
+
+    def _answer(self, peer: VirtualPeer, answer: object = None) -> None:
+        """Answer a peer's request, and begin what it asks next."""
+        assert peer.steps is not None
+        i, peer.request = peer.index, peer.work.advance(peer.steps, answer)
+        match peer.request:
+            case program.Train(t):
+                peer.training = self.backlog.train(i, t, peer.work.state.model, peer.work)
+                seconds = self._training_seconds(peer)
+                self.clock.after(seconds, self._trained, peer, self._life(peer))
+            case program.Publish(t) if self._lockstep and not self._alone and self._outruns(peer):
+                self._held.append(peer)
+                timeout = self.plan.network.round_timeout
+                self.clock.after(timeout, self._go_on, peer, self._life(peer), t)
+            case program.Publish():
+                self._publish(peer)
+            case program.Compare(_, candidates):
+                kind: Kind = "pull-both" if rules.compares_updates(self.evidence) else "pull"
+                self._ask(peer, candidates, kind if self._rules.sketch is None else "probe")
+            case program.Pull(_, neighbours):
+                if self._rules.sketch is not None:
+                    peer.heard = {}  # no models came with the sketches
+                self._ask(peer, [j for j in neighbours if j not in peer.heard], "pull")
+            case program.Evaluate() as end:
+                self._finish(peer, end)
+            case program.AskProgress():
+                known = self.world.known(i, self.plan.rounds)
+                self._answer(peer, (known, [self.peers[j].reached for j in known]))
+            case program.PullNewest(front, sources):
+                peer.t = front
+                self._skip_to(peer, front + 1)
+                self._ask(peer, sources, "pull-newest")
+            case program.Join(t):
+                self._skip_to(peer, t)
+                self.world.takes_part_from(i, t)
+                self._answer(peer)
+            case program.Begin(t, notes):
+                peer.notes |= notes
+                self._begin(peer, t)
+
+    def _heard_all(self, peer: VirtualPeer) -> None:
+        """Everyone has answered who could: answer the request that waits for them."""
+        heard = peer.heard
+        match peer.request:
+            case program.Compare(t) if heard:
+                asked = {j: snapshot.content for j, snapshot in heard.items()}
+                own = peer.snapshots[t].content
+                self._answer(peer, own.similarities(asked, peer.work.learner, t))
+            case program.Compare():
+                self._answer(peer, {})
+            case program.Pull(t, neighbours):
+                assert peer.snapshots[t].content  # its own training is computed by now
+                models, peer.heard = _arrived(heard, neighbours), {}
+                samples = {j: heard[j].samples for j in models}
+                self._answer(peer, peer.work.pulled(t, models, samples))
+            case program.PullNewest():
+                peer.heard = {}
+                self._answer(peer, (_arrived(heard, sorted(heard)), ()))
 
     def _trained(self, peer: VirtualPeer, life: int) -> None:
-        """Publish, once no peer needs the snapshot that will be dropped."""
-        if life != self._life(peer):
-            return
-        peer.trained = self.clock.now
-        if self._lockstep and not self._alone and self._outruns(peer):
-            peer.stage = "held"
-            self._held.append(peer)
-            self.clock.after(self.plan.network.round_timeout, self._go_on, peer, life, peer.t)
-        else:
-            self._publish(peer)
+        if life == self._life(peer):
+            peer.trained = self.clock.now
+            self._answer(peer, peer.training)
 
     def _outruns(self, peer: VirtualPeer) -> bool:
         """Tell whether somebody has not finished the round whose snapshot would fall off."""
@@ -234,11 +262,11 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                 self._publish(peer)
 
     def _publish(self, peer: VirtualPeer) -> None:
-        """Store the snapshot, serve the peers that wait for it, and ask the candidates."""
+        """Store the snapshot, and serve the peers that wait for it."""
         assert peer.training is not None
-        samples = self.learning.samples[peer.index]
+        samples = peer.work.learner.samples
         own = VirtualSnapshot(peer.training, samples, peer.attack, self._rules, self.backlog)
-        peer.own, peer.training = own, None
+        peer.training = None
         kept = 1 if not self._lockstep else self.plan.network.history
         peer.snapshots[peer.t] = own
         # Who runs asks for rounds after its last finished one; older snapshots cost memory alone.
@@ -250,97 +278,33 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         served, peer.waiting = peer.waiting, []
         for exchange in served:
             self._serve(peer, exchange)
-        peer.heard, peer.models = {}, {}
         if self._lockstep:
             self.clock.after(
                 self.plan.network.round_timeout, self._expire, peer, self._life(peer), peer.t
             )
-        kind: Kind = "pull-both" if rules.compares_updates(self.evidence) else "pull"
-        if self._rules.sketch is not None:
-            kind = "probe"
-        self._ask(peer, "hearing", peer.candidates, kind)
+        self._answer(peer)
 
-    def _settle(self, peer: VirtualPeer) -> None:
-        """Everyone was heard who could be: choose the neighbours, and pull what is missing."""
-        similarities = self._similarities(peer)
-        rng = generator(self.plan.seed, Purpose.SETTLE, index=peer.index, t=peer.t)
-        peer.settled = peer.matcher.settle(peer.t, peer.known, similarities, rng)
-        if self._rules.sketch is None:
-            peer.models = peer.heard.copy()
-        self._ask(peer, "pulling", [j for j in peer.settled if j not in peer.models], "pull")
-
-    def _similarities(self, peer: VirtualPeer) -> dict[int, float]:
-        """Return s_ij of those whose evidence came and can be used."""
-        heard = sorted(peer.heard.items())
-        if self.evidence is Evidence.LOSS:
-            models = {j: model for j, own in heard if (model := own.model) is not None}
-            i, t = peer.index, peer.t
-            return rules.similarities_by_loss(
-                models, lambda vectors: self.learning.losses(i, vectors, t)
-            )
-        if not heard:
-            return {}
-        assert peer.own is not None
-        found = ((j, evidence) for j, own in heard if (evidence := own.evidence) is not None)
-        return rules.similarities(self.plan, self.evidence, peer.own.own, found)
-
-    def _finish(self, peer: VirtualPeer) -> None:
-        """Average, write the rows, and begin the next round."""
-        assert peer.own is not None
-        used = [j for j in peer.settled if j in peer.models and peer.models[j].model is not None]
-        others = {j: model for j in used if (model := peer.models[j].model) is not None}
-        mine, models, i, t = peer.own, peer.models, peer.index, peer.t
-        own, training = mine.honest, mine.training
-        trained = rules.Trained(training.before, own, training.diverged, training.went_back)
-        trainable = self.learning.manifest.trainable
-        mixed = rules.aggregate(
-            self.plan,
-            trained,
-            others,
-            matcher=peer.matcher,
-            index=i,
-            t=t,
-            trainable=trainable,
-            samples=lambda j: (mine if j == i else models[j]).samples,
-            train_losses=lambda vectors: self.learning.losses(i, vectors, t),
-            held_losses=lambda vectors: self.learning.losses(i, vectors, t, held=True),
-            step=rules.outer_step(self.plan, peer.t, trained, peer.previous, trainable),
-        )
-        model = mixed.model
-        peer.previous = training.before if self.plan.outer_momentum else None
-        if mixed.took_over:
-            peer.previous = peer.personal = None
-        peer.personal = rules.personal_model(
-            self.plan, peer.personal, model, lambda v, anchor: self.learning.fit(i, v, t, anchor)
-        )
-        peer.model, peer.trained_itself, peer.epsilon = model, own, training.epsilon
-        peer.diverged_in = peer.t if training.diverged else peer.diverged_in
-        peer.finished = peer.t
-        peer.heard, peer.models = {}, {}
+    def _finish(self, peer: VirtualPeer, end: program.Evaluate) -> None:
+        """Write the rows, and begin the next round."""
+        work = peer.work
+        peer.model, peer.finished, peer.epsilon = work.state.exported, end.t, spent_by(work.learner)
+        peer.diverged_in = end.t if end.diverged else peer.diverged_in
         if self._script.restarts:
-            peer.saved = SavedState(
-                peer.t, model, own, peer.previous, peer.personal, peer.matcher.state()
-            )
-        self._progress.note(peer.index, peer.t)
-        notes = rules.notes_of(peer.matcher.notes, mixed.refused, went_back=training.went_back)
-        self._record(peer, peer.t, neighbours=mixed.used, bag=peer.matcher.bag, notes=notes)
+            peer.saved = work.saved()
+        self._progress.note(peer.index, end.t)
+        self._record(peer, end.t, neighbours=end.neighbours, bag=work.matcher.bag, notes=end.notes)
         self._release()
         if peer.t >= self.plan.rounds:
-            self._done(peer)
+            self._progress.drop(peer.index)
         elif self._staleness is None:
             self._begin(peer, peer.t + 1)
         else:
             self._keep_up(peer, peer.t + 1)
 
-    def _done(self, peer: VirtualPeer) -> None:
-        peer.stage = "done"
-        self._progress.drop(peer.index)
-
     # Exchanges
 
-    def _ask(self, peer: VirtualPeer, stage: Stage, others: Iterable[int], kind: Kind) -> None:
+    def _ask(self, peer: VirtualPeer, others: Iterable[int], kind: Kind) -> None:
         """Ask all `others` at once; go on when each has answered or was given up."""
-        peer.stage = stage
         made = [PendingExchange(peer.index, j, peer.t, kind) for j in others]
         peer.asked = {exchange.j: exchange for exchange in made}
         if not made:
@@ -435,7 +399,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         peer.received += size
         if not exchange.open:
             return
-        (peer.models if peer.stage == "pulling" else peer.heard)[exchange.j] = snapshot
+        peer.heard[exchange.j] = snapshot
         self._close(peer, exchange)
 
     def _refused(self, exchange: PendingExchange, lives: tuple[int, int]) -> None:
@@ -473,15 +437,6 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             if queued.open:
                 self._request(peer, queued)
 
-    def _heard_all(self, peer: VirtualPeer) -> None:
-        match peer.stage:
-            case "hearing":
-                self._settle(peer)
-            case "pulling":
-                self._finish(peer)
-            case "catching-up":
-                self._caught_up(peer)
-
     # Others come and go
 
     def _drop_the_dead(self) -> None:
@@ -510,9 +465,8 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             exchange.lost = True
         peer.asked, peer.waiting, peer.pulls = {}, [], 0
         peer.queued.clear()
-        peer.snapshots, peer.published, peer.own, peer.training = {}, 0, None, None
-        peer.heard, peer.models = {}, {}
-        peer.stage = "away"
+        peer.snapshots, peer.published, peer.training, peer.heard = {}, 0, None, {}
+        peer.steps = peer.request = None
         peer.finished = peer.saved.t if peer.saved is not None else 0
         self._progress.drop(peer.index)
         if peer in self._held:
@@ -523,62 +477,23 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
     def start(self, peer: VirtualPeer) -> None:
         if self.world.alive[peer.index]:
             return
-        peer.matcher = _matcher(self.scenario, peer.index)
-        peer.model = peer.trained_itself = self.learning.initial
-        peer.previous = peer.personal = None
+        peer.work = _work(self.scenario, self.learning, peer.index)
         if peer.saved is not None:
-            peer.model, peer.trained_itself = peer.saved.model, peer.saved.own
-            peer.previous, peer.personal = peer.saved.previous, peer.saved.personal
-            peer.matcher.restore(peer.saved.matcher)
+            if peer.saved.local:
+                self.backlog.clear()  # a training that the end cut off would change it later
+            peer.work.restore(peer.saved)
         peer.first = peer.finished + 1
         over = peer.finished >= self.plan.rounds
         if not over:
             self._progress.note(peer.index, peer.finished)
         self.world.come(peer.index)
-        if over:
-            self._done(peer)
-        else:
+        if not over:
             self._keep_up(peer, peer.finished + 1)
 
-    def _keep_up(self, peer: VirtualPeer, t: int) -> None:
-        """Begin round t, or a later one if the peer has fallen behind."""
-        if not self._alone and rules.has_fallen_behind(self.plan, t, self._front):
-            known = self.world.known(peer.index, self.plan.rounds)
-            front = rules.confirmed(self.peers[j].reached for j in known)
-            if rules.has_fallen_behind(self.plan, t, front):
-                self._catch_up(peer, rules.round_to_join(self.plan, front) - 1)
-                return
-        self._begin(peer, t)
-
-    def _catch_up(self, peer: VirtualPeer, front: int) -> None:
-        """Pull the newest models of the bag, or of l peers drawn at random, to go on from."""
-        peer.t, peer.heard = front, {}
-        peer.resumes = peer.finished > 0
-        self._skip_to(peer, front + 1)
-        known = self.world.known(peer.index, self.plan.rounds)
-        catch_up_sources = rules.catch_up_sources(
-            self.plan, peer.index, front, known, peer.matcher.bag
-        )
-        self._ask(peer, "catching-up", catch_up_sources, "pull-newest")
-
-    def _caught_up(self, peer: VirtualPeer) -> None:
-        """Go on from the most suitable model, in the round after the others' round when asked."""
-        t = rules.round_to_join(self.plan, peer.t)
-        models = {peer.index: peer.model} if peer.resumes else {}
-        models |= {j: w for j, own in sorted(peer.heard.items()) if (w := own.model) is not None}
-        self._skip_to(peer, t)
-        self.world.takes_part_from(peer.index, t)
-        if models:
-            chosen = rules.choose_catch_up_model(
-                self.plan,
-                peer.index,
-                t,
-                models,
-                lambda own: self.learning.losses(peer.index, own, t),
-            )
-            peer.model, peer.previous = models[chosen], None
-            peer.notes = {"caught_up_with": chosen}
-        self._begin(peer, t)
+    def become(self, i: int, *, cluster: int | None = None, attack: str | None = None) -> None:
+        """A peer's data become those of another cluster, or it begins to lie."""
+        super().become(i, cluster=cluster, attack=attack)
+        self.peers[i].work.learner = self.learning.learners[i]
 
     def _skip_to(self, peer: VirtualPeer, t: int) -> None:
         """The peer has nothing to give before round t: those who wait for that are told."""
@@ -590,6 +505,12 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         self._release()
 
 
-def _matcher(scenario: Scenario, i: int) -> Matcher:
-    settings = MatcherSettings.from_plan(scenario.plan, i, scenario.degrees(i))
-    return create_matcher(scenario.plan.method, settings)
+def _work(scenario: Scenario, learning: DeferredTraining, i: int) -> LocalWork:
+    plan = scenario.plan
+    matcher = create_matcher(plan.method, MatcherSettings.from_plan(plan, i, scenario.degrees(i)))
+    return LocalWork(plan, i, matcher, learning.learners[i])
+
+
+def _arrived(heard: dict[int, VirtualSnapshot], wanted: Iterable[int]) -> dict[int, Vector]:
+    """Return the models [e] of `wanted` that were heard, and that a receiver takes."""
+    return {j: w for j in wanted if j in heard and (w := heard[j].content.model) is not None}

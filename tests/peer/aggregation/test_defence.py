@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer.aggregation.defence import admitted, aggregate, gate, pool, refusals
+from peer.aggregation.defence import admitted, aggregate, pool, refusals
 from peer.aggregation.mean import average
 from peer.errors import UserError
 from peer.learning.build import prepare
@@ -24,8 +24,8 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import DefencePlan, Plan
 from peer.plan_check import check_plan
 from peer.rng import Purpose, generator
-from peer.rounds import rules
-from peer.rounds.rules import Aggregated
+from peer.rounds.local_work import LocalWork
+from peer.rounds.program import round_of
 
 
 def vector(*values: float) -> Vector:
@@ -40,15 +40,24 @@ OWN, BEFORE = vector(1, 1), vector(1, 0)  # one's own update has the norm 1
 RECEIVED = {3: vector(3, 1), 5: vector(1, 5), 8: vector(-1, 1)}
 
 
-def mixed(judge: Callable[[list[Vector]], list[float]] = nobody, **keys: Any) -> Aggregated:
+def mixed(judge: Callable[[list[Vector]], list[float]] = nobody, **keys: Any) -> SimpleNamespace:
+    """Run a round of peer 0, which trains BEFORE to OWN and receives RECEIVED."""
     weights = keys.pop("weights", None)
     shares = None if weights is None else dict(zip([0, *RECEIVED], weights, strict=True))
-    matcher: Any = SimpleNamespace(weights=shares)
-    return rules.aggregate(
-        Plan.model_validate({"n": 9, "defence": keys}), rules.Trained(BEFORE, OWN), RECEIVED,
-        matcher=matcher, index=0, t=1, trainable=2, samples=lambda _: 100,
-        train_losses=nobody, held_losses=judge,
+    matcher = SimpleNamespace(
+        candidates=lambda *_: [], settle=lambda *_: [*RECEIVED], weights=shares, notes={}
+    )
+    learner = SimpleNamespace(
+        manifest=SimpleNamespace(trainable=2), samples=100, initial=lambda: BEFORE,
+        fit=lambda *_: OWN, held_losses=judge,
     )  # fmt: skip
+    plan = Plan.model_validate({"n": 9, "defence": keys})
+    work, steps = LocalWork(plan, 0, matcher, learner), round_of(plan, 0, matcher, 1, [*RECEIVED])
+    for answer in (None, work.train(1)[0], None, {}):
+        work.advance(steps, answer)
+    end = work.advance(steps, work.pulled(1, RECEIVED, {}))
+    refused = end.notes.get("refused", [])
+    return SimpleNamespace(model=work.state.model, used=end.neighbours, refused=refused)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +118,6 @@ def test_rules(keys: dict[str, Any], model: list[float]) -> None:
 
 def test_alone_there_is_nobody_to_judge() -> None:
     keys: dict[str, Any] = {"gate": True, "clip": 1.0, "rule": "trimmed-mean"}
-    assert gate(DefencePlan(**keys), OWN, {}, nobody) == []
     assert aggregate(DefencePlan(**keys), OWN, BEFORE, [], None).tolist() == OWN.tolist()
 
 

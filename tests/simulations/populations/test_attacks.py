@@ -18,6 +18,7 @@ from peer.learning.partition import deal
 from peer.matching.similarity import GradientEvidence
 from peer.plan import Plan
 from peer.rng import Purpose, generator
+from peer.rounds.program import Publish, Train
 from peer.storage.run_directory import final_rows, read_metrics
 from simulations.engine.pool import Engine
 from simulations.populations.attacks import (
@@ -30,7 +31,7 @@ from simulations.populations.attacks import (
     triggered,
 )
 from simulations.populations.central import ClientsUnderAttack, LearnerClients
-from simulations.populations.reference import ReferencePopulation, _Snapshots, make_learners
+from simulations.populations.reference import ReferencePopulation, make_learners
 from simulations.populations.stacked import StackedPopulation, poisoned_holdings
 from simulations.running.run import ComputeOptions, PopulationMaker, run_population
 
@@ -169,17 +170,17 @@ def test_evidence_agrees_with_the_model_that_is_sent_unless_g_is_feigned() -> No
         )
         population.t = 1
         trained = [learner.fit(population.initial, 1) for learner in learners]
-        forged = Threat("sign-flip").forge(plan, 1, population.models, trained)
-        snapshots = _Snapshots(population, trained, forged)
+        population._answer([Train(1)] * plan.n)
+        population._answer([Publish(1)] * plan.n)
         i = min(Threat("sign-flip").attackers(plan))
         honest = trained[i] - population.initial
-        told, seen = snapshots.evidence(i), snapshots.model(i)
+        told, seen = population._sent[i].evidence(), population._sent[i].model
         assert told is not None
         assert seen is not None
         np.testing.assert_array_equal(seen, population.initial - honest)
         np.testing.assert_array_equal(told.h, seen - population.initial)
         np.testing.assert_array_equal(told.g, honest if feign else told.h)
-        own = snapshots.own_evidence(i)
+        own = population._honest[i].own
         assert isinstance(own, GradientEvidence)
         np.testing.assert_array_equal(own.g, honest)  # by which it finds its own neighbours
 

@@ -14,7 +14,8 @@ from peer.learning.learner import Entry, Manifest, Scores, Vector
 from peer.plan import Plan
 from simulations.engine.pool import Engine
 from simulations.populations.central import CentralPopulation, EngineClients, LearnerClients
-from simulations.populations.reference import Row, make_learners
+from simulations.populations.lockstep import Row
+from simulations.populations.reference import make_learners
 
 SIZE = 6
 
@@ -150,7 +151,7 @@ def test_an_update_that_nobody_would_take_is_left_out() -> None:
     central = population("fedavg", rounds=1)
     clients = central.clients
     assert isinstance(clients, LearnerClients)
-    clients._learners[0].target = np.full(SIZE, np.nan, dtype=np.float32)  # type: ignore[attr-defined]
+    clients.learners[0].target = np.full(SIZE, np.nan, dtype=np.float32)  # type: ignore[attr-defined]
     central.step(evaluate=False)
     pull = (2 - 3) / 5 * TARGETS[0]
     expected = (Target(TARGETS[0], 1).initial() + pull) / 2

@@ -38,6 +38,7 @@ class Targets:
         self.initial = np.full(SIZE, 4, dtype=np.float32)
         self.samples = [i + 1 for i in range(plan.n)]
         self.refusing = refusing
+        self.learners = [None] * plan.n
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         trained = list(models)
@@ -52,9 +53,6 @@ class Targets:
     def evaluate(self, models: Models) -> list[Scores]:
         losses = np.square(np.stack(models) - self.targets).sum(axis=1).tolist()
         return [Scores(1 / (1 + loss), loss) for loss in losses]
-
-    def epsilon(self, i: int) -> float | None:
-        return None
 
 
 def plan(**changes: Any) -> Plan:

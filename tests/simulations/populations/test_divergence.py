@@ -21,7 +21,8 @@ from peer.rounds.rules import has_diverged, train
 from peer.storage.run_directory import read_metrics, read_topology
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
 from simulations.populations.central import CentralPopulation, LearnerClients
-from simulations.populations.reference import ReferencePopulation, Row
+from simulations.populations.lockstep import Row
+from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.divergence import tell_divergence
 from simulations.scenarios.run_scenario import make_federation
@@ -128,7 +129,7 @@ def test_real_models_with_huge_values_diverge_alike_in_every_engine(evidence: st
     population = ReferencePopulation(plan, plan.method)
     population_rows = population.run()
     next(population_rows), next(population_rows)
-    population.models[1] = np.full_like(population.initial, 1e30)
+    population.peers[1].state.model = np.full_like(population.initial, 1e30)
     expected = next(population_rows)
     assert [row["diverged"] for row in expected] == [i == 1 for i in range(4)]
     assert expected[1]["notes"][WENT_BACK]
@@ -138,7 +139,7 @@ def test_real_models_with_huge_values_diverge_alike_in_every_engine(evidence: st
             next(rounds), next(rounds)
             laboratory.models[1] = 1e30
             if laboratory._reference is not None:
-                laboratory._reference.models[1] = laboratory.models[1].copy()
+                laboratory._reference.peers[1].state.model = laboratory.models[1].copy()
             rows = next(rounds)
             for one, other in zip(expected, rows, strict=True):
                 for key in ("diverged", "notes", "neighbours", "bag", "payload_received"):

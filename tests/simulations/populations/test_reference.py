@@ -16,7 +16,8 @@ from peer.matching.sketch import CountSketch
 from peer.network.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rng import Purpose, generator
-from simulations.populations.reference import ReferencePopulation, Row
+from simulations.populations.lockstep import Row
+from simulations.populations.reference import ReferencePopulation
 from tests.support.softmax_learner import CLASSES, FEATURES, Softmax
 
 K = 2

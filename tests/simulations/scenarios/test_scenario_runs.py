@@ -108,7 +108,7 @@ def test_drift_turns_the_data_and_a_poisoner_its_labels() -> None:
     scenario = make_scenario({"script": script, "peers": {"data": 0.5}}, method="local", rounds=9)
     turned = make_scenario({"peers": {"data": 0.5}}, method="local", rounds=9)
     with EngineLearning(scenario, ComputeOptions(), workers=HERE) as learning:
-        assert [*learning.samples] == [30] * 8
+        assert [own.samples for own in learning.learners] == [30] * 8
         rows = [row for row, _ in GossipFederation(scenario, learning).run()]
     with EngineLearning(turned, ComputeOptions(), workers=HERE) as learning:
         expected = [row for row, _ in GossipFederation(turned, learning).run()]

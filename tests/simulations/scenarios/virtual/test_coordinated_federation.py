@@ -292,7 +292,7 @@ def test_who_turns_malicious_sends_something_else_from_then_on() -> None:
 def test_what_diverges_is_not_sent_and_left_out() -> None:
     scenario = make_scenario(method="fedavg", rounds=2)
     federation = coordinate(scenario)
-    learner = federation.learning._learners[3]  # type: ignore[attr-defined]
+    learner = federation.learning.learners[3]
     learner.fit = lambda model, _: np.full_like(model, np.nan)
     list(federation.run())
     assert [peer.sent // MODEL_BYTES for peer in federation.peers] == [2] * 3 + [0] + [2] * 6

@@ -143,7 +143,7 @@ def test_nobody_in_lockstep_is_further_ahead_than_snapshots_are_kept() -> None:
     slow = {"speed": 600, "classes": [{"name": "slow", "peers": [0], "speed": 6}]}
     scenario = make_scenario({"peers": slow}, method="fixed", matching={"k": 1})
     federation, rows = run(scenario)
-    assert any(0 not in peer.matcher.bag for peer in federation.peers)
+    assert any(0 not in peer.work.matcher.bag for peer in federation.peers)
     finished, ahead = dict.fromkeys(range(10), 0), 0
     for metric, _ in rows:
         finished[metric.index] = metric.t
@@ -165,7 +165,7 @@ def test_bounded_staleness_takes_nothing_older() -> None:
     delivered = federation._delivered
 
     def spy(exchange: Any, snapshot: Any, *rest: Any) -> None:
-        seen.append((exchange.t, snapshot.t))
+        seen.append((exchange.t, snapshot.training.t))
         delivered(exchange, snapshot, *rest)
 
     federation._delivered = spy  # type: ignore[method-assign]

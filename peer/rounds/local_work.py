@@ -1,0 +1,141 @@
+"""The arithmetic of one peer: answers to the requests that need its state and learner alone."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from peer.aggregation import defence
+from peer.aggregation.mean import with_own_statistics
+from peer.learning.learner import Learner, Vector, local_state, proximal, restore
+from peer.matching.base import Choice, Matcher, PulledModels
+from peer.plan import Plan
+from peer.rounds import rules
+from peer.rounds.program import Adopt, Judge, Mix, Personalise, Program, resume
+from peer.storage.peer_state import PeerState
+
+
+class LocalWork:
+    """Peer `index` at w_0. From `train` to `Mix`, its `state` has w^{t-1} as `model` and w^{t-1/2}
+    as `own`. `set_aside` may move a vector that is seldom read out of memory."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        index: int,
+        matcher: Matcher,
+        learner: Learner,
+        set_aside: Callable[[Vector], Vector] = lambda vector: vector,
+    ) -> None:
+        self.plan, self.index, self.matcher, self.learner = plan, index, matcher, learner
+        self._set_aside = set_aside
+        self.initial = learner.initial()
+        self.state = PeerState(0, self.initial, self.initial, {})
+        self._trainable = learner.manifest.trainable
+        self._outer_step: Vector | None = None
+        self._models: dict[int, Vector] = {}
+        self._samples: Mapping[int, int] = {}
+
+    def saved(self) -> PeerState:
+        """Return the state between two rounds, with those of matcher and learner."""
+        return replace(self.state, matcher=self.matcher.state(), local=local_state(self.learner))
+
+    def restore(self, saved: PeerState) -> None:
+        """Go on from what was `saved`. Raises ValueError for that of another matcher or learner."""
+        self.matcher.restore(saved.matcher)
+        restore(self.learner, saved.local)
+        own = saved.own if saved.own is saved.model else self._set_aside(saved.own)
+        previous = None if saved.previous is None else self._set_aside(saved.previous)
+        self.state = PeerState(
+            saved.t, saved.model, own, {}, previous=previous, personal=saved.personal
+        )
+
+    def advance(self, program: Program, answer: object = None) -> Any:
+        """Resume a program, and return its next request that the driver must answer."""
+        while True:
+            request, answer = resume(program, answer), None
+            match request:
+                case Judge(_, arrived):
+                    models = [self._models[j] for j in (self.index, *arrived)]
+                    judges = arrived and self._holds_out
+                    answer = self.learner.held_losses(models) if judges else []
+                case Mix(t, choice):
+                    self._mix(t, choice)
+                case Personalise(t, anew):
+                    last = None if anew else self.state.personal
+                    self.state.personal = rules.personal_model(
+                        self.plan, last, self.state.model, partial(self._fit_near, t)
+                    )
+                case Adopt(t, others, or_own):
+                    found = {self.index: self.state.model, **others} if or_own else others
+                    answer = chosen = rules.choose_catch_up_model(
+                        self.plan, self.index, t, found, partial(self._train_losses, t)
+                    )
+                    self.state.model, self.state.previous = found[chosen], None
+                case _:
+                    return request
+
+    def train(
+        self, t: int, first: Vector | None = None
+    ) -> tuple[rules.Divergence, memoryview | None]:
+        """Train by `rules.train`. Return the answer to `Train`, and w^{t-1/2} if quantised."""
+        plan, state = self.plan, self.state
+        done = rules.train(
+            lambda model: self.learner.fit(model, t), state.model, state.own, plan, first=first
+        )
+        state.model = done.start
+        state.own, encoded = self.as_sent(t, done.start, done.model)
+        self._outer_step = rules.outer_step(plan, t, done, state.previous, self._trainable)
+        state.previous = self._set_aside(done.start) if plan.outer_momentum else None
+        return rules.Divergence(done.diverged, done.went_back), encoded
+
+    def as_sent(self, t: int, before: Vector, model: Vector) -> tuple[Vector, memoryview | None]:
+        """Return a `model` [e] made of `before` [e] as it is sent, and its bytes if quantised."""
+        if not self.plan.quantisation:
+            return model, None
+        initial = self.initial[: self._trainable]
+        return rules.quantised(
+            self.plan, self.index, t, before=before, model=model, initial=initial
+        )
+
+    def pulled(
+        self, t: int, models: Mapping[int, Vector], samples: Mapping[int, int]
+    ) -> PulledModels:
+        """Return the answer to `Pull`, of the neighbours' models [e] and numbers of samples."""
+        self._models, self._samples = {self.index: self.state.own, **models}, samples
+        losses = partial(self._train_losses, t)
+        held = self.learner.held_losses if self._holds_out else losses
+        return PulledModels([*models], [], self._models.__getitem__, losses, held)
+
+    def _mix(self, t: int, choice: Choice) -> None:
+        plan, state = self.plan, self.state
+        neighbours, weights, take_over = choice
+        shares = None
+        if weights is not None:
+            shares = [weights[j] for j in (rules.OWN_WEIGHT, *neighbours)]
+        elif plan.matching.weighting == "samples":
+            shares = [self.learner.samples, *(self._samples[j] for j in neighbours)]
+        chosen = [self._models[j] for j in neighbours]
+        if take_over:
+            mixed, state.previous = chosen[0], None
+        else:
+            mixed = defence.aggregate(plan.defence, state.own, state.model, chosen, shares)
+        if plan.training.statistics == "local":
+            mixed = with_own_statistics(mixed, state.own, self._trainable)
+        if self._outer_step is not None and not take_over:
+            mixed = mixed.copy()  # a robust rule may return one of the models themselves
+            mixed[: self._trainable] += self._outer_step
+        state.t, state.model, self._outer_step = t, mixed, None
+        self._models.clear()
+
+    @property
+    def _holds_out(self) -> bool:
+        return bool(self.plan.held_out(self.learner.samples))
+
+    def _train_losses(self, t: int, models: list[Vector]) -> list[float]:
+        return self.learner.train_losses(models, t)
+
+    def _fit_near(self, t: int, model: Vector, anchor: Vector) -> Vector:
+        return proximal(self.learner).fit_near(model, anchor, t)

@@ -1,0 +1,163 @@
+"""What a peer does, written once and without I/O: a round, and catching up.
+
+A program is a generator of requests; what it returns is the last one. The live peer, the reference
+population, the virtual network and the stacked engine only answer them. The requests of a round
+carry no models, and which ones come depends on plan and round alone, so that an engine answers
+those of n peers in one call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from peer.learning.learner import Vector
+from peer.matching.base import Choice, Matcher
+from peer.matching.local import Local
+from peer.plan import Plan
+from peer.rng import Purpose, generator
+from peer.rounds import rules
+
+Program = Generator[object, Any, object]
+
+
+def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int]) -> Program:
+    """Round t of peer i among the peers `known`: Algorithm 1 of PANM (Z. Li et al., 2022)."""
+    rng = partial(generator, plan.seed, index=i, t=t)
+    candidates = matcher.candidates(t, known, rng(Purpose.CANDIDATES))
+    training = yield Train(t)
+    yield Publish(t)
+    similarities = yield Compare(t, candidates)
+    neighbours = matcher.settle(t, known, similarities, rng(Purpose.SETTLE))  # NSMC or NAEM
+    pulled = yield Pull(t, neighbours)
+    if plan.gated:
+        pulled = rules.gate(plan, pulled, (yield Judge(t, pulled.accepted)))
+    choice = rules.choose(plan, matcher, i, t, pulled)
+    yield Mix(t, choice)
+    if plan.has_personal_model:
+        yield Personalise(t, anew=choice.take_over)
+    notes = rules.notes_of(matcher.notes, pulled.refused, went_back=training.went_back)
+    arrived = pulled.accepted + pulled.refused
+    return Evaluate(t, [*similarities], arrived, choice.neighbours, training.diverged, notes)
+
+
+def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Program:
+    """Find the round that peer i runs next: t, or a later one if it has fallen behind.
+
+    While the others still store the snapshots of round t, it was only slow. After a longer absence
+    it continues at their round. The `rumour` of their round may be a lie, so each of them is asked.
+    """
+    if isinstance(matcher, Local) or not rules.has_fallen_behind(plan, t, rumour):
+        return Begin(t, {})
+    known, reached = yield AskProgress()
+    if not rules.has_fallen_behind(plan, t, front := rules.confirmed(reached)):
+        return Begin(t, {})
+    front = rules.round_to_join(plan, front) - 1
+    sources = rules.catch_up_sources(plan, i, front, known, matcher.bag)
+    models, reached = yield PullNewest(front, sources)
+    joins = rules.round_to_join(plan, front, rules.confirmed(reached))
+    yield Join(joins)
+    if t == 1 and not models:
+        return Begin(joins, {})
+    return Begin(joins, {"caught_up_with": (yield Adopt(joins, models, or_own=t > 1))})
+
+
+def resume(program: Program, answer: object = None) -> Any:
+    """Give a program the answer to its last request, and return the next."""
+    try:
+        return program.send(answer)
+    except StopIteration as end:
+        return end.value
+
+
+class Train(NamedTuple):
+    """Make w^{t-1/2}. Answer: a `rules.Divergence`, which is not read before `Pull` is answered."""
+
+    t: int
+
+
+class Publish(NamedTuple):
+    """Let the others have w^{t-1/2}, and its evidence."""
+
+    t: int
+
+
+class Compare(NamedTuple):
+    """Answer: s_ij by j, of the candidates whose evidence arrives."""
+
+    t: int
+    candidates: list[int]
+
+
+class Pull(NamedTuple):
+    """Fetch the models of N_i^t. Answer: `PulledModels` that accept all that arrive."""
+
+    t: int
+    neighbours: list[int]
+
+
+class Judge(NamedTuple):
+    """Answer: the held-out losses of w_i^{t-1/2} and of the models that have `arrived`; none if no
+    model has, or no sample is held out."""
+
+    t: int
+    arrived: list[int]
+
+
+class Mix(NamedTuple):
+    """Make w^t of w^{t-1/2} and the chosen models, by the plan's rule and outer momentum."""
+
+    t: int
+    choice: Choice
+
+
+class Personalise(NamedTuple):
+    """Bring the `rules.personal_model` up to date; `anew`: it forgets its past."""
+
+    t: int
+    anew: bool
+
+
+class Evaluate(NamedTuple):
+    """Score the exported model, and write the round down. `neighbours` are in w^t."""
+
+    t: int
+    heard: list[int]
+    arrived: list[int]
+    neighbours: list[int]
+    diverged: bool
+    notes: dict[str, Any]
+
+
+class AskProgress(NamedTuple):
+    """Answer: the known peers, and the rounds that they say they have reached."""
+
+
+class PullNewest(NamedTuple):
+    """Give up all rounds until `front`. Answer: the newest models [e] of `sources` that arrive, by
+    peer, and the rounds that the peers have reached meanwhile."""
+
+    front: int
+    sources: list[int]
+
+
+class Join(NamedTuple):
+    """Tell the others that this peer takes part from round t on."""
+
+    t: int
+
+
+class Adopt(NamedTuple):
+    """Go on from the most suitable of `models` [e], or from one's own. Answer: whose that is."""
+
+    t: int
+    models: Mapping[int, Vector]
+    or_own: bool
+
+
+class Begin(NamedTuple):
+    """Run round t, whose row gets the `notes`."""
+
+    t: int
+    notes: dict[str, Any]

@@ -1,0 +1,102 @@
+"""A population in lockstep: the programs of all peers advance together, request by request."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from peer.learning.learner import Manifest, Scores, columns_of
+from peer.matching.base import MatcherSettings
+from peer.matching.indices import others
+from peer.matching.registry import create_matcher
+from peer.metrics import TrueClusters, precision_and_recall
+from peer.plan import Plan
+from peer.rounds import rules
+from peer.rounds.program import Evaluate, Program, round_of
+
+Row = dict[str, Any]
+"""One peer's line of the metrics: t, index, cluster, accuracy, loss, bag, neighbours, precision,
+recall, payload_received (bytes of models and evidence), diverged, epsilon, notes. JSON-able."""
+
+
+class Population(ABC):
+    """The peers of `plan` in one place; `t` is the last finished round."""
+
+    plan: Plan
+    t = 0
+
+    @abstractmethod
+    def step(self, *, evaluate: bool = True) -> list[Row]:
+        """Run the next round at every peer and return its rows, by index."""
+
+    def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
+        """Yield the rows of every round that is left, as each is finished.
+
+        Accuracy and loss are None except in every `evaluate_every`-th round and the last.
+        """
+        while (t := self.t + 1) <= self.plan.rounds:
+            yield self.step(evaluate=t % evaluate_every == 0 or t == self.plan.rounds)
+
+
+class Lockstep(Population):
+    """The peers of `plan`, all matching by `method` (which need not be the plan's own)."""
+
+    manifest: Manifest
+
+    def __init__(self, plan: Plan, method: str) -> None:
+        """Raises UserError for a method that there is not."""
+        self.plan, self.method = plan, method
+        first = MatcherSettings.from_plan(plan, 0)
+        self.matchers = [create_matcher(method, replace(first, index=i)) for i in range(plan.n)]
+        self.evidence = self.matchers[0].evidence
+        self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
+        self._quantised: dict[int, int] = {}  # bytes of this round's models
+
+    def step(self, *, evaluate: bool = True) -> list[Row]:
+        """Run the next round at every peer and return its rows, by index."""
+        self.t += 1
+        plan, manifest = self.plan, self.manifest
+        programs = [
+            round_of(plan, i, matcher, self.t, others(plan.n, i))
+            for i, matcher in enumerate(self.matchers)
+        ]
+        requests = self._advance(programs, [None] * plan.n)
+        while not isinstance(requests[0], Evaluate):
+            requests = self._advance(programs, self._answer(requests) or [None] * plan.n)
+        payload = rules.Payload.of(plan, self.evidence, manifest.size, manifest.trainable)
+        scores = self._evaluate() if evaluate else [None] * plan.n
+        return [self._row(i, end, scores[i], payload) for i, end in enumerate(requests)]
+
+    @abstractmethod
+    def _advance(self, programs: Sequence[Program], answers: Sequence[object]) -> list[Any]:
+        """Give every program its answer, and return the next requests."""
+
+    @abstractmethod
+    def _answer(self, requests: Sequence[Any]) -> Sequence[object] | None:
+        """Answer all peers' requests, which are of one kind; None if that kind has no answer."""
+
+    @abstractmethod
+    def _evaluate(self) -> Sequence[Scores | None]:
+        """Return every peer's scores of its exported model."""
+
+    @abstractmethod
+    def _epsilon(self, i: int) -> float | None:
+        """Return what peer i has spent of epsilon, None without privacy."""
+
+    def _row(self, i: int, end: Evaluate, scores: Scores | None, payload: rules.Payload) -> Row:
+        bag = self.matchers[i].bag
+        return {
+            "t": end.t,
+            "index": i,
+            "cluster": self.plan.true_cluster(i),
+            **columns_of(scores),
+            "bag": sorted(bag),
+            "neighbours": end.neighbours,
+            **precision_and_recall(self.method, bag, end.neighbours, i, self._clusters),
+            "payload_received": payload.received(end.heard, end.arrived, self._quantised),
+            "diverged": end.diverged,
+            "epsilon": self._epsilon(i),
+            "notes": end.notes,
+        }
