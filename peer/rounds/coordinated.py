@@ -47,6 +47,7 @@ from peer.plan import MAX_PEERS
 from peer.rng import Purpose, generator
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.context import PeerContext
+from peer.rounds.final_step import final_model
 from peer.rounds.gossip import Result
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
@@ -373,7 +374,8 @@ class Coordinated:
     async def _close(self, task: Task) -> None:
         """Take over the model of this peer's cluster after a round, and write the round down."""
         t = task.round
-        self._model = await self._model_of(task, task.model)
+        model = await self._model_of(task, task.model)
+        self._model = await self._in_worker(final_model, self.plan, t, self.learner, model)
         self._clock.lap("match")
         self._scores = await self._in_worker(self.learner.evaluate, self._model)
         self._clock.lap("evaluate")

@@ -13,7 +13,7 @@ from peer.learning.learner import Learner, Vector, local_state, proximal, restor
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.plan import Plan
 from peer.rounds import rules
-from peer.rounds.program import Adopt, Judge, Mix, Personalise, Program, resume
+from peer.rounds.program import Adopt, Finish, Judge, Mix, Personalise, Program, resume
 from peer.storage.peer_state import PeerState
 
 
@@ -68,6 +68,8 @@ class LocalWork:
                     self.state.personal = rules.personal_model(
                         self.plan, last, self.state.model, partial(self._fit_near, t)
                     )
+                case Finish(step):
+                    self.state.personal = step(self.learner, self.state.exported)
                 case Adopt(t, others, or_own):
                     found = {self.index: self.state.model, **others} if or_own else others
                     answer = chosen = rules.choose_catch_up_model(

@@ -18,6 +18,7 @@ from peer.matching.local import Local
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 from peer.rounds import rules
+from peer.rounds.final_step import Step, final_steps
 
 Program = Generator[object, Any, object]
 
@@ -37,6 +38,8 @@ def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int])
     yield Mix(t, choice)
     if plan.has_personal_model:
         yield Personalise(t, anew=choice.take_over)
+    for step in final_steps(plan, t):
+        yield Finish(step)
     notes = rules.notes_of(matcher.notes, pulled.refused, went_back=training.went_back)
     arrived = pulled.accepted + pulled.refused
     return Evaluate(t, [*similarities], arrived, choice.neighbours, training.diverged, notes)
@@ -117,6 +120,12 @@ class Personalise(NamedTuple):
 
     t: int
     anew: bool
+
+
+class Finish(NamedTuple):
+    """Replace the exported model by what a final step makes of it."""
+
+    step: Step
 
 
 class Evaluate(NamedTuple):

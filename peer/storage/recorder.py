@@ -143,6 +143,8 @@ class Recorder:
 
     def save(self, state: PeerState) -> None:
         """Write the checkpoint of a state."""
+        if state.t == self.plan.rounds:
+            self.keep_spent()  # by a final step
         told: dict[str, Any] = {"counters": self._byte_counts(), "schema": self._schema}
         self._state.save(Checkpoint(self.plan.digest, self.index, **vars(state), **told))
 

@@ -33,6 +33,7 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import check_samples
 from peer.metrics import METRICS
 from peer.plan import Plan
+from peer.rounds.final_step import Step
 from peer.rounds.rules import OWN_WEIGHT
 from simulations.engine import children
 from simulations.engine.estimate import check_memory
@@ -236,6 +237,10 @@ class Engine:
         That of the peers `restarted`, by the plan's index, begins anew.
         """
         self._crew.everyone("personalise", t, restarted)
+
+    def finish(self, step: Step) -> None:
+        """Replace every peer's `exported` model by what a final step makes of it."""
+        self._crew.everyone("finish", step)
 
     def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
         """Return `function(learner, *arguments)` of the device's own learner of peer i."""

@@ -17,6 +17,7 @@ from peer.learning.learner import Manifest, Scores, Vector
 from peer.matching.similarity import GradientEvidence, gradient_similarity
 from peer.network.vectors import WIDTH, decode_vector, encode_vector, widen
 from peer.plan import Plan
+from peer.rounds.final_step import Step
 from peer.rounds.rules import alpha_and_fade
 from simulations.engine.pool import Engine
 from simulations.engine.worker import Lent, Mixture
@@ -96,6 +97,10 @@ class Shard:
     def personalise(self, t: int, restarted: Sequence[int]) -> None:
         """Compute the personal models after round t."""
         self._engine.personalise(t, restarted)
+
+    def finish(self, step: Step) -> None:
+        """Apply a final step to the exported models."""
+        self._engine.finish(step)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e]."""

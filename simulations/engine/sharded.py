@@ -19,6 +19,7 @@ from peer.errors import UserError
 from peer.learning.learner import Scores, Vector
 from peer.network.vectors import WIDTH
 from peer.plan import Plan
+from peer.rounds.final_step import Step
 from simulations.engine.pool import LENT, mixture_of
 from simulations.engine.shard import Description, Indices
 
@@ -118,6 +119,10 @@ class ShardedEngine:
     def personalise(self, t: int, restarted: Sequence[int]) -> None:
         """Compute every peer's personal model after round t."""
         self._everyone("personalise", t, restarted)
+
+    def finish(self, step: Step) -> None:
+        """Apply a final step to every peer's exported model."""
+        self._everyone("finish", step)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e] of one peer."""

@@ -53,6 +53,7 @@ from peer.learning.trial import check_same_model
 from peer.matching.sketch import CountSketch
 from peer.plan import Plan
 from peer.rounds import rules
+from peer.rounds.final_step import Step
 from simulations.engine import trainer
 from simulations.engine.layers import NotStackableError, Stack, compose
 from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
@@ -285,6 +286,17 @@ class Worker:
             anew = t == 1 or self._job.first + i in restarted
             last, fit = None if anew else personal[i], partial(self.fit_alone, i, t=t)
             personal[i] = rules.personal_model(self._plan, last, self.fetch("models", i), fit)
+
+    def finish(self, step: Step) -> None:
+        """Replace the exported models of the worker's peers by what a final step makes of them."""
+        for i in range(*self._job.peers):
+            if self._plan.has_personal_model:
+                personal = self._arena["personal"]
+                personal[i] = step(self._learner(i), personal[i])
+            else:
+                self._put("models", i, step(self._learner(i), self.fetch("models", i)))
+            if self._job.stacked:
+                del self._learners[i]  # it holds a model and a copy of the data
 
     def _named(self, own: Sequence[int]) -> list[int]:
         """Return the plan's indices of the engine's peers."""

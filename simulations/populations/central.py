@@ -21,6 +21,7 @@ from peer.network.messages import Task, Work
 from peer.network.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.final_step import final_model
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
@@ -232,7 +233,8 @@ class CentralPopulation(Population):
         rounds = self.method.round(self.t, list(everyone), taking_part, self._weights)
         outcome = drive(rounds, self._answer)
         assert outcome is not None, "somebody takes part in every round"
-        self.exported = self.models
+        own = zip(self.clients.learners, self.models, strict=True)
+        self.exported = [final_model(plan, self.t, learner, model) for learner, model in own]
         scores = self.clients.evaluate(self.exported) if evaluate else [None] * plan.n
         assignment = ClusterAssignment(dict(self.method.places), outcome.trained)
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}

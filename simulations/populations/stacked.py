@@ -155,6 +155,8 @@ class StackedPopulation(Lockstep):
                 self._mix([request.choice for request in requests])
             case program.Personalise(t):
                 self.engine.personalise(t, [i for i in everyone if requests[i].anew])
+            case program.Finish(step):
+                self.engine.finish(step)
         self._lap("aggregate")
         return None
 

@@ -142,6 +142,8 @@ class ScriptedLearner:
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return w^{t-1/2} [e] when the device would have it."""
+        if t > self._plan.rounds:  # a final step: the script has no such round
+            return self._learner.fit(model, t)
         if t > self._begin.t:  # a training that diverged is done again
             self._begin = self._begin.model_copy(update={"t": t})
             go = self._line.begin(self._begin)

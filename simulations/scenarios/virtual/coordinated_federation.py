@@ -32,12 +32,14 @@ from bootstrap.coordination.exchanges import (
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
 from bootstrap.coordinator.service import SILENCE
 from bootstrap.server import LOST_AFTER
+from peer.learning.budget import spent_by
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence
 from peer.network.messages import Task, Work
 from peer.network.vectors import WIDTH
 from peer.rounds.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.exchange import PULLS_AT_ONCE
+from peer.rounds.final_step import final_model
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.rules import has_diverged
 from simulations.populations.snapshots import Rules, arrive, offered
@@ -442,7 +444,9 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         assert closing is not None
         assert task.model is not None
         i, t, assignment = peer.index, task.round, closing.assignment
-        peer.model = peer.held[task.model]
+        peer.model = final_model(self.plan, t, self.learning.learners[i], peer.held[task.model])
+        if t == self.plan.rounds:
+            peer.epsilon = spent_by(self.learning.learners[i])
         notes = assignment.notes(i, self.plan)
         for attempt in closing.attempts:
             if attempt.members[0] == i:

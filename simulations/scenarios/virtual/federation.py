@@ -1,7 +1,7 @@
 """The base of virtual federations: nodes, event loop, links, real training, rows, script.
 
 Its two kinds say who asks whom, and when: `gossip_federation` and `coordinated_federation`.
-[choice] In both, averaging and evaluation take no time.
+[choice] In both, averaging, evaluation and the final step take no time.
 """
 
 from __future__ import annotations

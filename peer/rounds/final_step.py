@@ -1,0 +1,31 @@
+"""What a peer does on its device after the last round, with any method.
+
+It belongs to round T: that round's row and checkpoint have its result, and nothing of it is sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from peer.learning.learner import Learner, Vector
+from peer.plan import Plan
+
+Step = Callable[[Learner, Vector], Vector]
+"""Takes the model [e] that a peer would export, and returns the one that it exports instead."""
+
+STEPS: list[tuple[Callable[[Plan], object], Callable[[Plan, Learner, Vector], Vector]]] = []
+"""The steps in their order, each after what tells whether a plan asks for it. A step is a function
+of a module: an engine sends it to its workers by name."""
+
+
+def final_steps(plan: Plan, t: int) -> list[Step]:
+    """Return the steps that end round t: none before the last round."""
+    return [partial(step, plan) for is_asked, step in STEPS if t == plan.rounds and is_asked(plan)]
+
+
+def final_model(plan: Plan, t: int, learner: Learner, model: Vector) -> Vector:
+    """Return what the `final_steps` make of a coordinator's `model` [e] of round t."""
+    for step in final_steps(plan, t):
+        model = step(learner, model)
+    return model
