@@ -75,6 +75,7 @@ nav:
       - Upgrades and releases: releasing.md
   - Device engineer:
       - Running peers: peers.md
+      - Models: models.md
       - Data: data.md
       - Table files: tables.md
       - Tasks: tasks.md

@@ -30,6 +30,10 @@ class UserError(PanmeshError):
         self.hint = hint
 
 
+class ModelMismatchError(UserError):
+    """The federation refuses this peer's model."""
+
+
 def install(extra: str) -> str:
     """Return the command that installs an extra of panmesh for this interpreter.
 

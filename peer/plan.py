@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 import tomli_w
-from pydantic import Field, ValidationError, model_validator
+from pydantic import Field, ValidationError, field_validator, model_validator
 from pydantic_core import ErrorDetails
 
 from peer.catalog import OWN
@@ -399,6 +399,19 @@ class TrainingPlan(_Table):
         description="running statistics (of BatchNorm): averaged with the neighbours' as weights "
         "are, or each peer's own",
     )
+    personal: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(
+        default=(),
+        max_length=100,
+        description="tensors that each peer trains and keeps to itself: names of tensors or "
+        "layers, with * for any text, or the words head and normalisation",
+    )
+
+    @field_validator("personal", mode="before")
+    @classmethod
+    def _one_or_several(cls, given: object) -> object:
+        """The layers of an nn.Sequential have numbers as their names."""
+        listed = given if isinstance(given, list | tuple) else [given]
+        return [str(item) if type(item) is int else item for item in listed]
 
 
 class NetworkPlan(_Table):

@@ -156,6 +156,13 @@ def run(
     replicas: Annotated[int | None, typer.Option(help="Peers in this process.")] = None,
     device: Annotated[str | None, typer.Option(help="cpu or cuda.")] = None,
     threads: Annotated[int | None, typer.Option(help="Threads of one training step.")] = None,
+    share_frozen: Annotated[
+        bool | None,
+        typer.Option(
+            "--share-frozen",
+            help="Send frozen parameters too, in a federation that an earlier release began.",
+        ),
+    ] = None,
     metrics: Annotated[
         str | None,
         typer.Option(help="Where Prometheus finds this process's metrics.", metavar="HOST:PORT"),

@@ -15,6 +15,7 @@ from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.loading import data_key, read_data
 from peer.learning.learner import Learner, ModelCard
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal
+from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
 from peer.learning.training.tasks import output_count, task_of
 from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
@@ -93,7 +94,7 @@ def prepare(
     learner = _learner(card, share, plan, index, device=device, threads=threads, budget=budget)
     _check_factory(card, learner)
     try_learner(learner, plan)
-    return learner, card
+    return with_personal(learner, plan), card
 
 
 _FACTORIES_SEEN: set[tuple[object, ...]] = set()
@@ -107,7 +108,8 @@ def _check_factory(card: ModelCard, learner: Learner) -> None:
     needs it. Checked once a process."""
     schema = card.schema
     seen = (card.factory, schema.shape, schema.classes, card.seed)
-    if card.factory is None or seen in _FACTORIES_SEEN or learner.manifest.size > _LARGE:
+    size = learner.manifest.size + sum(entry.size for entry in learner.manifest.frozen)
+    if card.factory is None or seen in _FACTORIES_SEEN or size > _LARGE:
         return
     from peer.learning.training.torch_learner import TorchLearner
 

@@ -51,13 +51,17 @@ class Entry:
 class Manifest:
     """The layout of a flat model: trainable entries first, float buffers after them, in order.
 
-    Only the first `trainable` values enter g and h (the cosines of PANM-Grad and CFL). `local` are
-    the names of what is part of the model but not of the vector, and so never leaves the peer:
-    integer parameters and buffers.
+    The entries are the shared tensors. Only the first `trainable` values enter g and h (the cosines
+    of PANM-Grad and CFL). The rest of the model never leaves the peer. The learner's local state
+    has the tensors named `local` (integers, which all peers begin with alike) and `personal` (which
+    may differ in every way). `frozen` ones never change, and have the digest `frozen_digest`.
     """
 
     entries: tuple[Entry, ...]
     local: tuple[str, ...] = ()
+    personal: tuple[str, ...] = ()
+    frozen: tuple[Entry, ...] = ()
+    frozen_digest: str = ""
 
     def __post_init__(self) -> None:
         flags = [entry.trainable for entry in self.entries]
@@ -100,12 +104,13 @@ class Manifest:
         return vector
 
     def named(self, vector: Vector, state: LocalState) -> LocalState:
-        """Return all tensors of a model by name: those of `vector` [e], and the local ones."""
-        return self.unflatten(vector) | {name: state[name] for name in self.local if name in state}
+        """Return a model's tensors by name: those of `vector` [e], the local and personal ones."""
+        kept = (name for name in (*self.local, *self.personal) if name in state)
+        return self.unflatten(vector) | {name: state[name] for name in kept}
 
     def digest(self, initial: Vector, state: LocalState | None = None) -> str:
-        """Return 32 hex digits of the layout, w_0 [e] and the initial local tensors; without a
-        `state`, the digest of release f270cb2."""
+        """Return 32 hex digits of the layout, w_0 [e], the frozen and the initial local tensors;
+        without a `state`, the digest of release f270cb2."""
         layout = json.dumps([[e.name, list(e.shape), e.trainable] for e in self.entries])
         sha = hashlib.sha256(layout.encode())
         sha.update(np.ascontiguousarray(initial, dtype="<f4").data)
@@ -113,6 +118,7 @@ class Manifest:
             value = tensor.astype(tensor.dtype.newbyteorder("<"))
             sha.update(json.dumps([name, value.dtype.str, value.shape]).encode())
             sha.update(value.tobytes())
+        sha.update(self.frozen_digest.encode())
         return sha.hexdigest()[:32]
 
 
@@ -306,6 +312,22 @@ def restore(learner: Learner, state: LocalState) -> None:
         learner.restore(state)
     elif state:
         raise ValueError("the learner keeps nothing beside the model")
+
+
+def frozen_tensors(learner: Learner) -> LocalState:
+    """Return the values of the manifest's `frozen` tensors, by a learner's method of this name."""
+    return learner.frozen_tensors() if learner.manifest.frozen else {}  # type: ignore[attr-defined]
+
+
+def tensors_of(learner: Learner, model: Vector) -> LocalState:
+    """Return all tensors of a peer's model by name: those of `model` [e], and what it keeps."""
+    return learner.manifest.named(model, local_state(learner)) | frozen_tensors(learner)
+
+
+def take_tensors(learner: Learner, tensors: LocalState) -> Vector:
+    """Give a learner what it keeps of a model's `tensors_of`, and return the vector [e]."""
+    restore(learner, {name: tensors.get(name, own) for name, own in local_state(learner).items()})
+    return learner.manifest.flatten(tensors)
 
 
 def digest(learner: Learner) -> str:

@@ -64,6 +64,14 @@ def check_same_model(index: int, own: str, wanted: str) -> None:
         )
 
 
+def other_model(own: str, planned: str | None) -> UserError:
+    """Return what to raise when the digest of a peer's model is not the plan's."""
+    return UserError(
+        f"this peer's model has the digest {own}, the plan says {planned}",
+        "model, input shape and number of classes must be the same at every peer",
+    )
+
+
 def not_finite(what: str, x: Any) -> UserError:
     """Return what to raise when `what` is not finite for inputs `x` (a tensor or an array)."""
     low, high = float(x.min()), float(x.max())

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from peer.errors import (
     MisdirectedError,
+    ModelMismatchError,
     NotAdmittedError,
     ProtocolError,
     RefusedError,
@@ -730,7 +731,8 @@ class Swarm:
                 log.warning("%s; waiting to see whether it goes away", complaint)
             if self._clock() - self._clash_since < CLASH_PATIENCE:
                 return
-        raise UserError(complaint, MISFIT_HINT)
+        kind = ModelMismatchError if refusal.reason == Reason.MODEL_MISMATCH else UserError
+        raise kind(complaint, MISFIT_HINT)
 
     async def _look_for_double(self, address: str, update: Update | None, *, named: bool) -> None:
         """Look whether another process of this peer is at an address; take in `update` if none is.

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from peer.errors import (
+    ModelMismatchError,
     NotAdmittedError,
     ProtocolError,
     RefusedError,
@@ -304,7 +305,7 @@ class Coordinated:
                 "give every peer the same secret: --secret FILE",
             )
         if refusal.reason == Reason.MODEL_MISMATCH and not self._accepted:
-            raise UserError(
+            raise ModelMismatchError(
                 f"the coordinator refuses this peer's model: {refusal.detail}",
                 "model, input shape and number of classes must be the same at every peer",
             )
@@ -399,7 +400,7 @@ class Coordinated:
 
     async def _finish(self, patience: float) -> None:
         """Write the peer's result, and tell the coordinator if it answers within the seconds."""
-        await self._in_worker(self._recorder.write_model, self._model, local_state(self.learner))
+        await self._in_worker(self._recorder.write_model, self.learner, self._model)
         self._recorder.write_account()
         try:
             async with asyncio.timeout(patience):

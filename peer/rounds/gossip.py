@@ -22,7 +22,7 @@ from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
 from peer.files.user_files import user_path
 from peer.headline import ACCURACY, Headline, headline_of
-from peer.learning.learner import UNTESTED, Scores, Vector, columns_of, local_state
+from peer.learning.learner import UNTESTED, Scores, Vector, columns_of
 from peer.learning.trial import SCALE_HINT
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.local import Local
@@ -420,7 +420,7 @@ class GossipRounds:
         await self._advance(
             self._recorder.status(self.plan.rounds, self._scores, published=published)
         )
-        await self._in_worker(self._recorder.write_model, self._exported, local_state(self.learner))
+        await self._in_worker(self._recorder.write_model, self.learner, self._exported)
         self._recorder.write_account()
         linger = self.plan.network.linger
         if not await self.exchange.wait_for_all(self.plan.rounds, linger):

@@ -51,7 +51,7 @@ def stored_status(state: StateDirectory, checkpoint: Checkpoint | None) -> Statu
     if checkpoint is None:
         return Status()
     try:
-        done = read_json(state.path / HEALTH)["status"]["done"] is True
+        done = read_json(state.path / HEALTH, STATE)["status"]["done"] is True
     except (UserError, KeyError, TypeError):
         done = False
     return Status(finished=checkpoint.t, done=done)

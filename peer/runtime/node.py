@@ -12,6 +12,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -20,13 +21,23 @@ import zmq.asyncio
 
 from peer.compat.checkpoints import completed
 from peer.compat.digests import former_digests, is_digest_of
+from peer.compat.frozen import HINT as FROZEN_HINT
+from peer.compat.frozen import follow_layout
 from peer.data_plan import Encoding
-from peer.errors import PanmeshError, RefusedError, StateError, UserError, first_failure
+from peer.errors import (
+    ModelMismatchError,
+    PanmeshError,
+    RefusedError,
+    StateError,
+    UserError,
+    first_failure,
+)
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Learner, ModelCard, digest, local_state
+from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.schema import Schema
-from peer.learning.trial import try_learner
+from peer.learning.trial import other_model, try_learner
 from peer.metrics import MetricRow
 from peer.network.address import (
     EVERYWHERE,
@@ -196,17 +207,18 @@ class Peer:
                     contacts, state, checkpoint, budget=budget, discovery=discovery, start=start
                 )
                 schema = None if card is None else card.schema
+                common = _in_common(schema, learner)
                 state.keep_identity(identity)
                 record = record.model_copy(
                     update={
                         "first_round": 1,
                         "model": await self._in_worker(_model_digest, learner, plan),
-                        "schema_digest": "" if schema is None else schema.digest,
+                        "schema_digest": "" if common is None else common.digest,
                     }
                 )
                 former = self._former(before, transport)
                 swarm = self._swarm(
-                    transport, plan, record, state, credentials, schema=schema, formerly=former,
+                    transport, plan, record, state, credentials, schema=common, formerly=former,
                     met=contacts.roster.present(),
                 )  # fmt: skip
                 if discovery is not None:
@@ -267,6 +279,9 @@ class Peer:
             await encode(await agreement.reach(encode))
         dataset, sides = await self._in_worker(source.take)
         learner, card = await self._in_worker(self._learner, plan, index, budget, dataset)
+        asked = self._settings.share_frozen
+        follow = partial(follow_layout, asked=asked, model_digest=plan.model_digest)
+        await self._in_worker(follow, learner, checkpoint)
         if checkpoint is not None:
             schema = card.schema if card else None
             _check_learner(completed(checkpoint, learner), learner, schema, state.path)
@@ -422,10 +437,7 @@ class Peer:
     ) -> Swarm:
         """Return the swarm. Raises UserError when this peer's model is not the plan's."""
         if plan.model_digest not in (None, own.model):
-            raise UserError(
-                f"this peer's model has the digest {own.model}, the plan says {plan.model_digest}",
-                "model, input shape and number of classes must be the same at every peer",
-            )
+            raise other_model(own.model, plan.model_digest)
         swarm = Swarm(
             transport=transport,
             plan_digest=plan.digest,
@@ -483,7 +495,7 @@ class Peer:
         self, swarm: Swarm, rounds: GossipRounds | Coordinated, state: StateDirectory
     ) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
-        async with _background() as start:
+        async with _hint_at_frozen(rounds.learner), _background() as start:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
             try:
@@ -604,7 +616,7 @@ class Peer:
                 )
             learner = self._make_learner(plan, index)
             try_learner(learner, plan)
-            return learner, None
+            return with_personal(learner, plan), None
         from peer.learning.build import prepare
 
         settings = self._settings
@@ -654,11 +666,32 @@ async def _background() -> AsyncIterator[Start]:
         raise first_failure(failures) from None
 
 
+@asynccontextmanager
+async def _hint_at_frozen(learner: Learner) -> AsyncIterator[None]:
+    """Say what else may be the reason if a model with frozen tensors is refused."""
+    try:
+        yield
+    except ModelMismatchError as error:
+        if learner.manifest.frozen:
+            error.hint += f"; {FROZEN_HINT}"
+        raise
+
+
 def _model_digest(learner: Learner, plan: Plan) -> str:
     """Return the digest of an unused model; that of release f270cb2 where the plan names it."""
     if plan.model_digest and plan.model_digest == learner.manifest.digest(learner.initial()):
         return plan.model_digest
     return digest(learner)
+
+
+def _in_common(schema: Schema | None, learner: Learner) -> Schema | None:
+    """Return what of a schema all peers must agree on: with heads of their own, not the classes.
+
+    Those of a text are its words, which the inputs are made of, too.
+    """
+    if schema and not schema.text and isinstance(learner, PartlyPersonal) and learner.has_own_head:
+        return replace(schema, classes=0, class_names=None)
+    return schema
 
 
 def _check_learner(
@@ -673,12 +706,16 @@ def _check_learner(
             f"{learner.manifest.size}",
             AS_BEFORE,
         )
+    checkpoint.check_frozen(learner.manifest, path)
     layouts = [
         {name: (value.shape, value.dtype) for name, value in state.items()}
         for state in (checkpoint.local, local_state(learner))
     ]
     if layouts[0] != layouts[1]:
-        raise StateError(f"the model in {path} has other integers or buffers than now", AS_BEFORE)
+        raise StateError(
+            f"the model in {path} has other integers, buffers or personal tensors than now",
+            AS_BEFORE,
+        )
 
 
 async def _remember(state: StateDirectory, swarm: Swarm) -> None:

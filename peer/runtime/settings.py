@@ -127,6 +127,10 @@ class PeerSettings(BaseSettings):
     replicas: int = Field(default=1, ge=1, le=1000, description="peers in this process")
     device: Literal["cpu", "cuda"] = Field(default="cpu", description="where to train")
     threads: int = Field(default=1, ge=1, le=1024, description="threads of one training step")
+    share_frozen: bool = Field(
+        default=False,
+        description="send frozen parameters too, in a federation that an earlier release began",
+    )
     metrics: str | None = Field(
         default=None, description="HOST:PORT at which Prometheus finds the metrics of this process"
     )

@@ -21,12 +21,21 @@ from safetensors.numpy import save
 
 from peer.compat.cards import card_text, read_card
 from peer.compat.checkpoints import completed
+from peer.compat.frozen import follow_layout
 from peer.errors import UserError, install
 from peer.files.user_files import unwritable, user_path, write_output
 from peer.learning.datasets.prediction import model_inputs, read_inputs
 from peer.learning.datasets.tabular.new_rows import Given, read_cells
-from peer.learning.learner import Learner, LocalState, ModelCard, WithOutputs, restore
+from peer.learning.learner import (
+    Learner,
+    LocalState,
+    ModelCard,
+    WithOutputs,
+    frozen_tensors,
+    restore,
+)
 from peer.learning.partition import blank_inputs
+from peer.learning.personal import PartlyPersonal
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
@@ -48,7 +57,8 @@ class LearnedModel:
     @property
     def arrays(self) -> LocalState:
         """The model's tensors by name: its weights, and integers if it has any."""
-        return self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
+        named = self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
+        return named | frozen_tensors(self._learner)
 
     def predict(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the class number [m] of each input, or its value in the label's unit.
@@ -179,12 +189,16 @@ class LearnedModel:
 
         from peer.learning.training.torch_learner import TorchLearner
 
-        if not isinstance(self._learner, TorchLearner):
+        learner, model = self._learner, self.checkpoint.exported
+        if isinstance(learner, PartlyPersonal):
+            model = learner.joined(model)
+            learner = learner.whole
+        if not isinstance(learner, TorchLearner):
             raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
         from peer.learning.encoding.module import Encoded, Unscaled
         from peer.learning.training.models import Standardised
 
-        module = self._learner.module(self.checkpoint.exported)
+        module = learner.module(model)
         schema, encoding = self.card.schema, self.card.encoding
         shape = schema.shape
         if encoding is not None and schema.features is not None:
@@ -241,7 +255,10 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
             f"{state / MODEL_CARD} does not say what the model is: {_line(error)}"
         ) from None
     learner = rebuild(card)
+    follow_layout(learner, checkpoint)
     checkpoint = completed(checkpoint, learner)
+    if personal := {entry.name for entry in learner.manifest.entries} & checkpoint.local.keys():
+        learner = PartlyPersonal(learner, personal)
     try:
         restore(learner, checkpoint.local)
         fits = learner.manifest.size == checkpoint.model.size
@@ -249,6 +266,7 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
         fits = False
     if not fits:
         raise UserError(f"the model of {state} has changed: its factory makes another layout now")
+    checkpoint.check_frozen(learner.manifest, state)
     return LearnedModel(learner, card, checkpoint)
 
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from peer.headline import ACCURACY, headline_of
 from peer.learning.budget import Budget
-from peer.learning.learner import LocalState, Manifest, Scores, Vector, columns_of
+from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
 from peer.learning.schema import Schema
 from peer.learning.trial import SCALE_HINT
 from peer.metrics import (
@@ -145,8 +145,15 @@ class Recorder:
         """Write the checkpoint of a state."""
         if state.t == self.plan.rounds:
             self.keep_spent()  # by a final step
-        told: dict[str, Any] = {"counters": self._byte_counts(), "schema": self._schema}
-        self._state.save(Checkpoint(self.plan.digest, self.index, **vars(state), **told))
+        checkpoint = Checkpoint(
+            self.plan.digest,
+            self.index,
+            **vars(state),
+            counters=self._byte_counts(),
+            schema=self._schema,
+            frozen=self._manifest.frozen_digest,
+        )
+        self._state.save(checkpoint)
 
     def record(
         self,
@@ -188,9 +195,9 @@ class Recorder:
         if self._on_round is not None:
             self._on_round(self.plan, row)
 
-    def write_model(self, model: Vector, local: LocalState) -> None:
-        """Write the final model [e] by the names of its tensors, the local ones too."""
-        self._writer.write_model(self.index, self._manifest.named(model, local))
+    def write_model(self, learner: Learner, model: Vector) -> None:
+        """Write the final model [e] by the names of its tensors, with those of the learner."""
+        self._writer.write_model(self.index, tensors_of(learner, model))
 
     def write_account(self) -> None:
         """Write traffic and summary; what was sent since the last round's row belongs to it."""

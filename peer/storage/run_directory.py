@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from pydantic import ValidationError
 
 from peer.catalog import model_of
-from peer.compat.formats import RUN
+from peer.compat.formats import RUN, Format
 from peer.errors import StateError, UserError
 from peer.files.atomic import write_atomically
 from peer.headline import headline_of
@@ -206,7 +206,7 @@ def read_plan(run: Path) -> Plan:
     return Plan.load(run / PLAN)
 
 
-def read_json(path: Path) -> dict[str, Any]:
+def read_json(path: Path, form: Format = RUN) -> dict[str, Any]:
     """Return the object of a JSON file, {} if there is no such file. Raises UserError otherwise."""
     try:
         table = json.loads(path.read_text(encoding="utf-8"))
@@ -216,7 +216,7 @@ def read_json(path: Path) -> dict[str, Any]:
         raise UserError(f"cannot read {path}: {error}") from None
     if not isinstance(table, dict):
         raise UserError(f"{path} does not hold a JSON object")
-    RUN.check(table, path)
+    form.check(table, path)
     return table
 
 

@@ -39,7 +39,7 @@ from peer.files.secrets import close_to_group
 from peer.files.tensor_file import raw, tensor_file
 from peer.learning.budget import Spent
 from peer.learning.datasets.sides import Sides
-from peer.learning.learner import LocalState, ModelCard
+from peer.learning.learner import LocalState, Manifest, ModelCard
 from peer.learning.schema import Schema
 from peer.network.membership import STRIDE
 from peer.network.messages import Index, PeerId, PeerRecord, Round
@@ -91,6 +91,7 @@ class _Meta(BaseModel):
     matcher: dict[str, Any]
     counters: dict[str, int]
     data_schema: Schema | None = None
+    frozen: str = ""
 
 
 @dataclass
@@ -104,12 +105,23 @@ class Checkpoint(PeerState, _Owner):
     """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
     and classes mean to the model, None of a learner that does not say.
 
-    `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`.
+    `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`. `frozen` is the digest
+    of the model's frozen tensors, which its factory makes again.
     """
 
     counters: dict[str, int]
     schema: Schema | None = None
     is_version_1: bool = False
+    frozen: str = ""
+
+    def check_frozen(self, manifest: Manifest, path: Path) -> None:
+        """Raise StateError when the model in `path` was trained on other frozen tensors."""
+        if self.frozen != manifest.frozen_digest:
+            raise StateError(
+                f"the model in {path} was trained with other frozen weights than its factory "
+                "makes now",
+                "a checkpoint has only their digest: let the factory load those of before",
+            )
 
 
 class _Ledger(Checksummed):
@@ -208,6 +220,7 @@ class StateDirectory:
             matcher=checkpoint.matcher,
             counters=checkpoint.counters,
             data_schema=checkpoint.schema,
+            frozen=checkpoint.frozen,
         ).model_dump_json()
         tensors: LocalState = {_MODEL: np.ascontiguousarray(checkpoint.model, dtype=np.float32)}
         if not np.array_equal(checkpoint.own, checkpoint.model):
@@ -394,4 +407,5 @@ def _read(path: Path) -> Checkpoint | None:
         previous=previous,
         personal=tensors.get(_PERSONAL),
         is_version_1=version_1,
+        frozen=meta.frozen,
     )

@@ -475,6 +475,8 @@ def compose(module: nn.Module, manifest: Manifest, shape: Shape, *, mixed: bool 
     for entry in manifest.entries:
         starts[entry.name] = start
         start += entry.size
+    if manifest.personal:
+        raise NotStackableError("some tensors are personal")
     if any(not parameter.requires_grad for parameter in module.parameters()):
         raise NotStackableError("some parameters are not trained")
     parts = list(_leaves(module, ""))

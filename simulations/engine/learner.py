@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy.typing as npt
 
-from peer.learning.learner import LocalState, Scores, Vector, local_state, restore
+from peer.learning.learner import LocalState, Scores, Vector, frozen_tensors, local_state, restore
 from simulations.engine.pool import Engine
 
 
@@ -60,6 +60,10 @@ class EngineLearner:
     def local_state(self) -> LocalState:
         """Return the state beside the vector; stacks have none."""
         return {} if self._engine.stacked else self._engine.at_learner(self._i, local_state)
+
+    def frozen_tensors(self) -> LocalState:
+        """Return the values of the frozen tensors."""
+        return self._engine.at_learner(self._i, frozen_tensors)
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`."""

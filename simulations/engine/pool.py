@@ -26,6 +26,7 @@ from peer.learning.build import check_inputs, load_data
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import UNTESTED, Manifest, Scores, Vector, digest
 from peer.learning.partition import deal
+from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
 from peer.learning.training.models import build_model
 from peer.learning.training.tasks import Task, output_count, task_for
@@ -583,14 +584,16 @@ def _describe(
             raise UserError(f"the model {plan.model} runs on the cpu only, not on {device}")
         if mixed:
             raise UserError(f"the model {plan.model} has no bfloat16", "leave out --precision")
-        learner = sklearn_learner.EstimatorLearner(plan.model, data, plan, 0)
-        learner.try_step(counts)
+        estimator = sklearn_learner.EstimatorLearner(plan.model, data, plan, 0)
+        estimator.try_step(counts)
+        learner = with_personal(estimator, plan)
         return _Described(learner.manifest, learner.initial(), digest(learner), None)
     outputs = output_count(task, dataset.classes)
     module = build_model(plan.model, dataset.shape, outputs, plan.seed, factory=model)
     torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task)
     torch_learner.try_step(counts)
-    manifest = torch_learner.manifest
+    learner = with_personal(torch_learner, plan)
+    manifest = learner.manifest
     # Stacks have cross-entropy and SGD fused into their backward pass.
     plain = plan.task.kind == "classification" and plan.task.class_weights is None
     stack = None
@@ -600,7 +603,7 @@ def _describe(
         raise UserError(
             "bfloat16 is for classification by SGD, without class weights", "leave out --precision"
         )
-    return _Described(manifest, torch_learner.initial(), digest(torch_learner), stack)
+    return _Described(manifest, learner.initial(), digest(learner), stack)
 
 
 def _ranges(loads: npt.NDArray[Any], count: int) -> list[tuple[int, int]]:

@@ -6,7 +6,7 @@ comes in is held for one call only, so that a shard never holds all models of a 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -82,9 +82,9 @@ class Shard:
         """Return the scores of all peers."""
         return self._engine.evaluate()
 
-    def epsilon_of(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon."""
-        return self._engine.epsilon_of(i - self._first)
+    def at_learner(self, i: int, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Return `function(learner, *arguments)` of the learner of peer i."""
+        return self._engine.at_learner(i - self._first, function, *arguments)
 
     def models(self, exported: bool) -> npt.NDArray[np.float32]:
         """Return w_i^t [own, e] of all peers, or their `exported` models."""

@@ -9,18 +9,19 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
+from peer.learning.budget import spent_by
 from peer.learning.learner import Scores, Vector
 from peer.network.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.final_step import Step
-from simulations.engine.pool import LENT, mixture_of
+from simulations.engine.pool import LENT, Item, mixture_of
 from simulations.engine.shard import Description, Indices
 
 WINDOW = 2
@@ -105,12 +106,14 @@ class ShardedEngine:
         self.norms = np.concatenate([own.norms for own in found])
         return {i: went_back for own in found for i, went_back in own.diverged.items()}
 
+    def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
+        """Return `function(learner, *arguments)` of the learner of peer i."""
+        found: Item = self._of_peer("at_learner", i, function, *arguments)
+        return found
+
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon in this run, None without privacy."""
-        if not self.plan.privacy.enabled:
-            return None
-        epsilon: float | None = self._of_peer("epsilon_of", i)
-        return epsilon
+        return self.at_learner(i, spent_by) if self.plan.privacy.enabled else None
 
     def quantise(self, t: int) -> dict[int, int]:
         """Quantise every w_i^{t-1/2} of round t; return their bytes by peer."""

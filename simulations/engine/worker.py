@@ -43,6 +43,7 @@ from peer.learning.learner import (
 )
 from peer.learning.local_import import import_module
 from peer.learning.partition import blank_inputs
+from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
 from peer.learning.training.models import build_model
 from peer.learning.training.schedule import held_out, loss_sample
@@ -576,6 +577,7 @@ class Worker:
                 learner = TorchLearner(
                     self._made(), data, self._plan, index, device=job.device, task=self._task
                 )
+            learner = with_personal(learner, self._plan)
             check_same_model(index, digest(learner), job.digest)
             self._learners[i] = learner
         return self._learners[i]

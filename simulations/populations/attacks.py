@@ -17,7 +17,7 @@ import numpy.typing as npt
 
 from peer.aggregation.robust import norm
 from peer.errors import UserError
-from peer.learning.learner import Vector
+from peer.learning.learner import LocalState, Vector, take_tensors
 from peer.learning.partition import Array, Labels, Poison
 from peer.matching.selection import draw
 from peer.plan import Plan
@@ -402,10 +402,12 @@ def backdoor_success(
     data: str | None = None,
     model: str | None = None,
     task: str | None = None,
+    tensors: Callable[[int, Vector], LocalState] | None = None,
 ) -> float:
     """Return the share of triggered test images that `peers` classify as the backdoor's target.
 
     The mean over peers, each with its own model [e] and test set, without images of that class.
+    `tensors` returns all those of a peer's model, where some are personal.
     """
     from peer.learning.build import load_data, prepare
     from peer.learning.partition import deal
@@ -416,5 +418,7 @@ def backdoor_success(
     for i in peers:
         own = deal(dataset, plan, i, own=False)
         inputs = triggered(own.test_x[own.test_y != Backdoor.target])
+        if tensors is not None and learner.manifest.personal:
+            take_tensors(learner, tensors(i, models[i]))
         rates.append((learner.predict(models[i], inputs) == Backdoor.target).mean())
     return float(np.mean(rates))

@@ -15,7 +15,15 @@ from bootstrap.coordination.cfl import Attempt
 from bootstrap.coordination.exchanges import Answers, Exchange, Weights, drive, new_method
 from peer.errors import UserError
 from peer.learning.budget import spent_by
-from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of
+from peer.learning.learner import (
+    Learner,
+    LocalState,
+    Manifest,
+    Scores,
+    Vector,
+    columns_of,
+    tensors_of,
+)
 from peer.metrics import TrueClusters, precision_and_recall_of_counts
 from peer.network.messages import Task, Work
 from peer.network.vectors import WIDTH
@@ -222,6 +230,10 @@ class CentralPopulation(Population):
         assert known is not None
         update = self._sent(known)
         return self.clients.initial + (update if self._p is None else self._p.undo(update))
+
+    def tensors(self, i: int, model: Vector) -> LocalState:
+        """Return all tensors of a `model` [e] of peer i by name."""
+        return tensors_of(self.clients.learners[i], model)
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round and return every peer's row, by index."""

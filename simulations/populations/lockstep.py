@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any
 
-from peer.learning.learner import Manifest, Scores, columns_of
+from peer.learning.learner import LocalState, Manifest, Scores, Vector, columns_of
 from peer.matching.base import MatcherSettings
 from peer.matching.indices import others
 from peer.matching.registry import create_matcher
@@ -30,6 +30,10 @@ class Population(ABC):
     @abstractmethod
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""
+
+    @abstractmethod
+    def tensors(self, i: int, model: Vector) -> LocalState:
+        """Return all tensors of a `model` [e] of peer i by name, also those that it keeps."""
 
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
         """Yield the rows of every round that is left, as each is finished.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.budget import spent_by
-from peer.learning.learner import Learner, Scores, Vector, digest
+from peer.learning.learner import Learner, LocalState, Scores, Vector, digest, tensors_of
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
 from peer.plan import Plan
@@ -92,6 +92,10 @@ class ReferencePopulation(Lockstep):
     def exported(self) -> list[Vector]:
         """The model [e] that each peer evaluates and exports."""
         return [peer.state.exported for peer in self.peers]
+
+    def tensors(self, i: int, model: Vector) -> LocalState:
+        """Return all tensors of a `model` [e] of peer i by name."""
+        return tensors_of(self.learners[i], model)
 
     def _advance(self, programs: Sequence[Program], answers: Sequence[object]) -> list[Any]:
         return [*map(LocalWork.advance, self.peers, programs, answers)]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 import numpy.typing as npt
 
-from peer.learning.learner import Scores, Vector, columns_of
+from peer.learning.learner import LocalState, Scores, Vector, columns_of, tensors_of
 from peer.matching.base import Choice, Evidence, PulledModels
 from peer.matching.similarity import (
     GradientEvidence,
@@ -108,6 +108,12 @@ class StackedPopulation(Lockstep):
     def exported(self) -> npt.NDArray[np.float32]:
         """The models [n, e] that peers evaluate and export."""
         return self.engine.exported
+
+    def tensors(self, i: int, model: Vector) -> LocalState:
+        """Return all tensors of a `model` [e] of peer i by name."""
+        if self.engine.stacked:  # the vector is all of the model
+            return self.manifest.unflatten(model)
+        return self.engine.at_learner(i, tensors_of, model)
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""

@@ -20,7 +20,7 @@ from peer.catalog import OWN
 from peer.cli.display import FederationView
 from peer.errors import FederationError, UserError
 from peer.headline import headline_of
-from peer.learning.learner import Manifest
+from peer.learning.learner import LocalState, Manifest, Vector
 from peer.learning.training.tasks import task_for
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, DefencePlan, MatchingPlan, Plan, describe
@@ -244,6 +244,10 @@ class PopulationRounds(Protocol):
         """The model [e] that each peer evaluates and exports."""
         ...
 
+    def tensors(self, i: int, model: Vector) -> LocalState:
+        """Return all tensors of a `model` [e] of peer i by name."""
+        ...
+
     def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
         """Yield the rows of every round, by index."""
         ...
@@ -425,12 +429,12 @@ def run_population(
             _keep_tree(population, out)
         if wants_models(plan, models):
             for i, model in enumerate(population.exported):
-                writer.write_model(i, population.manifest.unflatten(model))
+                writer.write_model(i, population.tensors(i, model))
         extra: dict[str, Any] = {**_traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
         if threat is not None:
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
-            extra |= _harm(plan, threat, population.exported, compute)
+            extra |= _harm(plan, threat, population, compute)
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
 
 
@@ -459,7 +463,9 @@ class Chosen:
         return self._hostile / self._neighbours if self._neighbours else None
 
 
-def _harm(plan: Plan, threat: Threat, models: Models, compute: ComputeOptions) -> dict[str, float]:
+def _harm(
+    plan: Plan, threat: Threat, population: PopulationRounds, compute: ComputeOptions
+) -> dict[str, float]:
     """Return what an attack did beside costing accuracy: the success of a backdoor."""
     if threat.attack != "backdoor":
         return {}
@@ -468,8 +474,9 @@ def _harm(plan: Plan, threat: Threat, models: Models, compute: ComputeOptions) -
     attackers = threat.attackers(plan)
     honest = [i for i in range(plan.n) if i not in attackers]
     rate = backdoor_success(
-        plan, models, honest, data=compute.data, model=compute.model, task=compute.task
-    )
+        plan, population.exported, honest,
+        data=compute.data, model=compute.model, task=compute.task, tensors=population.tensors,
+    )  # fmt: skip
     return {"backdoor": rate}
 
 

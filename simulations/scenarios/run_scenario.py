@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from peer.errors import UserError
 from peer.files.atomic import write_atomically
 from peer.headline import ACCURACY, headline_of
+from peer.learning.learner import tensors_of
 from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.plan_check import check_plan
@@ -88,7 +89,8 @@ def run_scenario(
         if wants_models(plan, models):
             for peer in federation.peers:
                 if peer.index in last:
-                    writer.write_model(peer.index, learning.manifest.unflatten(peer.model))
+                    learner = learning.learners[peer.index]
+                    writer.write_model(peer.index, tensors_of(learner, peer.model))
         sent = sum(peer.sent for peer in federation.peers)
         received = sum(peer.received for peer in federation.peers)
         extra = {

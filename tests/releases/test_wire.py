@@ -175,3 +175,22 @@ def test_keys_and_federation_files_of_a_release_serve_after_the_upgrade(release,
     assert "WARNING" not in output
     assert keys == {file: file.read_bytes() for file in keys} != {}
     assert read_topology(tmp_path / "s0" / "replica-0")[-1].neighbours == [1]
+
+
+@pytest.mark.system
+def test_a_new_peer_is_told_how_to_join_a_frozen_model_of_5db6c07(start, tmp_path):
+    (tmp_path / "plan.toml").write_text(f'{PLAN}model = "custom"\n')
+    (tmp_path / "base.py").write_text(
+        "from torch import nn\n"
+        "def make(shape, classes):\n"
+        "    return nn.Sequential(nn.Linear(3, 8).requires_grad_(False), nn.Linear(8, classes))\n"
+    )
+    address, model = f"127.0.0.1:{free_port()}", "--plan plan.toml --model base:make"
+    old = start("5db6c07", peer(0, f"{model} --listen {address}"))
+    refused = start(None, peer(1, f"{model} --peer {address}"))
+    assert "add --share-frozen" in refused.communicate()[0]
+    assert refused.returncode == 2
+    for process in (start(None, peer(1, f"{model} --peer {address} --share-frozen")), old):
+        output, _ = process.communicate()
+        assert process.returncode == 0, output
+    assert [row.neighbours for row in read_topology(tmp_path / "s1")] == [[0]] * 4

@@ -6,7 +6,7 @@ A model enters and leaves in one copy. Tensors that a forward pass replaces by a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import pairwise
@@ -20,6 +20,7 @@ from torch.nn.parameter import is_lazy
 
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState, Manifest, Vector
+from peer.learning.training.frozen import FrozenTensors
 from peer.learning.user_code import user_code_errors
 
 Layout = dict[str, tuple[tuple[int, ...], torch.dtype]]
@@ -54,18 +55,22 @@ class _Slot:
 
 
 class FlatModule:
-    """A module on its device, and its vector: trained parameters (shared ones once), then frozen
-    parameters and the persistent float buffers.
+    """A module on its device, and its vector: trained parameters (tied ones once), then the other
+    float parameters that are not `frozen`, and the persistent float buffers.
 
     The rest is its local state: integer and bool parameters, integer buffers, and the buffers that
     are not persistent. `flat` [e] is the vector, `velocity` [trainable] the memory of the trained
     parameters' gradients, within `momentum` alone.
     """
 
-    def __init__(self, module: nn.Module, device: torch.device) -> None:
+    def __init__(
+        self, module: nn.Module, device: torch.device, frozen: FrozenTensors | None = None
+    ) -> None:
         """Take the module over. Raises UserError for one that has no such vector."""
         self._module = module
         trained, kept, local = _sorted_places(module)
+        left_out = set() if frozen is None else {entry.name for entry in frozen.entries}
+        kept = [place for place in kept if place.name not in left_out]
         _take([*trained, *kept])
         entries = [(True, trained), (False, kept)]
         self.manifest = Manifest(
@@ -75,6 +80,8 @@ class FlatModule:
                 for place in places
             ),
             tuple(place.name for place, persistent in local if persistent),
+            frozen=() if frozen is None else frozen.entries,
+            frozen_digest="" if frozen is None else frozen.digest,
         )
         self._local = [place for place, _ in local]
         self.flat = torch.empty(self.manifest.size, device=device)
@@ -102,6 +109,11 @@ class FlatModule:
             if id(tensor) in views:
                 view, trained = views[id(tensor)]
                 yield _Slot(place, tensor, view, view.data_ptr(), trained)
+
+    def release(self) -> None:
+        """Give the module up, so that another `FlatModule` can take it."""
+        for slot in self._slots:
+            _TAKEN.pop(id(slot.tensor), None)
 
     def load(self, model: Vector) -> None:
         """Give the module the weights of `model` [e]."""
@@ -264,29 +276,6 @@ def _sorted_places(
     if not trained:
         raise UserError("the model has no parameters to train")
     return trained, kept, local
-
-
-def kept_buffers(module: nn.Module) -> Callable[[], bool]:
-    """Return what puts a module's buffers back as they are now, and tells if any had changed."""
-    kept = [
-        (part._buffers, key, buffer, buffer.clone())
-        for part in module.modules()
-        for key, buffer in part._buffers.items()
-        if buffer is not None and not is_lazy(buffer)
-    ]
-
-    def put_back() -> bool:
-        changed = False
-        for registry, key, buffer, values in kept:
-            if key in registry and registry[key] is buffer and torch.equal(buffer, values):
-                continue
-            changed = True
-            registry[key] = buffer
-            with torch.no_grad():
-                buffer.copy_(values)
-        return changed
-
-    return put_back
 
 
 def to_device(module: nn.Module, device: torch.device) -> nn.Module:

@@ -15,11 +15,11 @@ from torch import nn
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.learning.privacy import UNTRAINABLE, PrivateSgd
-from peer.learning.training.flat import IN_PLACE, FlatModule, Layout, kept_buffers
+from peer.learning.training.flat import IN_PLACE, FlatModule, Layout
 from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.schedule import batches
-from peer.learning.training.untouched import untouched
+from peer.learning.training.untouched import kept_buffers, untouched
 from peer.learning.trial import MADE_ANEW, not_finite
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan

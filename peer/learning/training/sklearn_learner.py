@@ -13,6 +13,7 @@ from peer.catalog import ESTIMATORS
 from peer.errors import UserError
 from peer.learning.learner import UNTESTED, Entry, Manifest, Scores, Vector
 from peer.learning.partition import PeerData
+from peer.learning.personal import HEAD
 from peer.learning.training.schedule import (
     ADAM_BETA2,
     ADAM_EPS,
@@ -72,6 +73,10 @@ class EstimatorLearner:
     def samples(self) -> int:
         """Number of training samples."""
         return len(self._data.train_y)
+
+    def groups(self) -> dict[str, list[str]]:
+        """Return the tensors that each word of training.personal stands for."""
+        return {HEAD: [entry.name for entry in self._manifest.entries[-2:]]}
 
     def initial(self) -> Vector:
         """Return w_0 [e]: zeros, or for the hidden layers Glorot's uniform draw."""

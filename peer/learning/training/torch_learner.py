@@ -23,6 +23,8 @@ from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.partition import PeerData
 from peer.learning.privacy import PrivateSgd, Sampling
 from peer.learning.training.flat import FlatModule, to_device
+from peer.learning.training.frozen import FrozenTensors
+from peer.learning.training.layer_groups import layer_groups
 from peer.learning.training.model_checks import (
     ModelTrial,
     check_batch,
@@ -97,9 +99,8 @@ class TorchLearner:
         check_batch(plan, self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
-        self._flat = FlatModule(self._module, self._device)
-        self._initial = self._flat.vector()
-        self._initial.flags.writeable = False
+        self._blank = self._train[0].new_zeros(2, *data.shape)
+        self._bind(FrozenTensors(self._module, self._blank))
         # The round of the last `fit`, and the local state that it began with.
         self._began: tuple[int, LocalState] | None = None
         self._private: PrivateSgd | None = None
@@ -107,6 +108,26 @@ class TorchLearner:
             self._budget = budget or Budget(plan.privacy)
             self._budget.check(*Sampling.of(plan, self.samples))
             self._private = PrivateSgd(self._module, plan, index, self.samples, self._loss)
+
+    def _bind(self, frozen: FrozenTensors | None) -> None:
+        self._frozen = frozen
+        self._flat = FlatModule(self._module, self._device, frozen)
+        self._initial = self._flat.vector()
+        self._initial.flags.writeable = False
+
+    def share_frozen(self) -> None:
+        """Make the frozen tensors part of the vector, see `peer.compat.frozen`. Call before the
+        learner is used."""
+        self._flat.release()
+        self._bind(None)
+
+    def frozen_tensors(self) -> LocalState:
+        """Return the values of the frozen tensors by name; nobody may change them."""
+        return {} if self._frozen is None else self._frozen.arrays()
+
+    def groups(self) -> dict[str, list[str]]:
+        """Return the tensors that each word of training.personal stands for."""
+        return layer_groups(self._module, self._blank)
 
     @property
     def manifest(self) -> Manifest:
@@ -155,6 +176,8 @@ class TorchLearner:
                 optimiser.prepare()
                 add(_rows(self._train[0], rows), _rows(self._train[1], rows))
                 optimiser.step(anchor)
+        if self._frozen is not None:
+            self._frozen.check()
         return self._flat.vector()
 
     def local_state(self) -> LocalState:

@@ -10,6 +10,7 @@ from typing import Any
 import numpy as np
 import torch
 from torch import Tensor, nn
+from torch.nn.parameter import is_lazy
 
 
 @contextmanager
@@ -27,6 +28,40 @@ def untouched(module: nn.Module) -> Iterator[None]:
         finally:
             for put_back in undo:
                 put_back()
+
+
+@contextmanager
+def traceless(module: nn.Module) -> Iterator[None]:
+    """Like `untouched`, and put back the buffers and torch's generator, too. Hold `GLOBAL_RNG`."""
+    put_back = kept_buffers(module)
+    try:
+        with torch.random.fork_rng(devices=[]), untouched(module):
+            yield
+    finally:
+        put_back()
+
+
+def kept_buffers(module: nn.Module) -> Callable[[], bool]:
+    """Return what puts a module's buffers back as they are now, and tells if any had changed."""
+    kept = [
+        (part._buffers, key, buffer, buffer.clone())
+        for part in module.modules()
+        for key, buffer in part._buffers.items()
+        if buffer is not None and not is_lazy(buffer)
+    ]
+
+    def put_back() -> bool:
+        changed = False
+        for registry, key, buffer, values in kept:
+            if key in registry and registry[key] is buffer and torch.equal(buffer, values):
+                continue
+            changed = True
+            registry[key] = buffer
+            with torch.no_grad():
+                buffer.copy_(values)
+        return changed
+
+    return put_back
 
 
 @contextmanager

@@ -15,6 +15,7 @@ from safetensors.numpy import load_file
 from peer.learning.build import prepare, provide
 from peer.learning.datasets.dataset import Array, Dataset
 from peer.learning.datasets.loading import data_key
+from peer.learning.learner import local_state, take_tensors
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import task_for
 from peer.methods import ALONE
@@ -115,10 +116,10 @@ def _method(trial: Trial, method: str) -> list[Array]:
     learner, card = prepare(plan, 0, dealt=True, dataset=dataset, task=compute.task)
     scores = []
     for index, name in enumerate(_file_names(plan)):
-        vector = learner.manifest.flatten(
-            load_file(folder / MODELS / f"peer-{index:03}.safetensors")
+        vector = take_tensors(learner, load_file(folder / MODELS / f"peer-{index:03}.safetensors"))
+        last = Checkpoint(
+            plan.digest, index, plan.rounds, vector, vector, {}, {}, local=local_state(learner)
         )
-        last = Checkpoint(plan.digest, index, plan.rounds, vector, vector, {}, {})
         model = LearnedModel(learner, replace(card, dialect=trial.dialects[index]), last)
         scores.append(model.scores_of(dataset.test_x[trial.asked_of(index)]))
         if trial.exports:

@@ -33,6 +33,7 @@ from peer.learning.learner import (
     Manifest,
     Scores,
     Vector,
+    frozen_tensors,
     local_state,
     proximal,
     restore,
@@ -175,6 +176,10 @@ class ScriptedLearner:
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`."""
         restore(self._learner, state)
+
+    def frozen_tensors(self) -> LocalState:
+        """Return the values of the frozen tensors."""
+        return frozen_tensors(self._learner)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return F_i of each model."""

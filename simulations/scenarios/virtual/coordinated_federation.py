@@ -33,7 +33,7 @@ from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, Rou
 from bootstrap.coordinator.service import SILENCE
 from bootstrap.server import LOST_AFTER
 from peer.learning.budget import spent_by
-from peer.learning.learner import Vector
+from peer.learning.learner import Vector, local_state
 from peer.matching.base import Evidence
 from peer.network.messages import Task, Work
 from peer.network.vectors import WIDTH
@@ -42,6 +42,7 @@ from peer.rounds.exchange import PULLS_AT_ONCE
 from peer.rounds.final_step import final_model
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.rules import has_diverged
+from peer.storage.peer_state import PeerState
 from simulations.populations.snapshots import Rules, arrive, offered
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import (
@@ -180,6 +181,10 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
     def _over(self) -> bool:
         return not self._running and not self._script.awaits
 
+    def _state_of(self, peer: CoordinatedPeer) -> PeerState:
+        local = local_state(self.learning.learners[peer.index])
+        return PeerState(peer.finished, peer.model, peer.model, {}, local=local)
+
     # Rounds, as the coordinator leads them
 
     def _begin_round(self) -> None:
@@ -223,9 +228,10 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     def _carry(self, exchange: Exchange) -> None:
         """Give peers their tasks. Their trainings are computed together when the first result is
-        needed: models and data (except for the script) do not change until then."""
+        needed: models and data (except for the script) do not change until then. Personal tensors
+        do, so with them a training is noted only when its peer begins it."""
         self._trainings = {}
-        if exchange.work is Work.TRAIN:
+        if exchange.work is Work.TRAIN and not self.learning.manifest.personal:
             self._trainings = {
                 i: self.backlog.train(i, task.round, self._offer(task, task.model))
                 for i, task in exchange.tasks.items()
@@ -452,8 +458,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
             if attempt.members[0] == i:
                 notes["attempt"] = attempt.to_json()
         neighbours = assignment.neighbours(i, self.plan.method)
-        self._record(peer, t, neighbours=neighbours, bag=assignment.bag(i), notes=notes)
         peer.finished = t
+        self._record(peer, t, neighbours=neighbours, bag=assignment.bag(i), notes=notes)
         peer.began = peer.trained = self.clock.now
         if t >= self.plan.rounds:
             self._running.discard(i)

@@ -12,10 +12,11 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from peer.learning.learner import Vector, columns_of
+from peer.learning.learner import Vector, columns_of, restore
 from peer.learning.training.schedule import samples_per_round
 from peer.metrics import MetricRow, Seconds, TopologyRow, precision_and_recall
 from peer.plan import Plan
+from peer.storage.peer_state import PeerState
 from simulations.scenarios.script_runner import ScriptRunner
 from simulations.scenarios.spec.links import Conditions
 from simulations.scenarios.spec.scenario import Scenario
@@ -27,7 +28,8 @@ from simulations.scenarios.virtual.network_view import NetworkView
 @dataclass(eq=False, kw_only=True)
 class Member:
     """A peer as script and rows see it: the model [e] that it exports, last finished round, payload
-    bytes sent and received, epsilon spent, and the last round in which its training diverged."""
+    bytes sent and received, epsilon spent, and the last round in which its training diverged.
+    `saved` is what it has on its disk, where anybody will ask for that."""
 
     index: int
     model: Vector
@@ -42,6 +44,7 @@ class Member:
     epsilon: float | None = None
     diverged_in: int = 0
     notes: dict[str, Any] = field(default_factory=dict)
+    saved: PeerState | None = None
 
 
 Peer = TypeVar("Peer", bound=Member)
@@ -109,6 +112,8 @@ class VirtualFederation(ABC, Generic[Peer]):
 
     def run(self) -> Iterator[tuple[MetricRow, TopologyRow]]:
         """Yield the rows of every round that a peer finishes, in the order of their ends."""
+        for peer in self.peers:
+            self._save(peer)
         self._script.begin()
         self._open()
         while not self._over() and self.clock.step():
@@ -125,6 +130,16 @@ class VirtualFederation(ABC, Generic[Peer]):
     @abstractmethod
     def _over(self) -> bool:
         """Tell whether all who are there are done and nobody is to come."""
+
+    @abstractmethod
+    def _state_of(self, peer: Peer) -> PeerState:
+        """Return what a peer's checkpoint would hold now."""
+
+    def _save(self, peer: Peer) -> None:
+        if self.learning.manifest.personal:
+            self.backlog.clear()  # its model is judged before the personal tensors change again
+        if self._script.restarts or self.learning.manifest.personal:
+            peer.saved = self._state_of(peer)
 
     @abstractmethod
     def stop(self, peer: Peer, *, farewell: bool) -> None:
@@ -157,6 +172,9 @@ class VirtualFederation(ABC, Generic[Peer]):
     def stop_peer(self, i: int, *, farewell: bool) -> None:
         """End a peer's process."""
         self.stop(self.peers[i], farewell=farewell)
+        if (saved := self.peers[i].saved) is not None and saved.local:
+            self.backlog.clear()  # a training that was cut off is spent, and then forgotten
+            restore(self.learning.learners[i], saved.local)
 
     def start_peer(self, i: int) -> None:
         """Start a peer's process."""
@@ -217,3 +235,4 @@ class VirtualFederation(ABC, Generic[Peer]):
         peer.notes = {}
         topology = TopologyRow(**place, neighbours=list(neighbours), bag=sorted(bag))
         self._rows.append(Finished(metric, topology, judgement))
+        self._save(peer)

@@ -85,8 +85,8 @@ class Progress:
 
 @dataclass(eq=False, kw_only=True)
 class VirtualPeer(Member):
-    """One peer: the program that it runs, the `request` that it waits for, what others have sent it
-    in this round (`heard`), and what it has `saved` on its disk."""
+    """One peer: the program that it runs, the `request` that it waits for, and what others have
+    sent it in this round (`heard`)."""
 
     work: LocalWork
     steps: program.Program | None = None
@@ -101,7 +101,6 @@ class VirtualPeer(Member):
     queued: deque[PendingExchange] = field(default_factory=deque)
     pulls: int = 0
     heard: dict[int, VirtualSnapshot] = field(default_factory=dict)
-    saved: PeerState | None = None
 
     @property
     def reached(self) -> int:
@@ -148,9 +147,6 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         self._front = 0
 
     def _open(self) -> None:
-        if self._script.restarts:
-            for peer in self.peers:
-                peer.saved = peer.work.saved()
         present = [peer for peer in self.peers if self.world.alive[peer.index]]
         for peer in present:
             self._progress.note(peer.index, 0)
@@ -159,6 +155,9 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
 
     def _over(self) -> bool:
         return not self._progress and not self._script.awaits
+
+    def _state_of(self, peer: VirtualPeer) -> PeerState:
+        return peer.work.saved()
 
     # The requests of the programs
 
@@ -289,8 +288,6 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         work = peer.work
         peer.model, peer.finished, peer.epsilon = work.state.exported, end.t, spent_by(work.learner)
         peer.diverged_in = end.t if end.diverged else peer.diverged_in
-        if self._script.restarts:
-            peer.saved = work.saved()
         self._progress.note(peer.index, end.t)
         self._record(peer, end.t, neighbours=end.neighbours, bag=work.matcher.bag, notes=end.notes)
         self._release()
@@ -479,8 +476,6 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             return
         peer.work = _work(self.scenario, self.learning, peer.index)
         if peer.saved is not None:
-            if peer.saved.local:
-                self.backlog.clear()  # a training that the end cut off would change it later
             peer.work.restore(peer.saved)
         peer.first = peer.finished + 1
         over = peer.finished >= self.plan.rounds

@@ -12,6 +12,7 @@ import pytest
 
 from peer import Plan, run
 from peer.cli.main import _last
+from peer.compat.formats import STATE
 from peer.metrics import MetricRow
 from peer.storage.run_directory import read_json
 from simulations.running.launcher import ManagedProcess, free_port
@@ -213,7 +214,7 @@ def test_a_flag_beats_the_environment_which_beats_the_file(tmp_path: Path) -> No
 @pytest.mark.system
 def test_health_is_that_of_the_event_loop(waiting: ManagedProcess, tmp_path: Path) -> None:
     # The first report comes before the peer has started its other tasks.
-    wait_for(lambda: read_json(waiting.directory / "health.json").get("tasks", 0) > 5, 60)
+    wait_for(lambda: read_json(waiting.directory / "health.json", STATE).get("tasks", 0) > 5, 60)
     alive = command("health", "--state", str(waiting.directory))
     assert (alive.returncode, alive.stdout.split(":")[0]) == (0, "alive")
     assert command("health", PANMESH_STATE=str(waiting.directory)).returncode == 0

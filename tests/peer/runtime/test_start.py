@@ -10,6 +10,7 @@ import threading
 import pytest
 
 from panmesh import Peer, PeerSettings, Plan
+from peer.compat.formats import STATE
 from peer.errors import StateError, UserError
 from peer.learning.build import make_learner
 from peer.network.security.identity import KEY_FILE
@@ -46,7 +47,7 @@ async def test_a_peer_is_healthy_while_it_waits(waits_for, tmp_path):
     running = asyncio.create_task(peer.run())
     try:
         await until((tmp_path / HEALTH).exists)
-        assert read_json(tmp_path / HEALTH)["ready"] is False
+        assert read_json(tmp_path / HEALTH, STATE)["ready"] is False
         assert not running.done()
     finally:
         running.cancel()
@@ -64,7 +65,7 @@ async def test_a_finished_peer_whose_start_fails_stays_finished(tmp_path):
 
     with pytest.raises(StateError, match="no data"):
         await Peer(settings, plan=plan, make_learner=broken).run()
-    status = read_json(tmp_path / HEALTH)["status"]
+    status = read_json(tmp_path / HEALTH, STATE)["status"]
     assert (status["finished"], status["done"]) == (1, True)
 
 

@@ -32,6 +32,7 @@ from bootstrap.coordination.exchanges import ClusterRounds, ModelRounds, new_met
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
 from bootstrap.index_registry import Registry
+from peer.compat.formats import STATE
 from peer.errors import StateError, UserError
 from peer.files.atomic import hold_directory
 from peer.learning.learner import Vector
@@ -474,7 +475,7 @@ class Known:
 
     def _health(self, index: int) -> dict[str, Any]:
         path = self._directory / f"{index}" / "health.json"
-        return read_json(path) if path.exists() else {}
+        return read_json(path, STATE) if path.exists() else {}
 
     async def __aenter__(self) -> Self:
         return self

@@ -125,8 +125,8 @@ def test_manifest() -> None:
         ("second.bias", (64,), True),
         ("last.weight", (4, 64), True),
         ("last.bias", (4,), True),
-        ("frozen", (64,), False),
     ]
+    assert [(e.name, e.shape) for e in learner.manifest.frozen] == [("frozen", (64,))]
     normed_entries = TorchLearner(normed(), make_data(), make_plan(), 0).manifest.entries
     assert [e.name for e in normed_entries if not e.trainable] == [
         "1.running_mean",

@@ -27,6 +27,7 @@ import pytest
 import zmq.asyncio
 
 from peer.cli.observe import publish, watch
+from peer.compat.formats import STATE
 from peer.errors import ProtocolError, UserError
 from peer.learning.learner import Vector
 from peer.metrics import MetricRow
@@ -330,7 +331,7 @@ async def test_two_processes_meet_one_is_killed_and_all_of_it_is_watched(
             await members.until(
                 lambda: all(max(screen.rows(i), default=(0, "")) >= (2, "running") for i in (0, 1))
             )
-            who = {name: read_json(tmp_path / name / "identity.json") for name in "ab"}
+            who = {name: read_json(tmp_path / name / "identity.json", STATE) for name in "ab"}
             assert set(members.held("peers")) == {said["peer"] for said in who.values()}
             a.kill()
             # Nobody but the broker can have cleared that: its last will.
@@ -353,7 +354,9 @@ async def test_a_peer_comes_back_to_its_index(server: Mosquitto, tmp_path: Path)
         members.join("a", plan=PLAN)
         members.join("b", plan=PLAN)
         await members.until(lambda: len(members.held("peers")) == 2)
-        before = {name: read_json(tmp_path / name / "identity.json")["index"] for name in "ab"}
+        before = {
+            name: read_json(tmp_path / name / "identity.json", STATE)["index"] for name in "ab"
+        }
         await members.part("a")
         await members.until(lambda: len(members.held("peers")) == 1)
         # Its claim stays: it may come back.

@@ -1,0 +1,194 @@
+"""Personal tensors: those that a peer trains and keeps, and that never leave its device.
+
+With the head this is FedPer (M. G. Arivazhagan et al., 2019), with normalisation layers FedBN
+(X. Li et al., 2021). They are taken out of the vector of any learner, so no method knows of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from fnmatch import fnmatchcase
+from typing import Any, Protocol, cast, runtime_checkable
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.errors import UserError
+from peer.learning.budget import spent_by
+from peer.learning.learner import (
+    Learner,
+    LocalState,
+    Manifest,
+    Scores,
+    Vector,
+    WithOutputs,
+    frozen_tensors,
+    local_state,
+    proximal,
+    restore,
+)
+from peer.learning.schema import MAX_SHOWN
+from peer.plan import Plan
+
+HEAD, NORMALISATION = "head", "normalisation"
+"""Words of training.personal."""
+
+
+@runtime_checkable
+class Grouped(Protocol):
+    """A learner that knows what the words of training.personal stand for."""
+
+    def groups(self) -> Mapping[str, Sequence[str]]:
+        """Return the names of tensors by word."""
+        ...
+
+
+def with_personal(learner: Learner, plan: Plan) -> Learner:
+    """Return an unused learner without the plan's personal tensors in its vector.
+
+    Raises UserError when a pattern names nothing, or nothing trained is left to share.
+    """
+    manifest = learner.manifest
+    if not plan.training.personal or manifest.personal:
+        return learner
+    groups = dict(learner.groups()) if isinstance(learner, Grouped) else {}
+    names = [*(entry.name for entry in manifest.entries), *manifest.local]
+    chosen = {name for text in plan.training.personal for name in _named(text, names, groups)}
+    trained = {entry.name for entry in manifest.entries if entry.trainable}
+    if trained <= chosen:
+        raise UserError(
+            "training.personal leaves no trained tensor to share",
+            'name fewer tensors; to train alone, take method = "local"',
+        )
+    head = trained.intersection(groups.get(HEAD, ()))
+    has_own_head = bool(head) and head <= chosen
+    return PartlyPersonal(learner, chosen, plan.network.norm_limit, has_own_head=has_own_head)
+
+
+def _named(pattern: str, names: Sequence[str], groups: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the tensors of a pattern: by their names or their layers', or else by a word."""
+    found = [n for n in names if fnmatchcase(n, pattern) or fnmatchcase(n, f"{pattern}.*")]
+    word = pattern.replace("normalization", NORMALISATION)
+    if found := found or [name for name in groups.get(word, ()) if name in names]:
+        return found
+    shown = [*names] if len(names) <= MAX_SHOWN else [*names[:4], "...", *names[4 - MAX_SHOWN :]]
+    words = [word for word, own in groups.items() if set(own).intersection(names)]
+    raise UserError(
+        f"training.personal: {pattern!r} names no tensor of the model that is trained or averaged",
+        f"there are {', '.join(shown)}" + (f"; or write {' or '.join(words)}" if words else ""),
+    )
+
+
+class PartlyPersonal:
+    """A `Learner` whose vector is the shared part of that of the learner `whole`.
+
+    The tensors `names` are local state: every model is trained and judged with this peer's own.
+    `has_own_head`: the last layer is among them, so that other peers may have other classes.
+    """
+
+    def __init__(
+        self,
+        whole: Learner,
+        names: Collection[str],
+        norm_limit: float = np.inf,
+        *,
+        has_own_head: bool = False,
+    ) -> None:
+        self.whole, self.has_own_head, self._norm_limit = whole, has_own_head, norm_limit
+        layout = whole.manifest
+        self._personal = Manifest(tuple(e for e in layout.entries if e.name in names))
+        self.manifest = replace(
+            layout,
+            entries=tuple(entry for entry in layout.entries if entry.name not in names),
+            local=tuple(name for name in layout.local if name not in names),
+            personal=tuple(sorted(names)),
+        )
+        self._initial, self._values = self._parted(whole.initial())
+        self._initial.flags.writeable = False
+        self._began = 0, self._values  # the round of the last training, and what it began with
+
+    @property
+    def samples(self) -> int:
+        """Number of training samples."""
+        return self.whole.samples
+
+    @property
+    def epsilon(self) -> float | None:
+        """What is spent of epsilon. Personal tensors get noise, too: the shared gradients depend on
+        them."""
+        return spent_by(self.whole)
+
+    def initial(self) -> Vector:
+        """Return w_0 [e]."""
+        return self._initial
+
+    def joined(self, model: Vector) -> Vector:
+        """Return the vector of `whole`: of the shared `model` [e], and this peer's own tensors."""
+        shared, personal = self.manifest.unflatten(model), self._personal.unflatten(self._values)
+        return self.whole.manifest.flatten(shared | personal)
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        """Train `model` [e] together with the personal tensors, and return its shared part."""
+        self._begin(t)
+        return self._kept(self.whole.fit(self.joined(model), t))
+
+    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
+        """Do what `fit` does, near `anchor` [e] and the personal tensors of the round's start."""
+        self._begin(t)
+        return self._kept(proximal(self.whole).fit_near(self.joined(model), self.joined(anchor), t))
+
+    def _begin(self, t: int) -> None:
+        if self._began[0] != t:
+            self._began = t, self._values
+        self._values = self._began[1]
+
+    def _kept(self, trained: Vector) -> Vector:
+        """Keep the personal part of a training; if any of it diverged, all of it counts as lost."""
+        with np.errstate(all="ignore"):
+            square = np.einsum("i,i->", trained, trained, dtype=np.float64)
+        if not square <= self._norm_limit**2:
+            return np.full(self.manifest.size, np.nan, dtype=np.float32)
+        shared, self._values = self._parted(trained)
+        return shared
+
+    def _parted(self, vector: Vector) -> tuple[Vector, Vector]:
+        tensors = self.whole.manifest.unflatten(vector)
+        return self.manifest.flatten(tensors), self._personal.flatten(tensors)
+
+    def local_state(self) -> LocalState:
+        """Return a copy of the personal tensors, and the state of `whole`."""
+        return local_state(self.whole) | self._personal.unflatten(self._values.copy())
+
+    def restore(self, state: LocalState) -> None:
+        """Take over a `local_state`. Raises ValueError for that of another model."""
+        values, own = self._personal.flatten(state), {e.name for e in self._personal.entries}
+        restore(self.whole, {name: value for name, value in state.items() if name not in own})
+        self._values, self._began = values, (0, values)
+
+    def frozen_tensors(self) -> LocalState:
+        """Return those of `whole`."""
+        return frozen_tensors(self.whole)
+
+    def train_losses(self, models: list[Vector], t: int) -> list[float]:
+        """Return F_i of each model [e]."""
+        return [self.whole.train_losses([model], t)[0] for model in self._each(models)]
+
+    def held_losses(self, models: list[Vector]) -> list[float]:
+        """Return the loss of each model [e] on the samples held out."""
+        return [self.whole.held_losses([model])[0] for model in self._each(models)]
+
+    def _each(self, models: list[Vector]) -> Iterable[Vector]:
+        return map(self.joined, models)  # one at a time: each is a copy
+
+    def evaluate(self, model: Vector) -> Scores:
+        """Return the scores of `model` [e] on the peer's own test set."""
+        return self.whole.evaluate(self.joined(model))
+
+    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the prediction [m] of each input [m, ...]."""
+        return self.whole.predict(self.joined(model), inputs)
+
+    def outputs(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the raw outputs [m, k] of inputs [m, ...]."""
+        return cast(WithOutputs, self.whole).outputs(self.joined(model), inputs)
