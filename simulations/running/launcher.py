@@ -25,7 +25,6 @@ import psutil
 from bootstrap.coordination.tree_store import TREE
 from peer.catalog import OWN
 from peer.cli.process import ERROR, HINT, USER_ERROR
-from peer.compat.formats import STATE
 from peer.errors import FederationError, UserError
 from peer.files.atomic import write_atomically
 from peer.metrics import MetricRow, TopologyRow
@@ -141,7 +140,7 @@ class ManagedProcess:
         if self.process is None or self.process.poll() != USER_ERROR:
             return False
         files = [self.directory / SUMMARY, *self.directory.glob(f"*/{SUMMARY}")]
-        told = [read_json(file, STATE) for file in files if file.exists()]
+        told = [read_json(file) for file in files if file.exists()]
         return any(own.get("untrained_peers") and own.get("finished") for own in told)
 
     def start(self, line: int | None = None) -> None:
