@@ -405,6 +405,13 @@ class TrainingPlan(_Table):
         description="tensors that each peer trains and keeps to itself: names of tensors or "
         "layers, with * for any text, or the words head and normalisation",
     )
+    fine_tune: int = Field(
+        default=0,
+        ge=0,
+        le=100,
+        description="rounds of local training that each peer adds alone after the last round; it "
+        "evaluates and exports their result",
+    )
 
     @field_validator("personal", mode="before")
     @classmethod

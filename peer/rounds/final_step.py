@@ -9,12 +9,30 @@ from collections.abc import Callable
 from functools import partial
 
 from peer.learning.learner import Learner, Vector
+from peer.network.vectors import is_sound
 from peer.plan import Plan
 
 Step = Callable[[Learner, Vector], Vector]
 """Takes the model [e] that a peer would export, and returns the one that it exports instead."""
 
-STEPS: list[tuple[Callable[[Plan], object], Callable[[Plan, Learner, Vector], Vector]]] = []
+
+def fine_tuned(plan: Plan, learner: Learner, model: Vector) -> Vector:
+    """Return `model` [e] after training.fine_tune more rounds of local training, alone.
+
+    [choice] They count on from T: the learning rate decays further, and under privacy they spend
+    epsilon as any round does. If one diverges, the model before it stays.
+    """
+    for t in range(plan.rounds + 1, plan.rounds + 1 + plan.training.fine_tune):
+        trained = learner.fit(model, t)
+        if not is_sound(trained, plan.network.norm_limit):
+            break
+        model = trained
+    return model
+
+
+STEPS: list[tuple[Callable[[Plan], object], Callable[[Plan, Learner, Vector], Vector]]] = [
+    (lambda plan: plan.training.fine_tune, fine_tuned)
+]
 """The steps in their order, each after what tells whether a plan asks for it. A step is a function
 of a module: an engine sends it to its workers by name."""
 

@@ -20,6 +20,7 @@ from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import task_for, unscaled
 from peer.plan import Plan
 from peer.rng import Purpose, generator, integer_seed
+from peer.rounds.final_step import final_model
 
 NETWORK, LINEAR, TREES = "network", "linear", "trees"
 FOLDS = 3
@@ -126,4 +127,5 @@ def _network(plan: Plan, data: PeerData, index: int, x: Array) -> Array:
     model = learner.initial()
     for t in range(1, plan.rounds + 1):
         model = learner.fit(model, t)
+    model = final_model(plan, plan.rounds, learner, model)
     return task_for(plan).scores(learner.outputs(model, x), data.target)
