@@ -24,7 +24,7 @@ refuse_windows()
 if TYPE_CHECKING:
     from peer.learning.training.tasks import Task
     from peer.plan import Plan
-    from peer.rounds.gossip import Result
+    from peer.rounds.result import Result
     from peer.runtime.node import Peer
     from peer.runtime.runner import run
     from peer.runtime.settings import PeerSettings
@@ -36,7 +36,7 @@ _HOMES = {
     "Peer": "peer.runtime.node",
     "PeerSettings": "peer.runtime.settings",
     "Plan": "peer.plan",
-    "Result": "peer.rounds.gossip",
+    "Result": "peer.rounds.result",
     "Task": "peer.learning.training.tasks",
     "export_model": "peer.storage.export",
     "load_model": "peer.storage.export",

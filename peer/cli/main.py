@@ -204,7 +204,7 @@ def run(
 
 
 async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
-    from peer.rounds.gossip import check_trained
+    from peer.rounds.result import check_trained
     from peer.runtime.runner import host
     from peer.tracking.tracker import PeerTrackers
 

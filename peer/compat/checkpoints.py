@@ -10,7 +10,7 @@ from peer.files.tensor_file import raw
 from peer.learning.learner import Learner, LocalState, local_state
 
 if TYPE_CHECKING:
-    from peer.storage.state import Checkpoint
+    from peer.storage.checkpoint import Checkpoint
 
 
 def is_version_1(meta: str, tensors: LocalState, checksum: str) -> bool:

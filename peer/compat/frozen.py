@@ -12,7 +12,7 @@ from peer.learning.learner import Learner, digest
 from peer.learning.trial import other_model
 
 if TYPE_CHECKING:
-    from peer.storage.state import Checkpoint
+    from peer.storage.checkpoint import Checkpoint
 
 HINT = "if an earlier release began this federation, add --share-frozen"
 """For a new peer with frozen tensors that the others refuse."""

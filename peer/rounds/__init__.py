@@ -11,6 +11,6 @@ def __getattr__(name: str) -> Any:
     """Return `Result`, which release f270cb2 had here, without importing it for every module."""
     if name != "Result":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from peer.rounds.gossip import Result
+    from peer.rounds.result import Result
 
     return Result

@@ -49,14 +49,14 @@ from peer.rng import Purpose, generator
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.context import PeerContext
 from peer.rounds.final_step import final_model
-from peer.rounds.gossip import Result
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
+from peer.rounds.result import Result
 from peer.rounds.rules import has_diverged
 from peer.rounds.snapshots import PATIENCE
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.peer_state import PeerState
 from peer.storage.recorder import Stopwatch
-from peer.storage.state import Checkpoint
 
 log = logging.getLogger(__name__)
 

@@ -10,25 +10,19 @@ import asyncio
 import logging
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 
 from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
-from peer.files.user_files import user_path
-from peer.headline import ACCURACY, Headline, headline_of
-from peer.learning.learner import UNTESTED, Scores, Vector, columns_of
-from peer.learning.trial import SCALE_HINT
+from peer.headline import headline_of
+from peer.learning.learner import UNTESTED, Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
-from peer.metrics import MetricRow
 from peer.network.messages import Await, Lookup, Probe, Pull, Reason, Reply, Request, Status
 from peer.network.transport import Buffer
 from peer.rounds import program, rules
@@ -36,9 +30,10 @@ from peer.rounds.context import PeerContext
 from peer.rounds.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.hooks import Hooks
 from peer.rounds.local_work import LocalWork
+from peer.rounds.result import Result
 from peer.rounds.snapshots import Snapshot, SnapshotStore
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.recorder import Stopwatch
-from peer.storage.state import Checkpoint
 
 log = logging.getLogger(__name__)
 
@@ -46,57 +41,6 @@ WAITING_UNTOLD = 2.0
 """Seconds of waiting for the others that nothing is said of."""
 ACQUAINTANCE = 3.0
 """Seconds in which a peer that comes to a running federation surely hears of all its members."""
-
-
-@dataclass(frozen=True)
-class Result:
-    """A peer's result: index, finished rounds, model [e] (w^T, or its personal model), scores on
-    its test set, bag, directory.
-
-    `keeps` keeps a temporary directory alive. `diverged` counts rounds with diverged training;
-    `untrained`: all diverged. `headline` is the metric that the plan names.
-    """
-
-    index: int
-    rounds: int
-    model: Vector
-    scores: Scores
-    bag: frozenset[int]
-    state: Path
-    keeps: object = field(default=None, repr=False, compare=False)
-    diverged: int = 0
-    untrained: bool = False
-    headline: Headline = ACCURACY
-
-    @property
-    def score(self) -> float | None:
-        """The headline metric on the peer's test set; None where that set does not define it."""
-        return self.headline.of(
-            MetricRow(t=self.rounds, index=self.index, **columns_of(self.scores))
-        )
-
-    def predict(self, inputs: Any) -> npt.NDArray[Any]:
-        """Return the class number [m] of each input, or in regression a value in the label's unit.
-
-        Inputs are a data frame of raw rows, or [m, *shape], scaled as the training inputs were.
-        """
-        from peer.storage.export import load_model
-
-        return load_model(self.state).predict(inputs)
-
-    def export(self, out: Path | str, form: str | None = None) -> None:
-        """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx."""
-        from peer.storage.export import export_model
-
-        export_model(self.state, user_path(out), form)
-
-
-def check_trained(results: Sequence[Result]) -> None:
-    """Raise UserError when every training of one of these peers diverged."""
-    lost = [result.index for result in results if result.untrained]
-    if lost:
-        peers = f"peer {lost[0]}" if len(lost) == 1 else f"peers {', '.join(map(str, lost))}"
-        raise UserError(f"training diverged in every round of {peers}", SCALE_HINT)
 
 
 class GossipRounds:

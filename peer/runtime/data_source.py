@@ -17,7 +17,8 @@ from peer.learning.learner import ModelCard
 from peer.learning.schema import Schema, difference
 from peer.plan import Plan
 from peer.runtime.settings import PeerSettings
-from peer.storage.state import CARD_COPY, MODEL_CARD, Checkpoint, StateDirectory
+from peer.storage.checkpoint import Checkpoint
+from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 
 if TYPE_CHECKING:
     from peer.learning.datasets.local_data import LocalData

@@ -15,8 +15,9 @@ from peer.compat.formats import STATE
 from peer.errors import StateError, UserError
 from peer.metrics import MetricRow
 from peer.network.messages import Status
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.run_directory import HEALTH, read_json
-from peer.storage.state import Checkpoint, StateDirectory
+from peer.storage.state import StateDirectory
 
 HEALTH_INTERVAL = 2.0
 """Seconds between two health files, and so the grain of what they say of the event loop."""

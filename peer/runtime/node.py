@@ -71,17 +71,19 @@ from peer.plan_check import check_clusters, check_privacy
 from peer.rng import Purpose, generator
 from peer.rounds.context import PeerContext
 from peer.rounds.coordinated import Coordinated
-from peer.rounds.gossip import GossipRounds, Result
+from peer.rounds.gossip import GossipRounds
 from peer.rounds.hooks import Hooks
 from peer.rounds.permutation import Permutation
+from peer.rounds.result import Result
 from peer.runtime.data_source import AS_BEFORE, DataSource, check_schema
 from peer.runtime.file_limit import warn_of_few_files
 from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.settings import PeerSettings
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.journal import Journal
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import PLAN
-from peer.storage.state import Checkpoint, Identity, StateDirectory
+from peer.storage.state import Identity, StateDirectory
 
 if TYPE_CHECKING:
     from peer.network.mqtt.discovery import Discovery

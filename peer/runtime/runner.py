@@ -25,7 +25,7 @@ from peer.logs import log_fields
 from peer.metrics import MetricRow
 from peer.network.address import is_loopback, parse_address
 from peer.plan import Plan
-from peer.rounds.gossip import Result
+from peer.rounds.result import Result
 from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.settings import PeerSettings
 

@@ -39,8 +39,9 @@ from peer.learning.personal import PartlyPersonal
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
+from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from peer.storage.run_directory import replica_states
-from peer.storage.state import MODEL_CARD, Checkpoint, newest_checkpoint
+from peer.storage.state import MODEL_CARD
 from peer.task_check import TASK_METRICS
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}

@@ -24,10 +24,11 @@ from peer.metrics import (
 from peer.network.counters import Counters
 from peer.network.messages import Status
 from peer.plan import Plan
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.journal import Journal
 from peer.storage.peer_state import PeerState
 from peer.storage.run_directory import RunWriter, read_metrics, read_topology
-from peer.storage.state import Checkpoint, StateDirectory
+from peer.storage.state import StateDirectory
 
 log = logging.getLogger(__name__)
 

@@ -1,9 +1,7 @@
 """A peer's state directory: identity, checkpoints and remembered peers, safe against kill -9.
 
 Every file is written to a temporary name, flushed to the disk and renamed, so that at any moment
-the directory holds whole files only. Checkpoints alternate between two files; each carries a
-checksum of all it says, and the newest whole one counts. A directory whose checkpoints are all
-damaged is an error that a person must see: nothing ever starts silently from nothing.
+the directory holds whole files only.
 
 The round is the unit of restart: momentum starts anew each round and every draw comes from (seed,
 index, round, purpose), so neither optimiser nor generators have a state to keep. What else a model
@@ -12,38 +10,39 @@ counts from round to round, such as the batches of a BatchNorm, is kept in the c
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import secrets
 import time
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Self
+from typing import TYPE_CHECKING, Annotated, Self
 
-import numpy as np
-from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError
+from pydantic import Field, TypeAdapter, ValidationError
 from pydantic_core import from_json
 from safetensors import SafetensorError, safe_open
 
 from peer.compat.cards import card_fields, read_card
-from peer.compat.checkpoints import is_version_1
 from peer.compat.formats import STATE
 from peer.compat.originals import keep_original
 from peer.errors import NewerReleaseError, StateError
 from peer.files.atomic import Part, hold_directory, remove_unfinished, write_atomically
 from peer.files.checksummed import Checksummed
 from peer.files.secrets import close_to_group
-from peer.files.tensor_file import raw, tensor_file
+from peer.files.tensor_file import tensor_file
 from peer.learning.budget import Spent
 from peer.learning.datasets.sides import Sides
-from peer.learning.learner import LocalState, Manifest, ModelCard
-from peer.learning.schema import Schema
+from peer.learning.learner import ModelCard
 from peer.network.membership import STRIDE
-from peer.network.messages import Index, PeerId, PeerRecord, Round
-from peer.storage.peer_state import PeerState
+from peer.network.messages import Index, PeerId, PeerRecord
+from peer.storage.checkpoint import (
+    CHECKPOINTS,
+    RESTORE_OR_LEAVE,
+    Checkpoint,
+    checksum,
+    newest_checkpoint,
+)
 from peer.storage.run_directory import MODELS, holds_rows
 
 if TYPE_CHECKING:
@@ -54,11 +53,6 @@ log = logging.getLogger(__name__)
 IDENTITY = "identity.json"
 PEERS = "peers.json"
 LEDGER = "privacy.json"
-_CHECKPOINTS = "checkpoint-*.safetensors"
-_MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
-"""The tensors of a checkpoint, the last one a prefix."""
-GENERATIONS = 2
-RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another --state"
 MODEL_CARD = "model.json"
 """How to build the model again without its data: a `peer.learning.learner.ModelCard`."""
 CARD_COPY = "model-copy.json"
@@ -78,50 +72,6 @@ class Identity(Checksummed):
     """Whether a checkpoint was ever written: if there is none now, it was lost."""
     keyed: bool = False
     """Whether the id is that of a key: if there is none now, it was lost."""
-
-
-class _Meta(BaseModel):
-    """What a checkpoint says beside the model."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
-
-    plan: str
-    index: Index
-    t: Round
-    matcher: dict[str, Any]
-    counters: dict[str, int]
-    data_schema: Schema | None = None
-    frozen: str = ""
-
-
-@dataclass
-class _Owner:
-    plan: str
-    index: int
-
-
-@dataclass
-class Checkpoint(PeerState, _Owner):
-    """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
-    and classes mean to the model, None of a learner that does not say.
-
-    `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`. `frozen` is the digest
-    of the model's frozen tensors, which its factory makes again.
-    """
-
-    counters: dict[str, int]
-    schema: Schema | None = None
-    is_version_1: bool = False
-    frozen: str = ""
-
-    def check_frozen(self, manifest: Manifest, path: Path) -> None:
-        """Raise StateError when the model in `path` was trained on other frozen tensors."""
-        if self.frozen != manifest.frozen_digest:
-            raise StateError(
-                f"the model in {path} was trained with other frozen weights than its factory "
-                "makes now",
-                "a checkpoint has only their digest: let the factory load those of before",
-            )
 
 
 class _Ledger(Checksummed):
@@ -189,7 +139,7 @@ class StateDirectory:
         try:
             old = Identity.load(self.path / IDENTITY)
         except FileNotFoundError:
-            if any(self.path.glob(_CHECKPOINTS)) or holds_rows(self.path):
+            if any(self.path.glob(CHECKPOINTS)) or holds_rows(self.path):
                 raise StateError(
                     f"{self.path} holds a run but no {IDENTITY}", RESTORE_OR_LEAVE
                 ) from None
@@ -213,25 +163,7 @@ class StateDirectory:
 
     def save(self, checkpoint: Checkpoint) -> None:
         """Write a checkpoint beside the one before it."""
-        meta = _Meta(
-            plan=checkpoint.plan,
-            index=checkpoint.index,
-            t=checkpoint.t,
-            matcher=checkpoint.matcher,
-            counters=checkpoint.counters,
-            data_schema=checkpoint.schema,
-            frozen=checkpoint.frozen,
-        ).model_dump_json()
-        tensors: LocalState = {_MODEL: np.ascontiguousarray(checkpoint.model, dtype=np.float32)}
-        if not np.array_equal(checkpoint.own, checkpoint.model):
-            tensors[_OWN] = np.ascontiguousarray(checkpoint.own, dtype=np.float32)
-        for name, vector in ((_PREVIOUS, checkpoint.previous), (_PERSONAL, checkpoint.personal)):
-            if vector is not None:
-                tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
-        tensors |= {f"{_LOCAL}{name}": value for name, value in checkpoint.local.items()}
-        metadata = STATE.metadata | {"meta": meta, "sha256": _checksum(meta, tensors)}
-        content = tensor_file(tensors, metadata)
-        self._write(f"checkpoint-{checkpoint.t % GENERATIONS}.safetensors", content)
+        self._write(checkpoint.file_name, checkpoint.encoded())
         if self._identity is not None and not self._identity.learned:
             self.keep_identity(self._identity.model_copy(update={"learned": True}))
 
@@ -292,9 +224,7 @@ class StateDirectory:
     def keep_sides(self, sides: Sides) -> None:
         """Write which rows are for training and which for testing."""
         tensors = sides._asdict()
-        self._write(
-            SIDES, tensor_file(tensors, STATE.metadata | {"sha256": _checksum("", tensors)})
-        )
+        self._write(SIDES, tensor_file(tensors, STATE.metadata | {"sha256": checksum("", tensors)}))
 
     def sides(self) -> Sides | None:
         """Return the last of `keep_sides`; None without it, or when it is damaged."""
@@ -308,7 +238,7 @@ class StateDirectory:
             metadata = file.metadata() or {}
             STATE.check(metadata, path)
             tensors = {name: file.get_tensor(name) for name in Sides._fields}
-            if metadata.get("sha256") == _checksum("", tensors):
+            if metadata.get("sha256") == checksum("", tensors):
                 return Sides(**tensors)
         log.warning("%s is damaged; if the data have changed, rows may change sides", path)
         return None
@@ -337,75 +267,3 @@ class StateDirectory:
 
 
 _RECORDS = TypeAdapter(list[PeerRecord])
-
-
-def newest_checkpoint(path: Path) -> Checkpoint | None:
-    """Return the newest whole checkpoint in a state directory; None where there has never been one.
-
-    Raises StateError when there are some and none is whole, or one is of a newer release.
-    """
-    files = sorted(path.glob(_CHECKPOINTS), key=_claimed_round, reverse=True)
-    for file in files:  # one after the other: models may be large
-        if (checkpoint := _read(file)) is not None:
-            return checkpoint
-    if files:
-        raise StateError(f"every checkpoint in {path} is damaged", RESTORE_OR_LEAVE)
-    return None
-
-
-def _claimed_round(path: Path) -> int:
-    """Return of which round the checkpoint in `path` says it is, -1 where it is damaged."""
-    try:
-        with safe_open(path, framework="numpy") as file:
-            metadata = file.metadata() or {}
-        STATE.check(metadata, path)
-        return _Meta.model_validate_json(metadata["meta"]).t
-    except (OSError, SafetensorError, KeyError, ValueError):
-        return -1
-
-
-def _checksum(meta: str, tensors: LocalState) -> str:
-    sha = hashlib.sha256(meta.encode())
-    for name, value in sorted(tensors.items()):
-        sha.update(json.dumps([name, value.dtype.str, value.shape]).encode())
-        sha.update(raw(value))
-    return sha.hexdigest()
-
-
-def _read(path: Path) -> Checkpoint | None:
-    """Return the checkpoint in `path`, or None when it is not whole."""
-    try:
-        with safe_open(path, framework="numpy") as file:
-            metadata = file.metadata() or {}
-            tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
-        model = tensors[_MODEL]
-        own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
-        meta = _Meta.model_validate_json(metadata["meta"])
-        whole = _checksum(metadata["meta"], tensors) == metadata["sha256"]
-        version_1 = not whole and is_version_1(metadata["meta"], tensors, metadata["sha256"])
-        vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
-        whole = (whole or version_1) and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
-    except (OSError, SafetensorError, KeyError, TypeError, ValueError):
-        whole = False
-    if not whole:
-        log.warning("%s is damaged", path)
-        return None
-    return Checkpoint(
-        plan=meta.plan,
-        index=meta.index,
-        t=meta.t,
-        model=model,
-        own=own,
-        matcher=meta.matcher,
-        counters=meta.counters,
-        schema=meta.data_schema,
-        local={
-            name.removeprefix(_LOCAL): value
-            for name, value in tensors.items()
-            if name.startswith(_LOCAL)
-        },
-        previous=previous,
-        personal=tensors.get(_PERSONAL),
-        is_version_1=version_1,
-        frozen=meta.frozen,
-    )

@@ -8,50 +8,28 @@ name (`shares`), and its workers end with the pipe to their parent.
 from __future__ import annotations
 
 import itertools
-import os
-import subprocess
-import weakref
 from collections.abc import Callable, Mapping, Sequence
-from multiprocessing import Pipe
-from multiprocessing.connection import Connection
-from typing import Any, NamedTuple, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 import numpy as np
 import numpy.typing as npt
 
-from peer.catalog import model_of
-from peer.errors import FederationError, UserError
+from peer.errors import UserError
 from peer.learning.budget import spent_by
-from peer.learning.build import check_inputs, load_data
-from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import UNTESTED, Manifest, Scores, Vector, digest
-from peer.learning.partition import deal
-from peer.learning.personal import with_personal
-from peer.learning.training import sklearn_learner
-from peer.learning.training.models import build_model
-from peer.learning.training.tasks import Task, output_count, task_for
-from peer.learning.training.torch_learner import TorchLearner
+from peer.learning.build import load_data
+from peer.learning.learner import UNTESTED, Scores, Vector
+from peer.learning.training.tasks import task_for
 from peer.learning.trial import check_samples
 from peer.metrics import METRICS
 from peer.plan import Plan
 from peer.rounds.final_step import Step
 from peer.rounds.rules import OWN_WEIGHT
-from simulations.engine import children
+from simulations.engine.crew import Crew, Here, Processes
+from simulations.engine.description import describe
 from simulations.engine.estimate import check_memory
-from simulations.engine.layers import Stack
-from simulations.engine.machine import cores, memory_of_process
+from simulations.engine.machine import cores
 from simulations.engine.shares import Arena, Array, Holding, Shares, lay_out, memory_of
-from simulations.engine.worker import Job, Lent, Mixture, Pairs, Worker, stackable
-
-_ENVIRONMENT = {
-    # Threads of several processes that share the cores slow each other down tenfold.
-    "OMP_NUM_THREADS": "1",
-    "MKL_NUM_THREADS": "1",
-    "OPENBLAS_NUM_THREADS": "1",
-    # Buffers of training go back to the heap, not to the system, and need no new pages next time.
-    "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
-    "MALLOC_TRIM_THRESHOLD_": str(1 << 31),
-}
+from simulations.engine.worker import Job, Lent, Mixture, Pairs
 
 Item = TypeVar("Item")
 
@@ -107,7 +85,7 @@ class Engine:
         counts = [len(own) for own in shares.train.rows]
         for samples in counts:
             check_samples(plan, samples)
-        described = _describe(plan, dataset, model, device, counts, mixed=mixed, task=learned)
+        described = describe(plan, dataset, model, device, counts, mixed=mixed, task=learned)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
         # Gradients by sample are the device's own affair.
         self.stacked = stack is not None and not exact and not plan.privacy.enabled
@@ -160,8 +138,8 @@ class Engine:
                 "put it into a module of its own",
             )
         self._owner = np.repeat(np.arange(count), [stop - start for start, stop in peers])
-        self._crew: _Crew = (
-            _Here(jobs[0], self._arena) if not workers else _Processes(jobs, self._arena.descriptor)
+        self._crew: Crew = (
+            Here(jobs[0], self._arena) if not workers else Processes(jobs, self._arena.descriptor)
         )
         self._scores = dict.fromkeys(range(n), UNTESTED)
         self._on_device = device != "cpu"
@@ -434,185 +412,8 @@ def mixture_of(
     return Mixture(rows, members, np.array(values), places)
 
 
-class _Crew:
-    """Whoever does the work: `ask` gives every worker arguments of its own."""
-
-    count: int
-
-    def ask(self, name: str, arguments: Sequence[tuple[Any, ...]]) -> list[Any]:
-        """Return every worker's answer. Raises UserError, or FederationError when one failed."""
-        raise NotImplementedError
-
-    def one(self, worker: int, name: str, *arguments: Any) -> Any:
-        """Return one worker's answer."""
-        raise NotImplementedError
-
-    def everyone(self, name: str, *arguments: Any) -> list[Any]:
-        """Ask all workers the same."""
-        return self.ask(name, [arguments] * self.count)
-
-    def memory(self) -> float:
-        """Return MiB of this process and the workers."""
-        return _mebibytes(os.getpid())
-
-    def close(self) -> None:
-        """End the workers."""
-
-
-class _Here(_Crew):
-    """One worker in this process."""
-
-    count = 1
-
-    def __init__(self, job: Job, arena: Arena) -> None:
-        self._worker = Worker(job, arena)
-
-    def ask(self, name: str, arguments: Sequence[tuple[Any, ...]]) -> list[Any]:
-        return [self.one(0, name, *arguments[0])]
-
-    def one(self, worker: int, name: str, *arguments: Any) -> Any:  # noqa: ARG002
-        return getattr(self._worker, name)(*arguments)
-
-
-class _Processes(_Crew):
-    """One process for every job."""
-
-    def __init__(self, jobs: Sequence[Job], memory: int) -> None:
-        self.count = len(jobs)
-        self._connections: list[Connection] = []
-        self._processes: list[subprocess.Popen[bytes]] = []
-        environment = children.environment() | _ENVIRONMENT
-        # Whatever happens, also to this object's constructor, the workers end with it.
-        self._end = weakref.finalize(self, _end, self._connections, self._processes)
-        for job in jobs:
-            ours, theirs = Pipe()
-            command = children.python("simulations.engine.worker")
-            self._processes.append(
-                subprocess.Popen(
-                    [*command, str(theirs.fileno()), str(memory)],
-                    env=environment,
-                    pass_fds=(theirs.fileno(), memory),
-                    stdin=subprocess.DEVNULL,
-                )
-            )
-            theirs.close()
-            self._connections.append(ours)
-            ours.send(job)
-        for worker in range(self.count):
-            self._receive(worker)
-
-    def ask(self, name: str, arguments: Sequence[tuple[Any, ...]]) -> list[Any]:
-        for worker, own in enumerate(arguments):
-            self._send(worker, name, own)
-        return [self._receive(worker) for worker in range(self.count)]
-
-    def one(self, worker: int, name: str, *arguments: Any) -> Any:
-        self._send(worker, name, arguments)
-        return self._receive(worker)
-
-    def memory(self) -> float:
-        return sum(map(_mebibytes, [os.getpid(), *(p.pid for p in self._processes)]))
-
-    def close(self) -> None:
-        self._end()
-
-    def _send(self, worker: int, name: str, arguments: tuple[Any, ...]) -> None:
-        try:
-            self._connections[worker].send((name, arguments))
-        except OSError:
-            self._lost(worker)
-
-    def _receive(self, worker: int) -> Any:
-        try:
-            kind, answer = self._connections[worker].recv()
-        except (EOFError, OSError):
-            self._lost(worker)
-        except BaseException:
-            self.close()  # Ctrl-C: the answers that are under way belong to nobody
-            raise
-        if kind == "result":
-            return answer
-        self.close()
-        if kind == "mistake":
-            raise UserError(*answer)
-        raise FederationError(f"a worker of the engine failed\n{answer}")
-
-    def _lost(self, worker: int) -> Any:
-        try:
-            code: int | None = self._processes[worker].wait(timeout=5)
-        except subprocess.TimeoutExpired:
-            code = None
-        self.close()
-        raise FederationError(f"a worker of the engine ended by itself (exit code {code})")
-
-
-def _end(connections: list[Connection], processes: list[subprocess.Popen[bytes]]) -> None:
-    for connection in connections:
-        connection.close()
-    for process in processes:
-        process.kill()  # it holds nothing that would need to be put in order
-        process.wait()
-
-
-class _Described(NamedTuple):
-    """A model as peer 0 has it: its manifest, w_0 [e], digest, and stack, if it has one."""
-
-    manifest: Manifest
-    initial: Vector
-    digest: str
-    stack: Stack | None
-
-
-def _describe(
-    plan: Plan,
-    dataset: Dataset,
-    model: str | None,
-    device: str,
-    counts: Sequence[int],
-    *,
-    mixed: bool,
-    task: Task,
-) -> _Described:
-    """Return what the model is, by way of peer 0's learner, on which one step is tried.
-
-    `counts` are all peers' numbers of training samples. Raises UserError when it cannot be trained.
-    """
-    check_inputs(plan.model, dataset)
-    data = deal(dataset, plan, 0, own=False)
-    if model_of(plan.model).library == "sklearn":
-        if device != "cpu":
-            raise UserError(f"the model {plan.model} runs on the cpu only, not on {device}")
-        if mixed:
-            raise UserError(f"the model {plan.model} has no bfloat16", "leave out --precision")
-        estimator = sklearn_learner.EstimatorLearner(plan.model, data, plan, 0)
-        estimator.try_step(counts)
-        learner = with_personal(estimator, plan)
-        return _Described(learner.manifest, learner.initial(), digest(learner), None)
-    outputs = output_count(task, dataset.classes)
-    module = build_model(plan.model, dataset.shape, outputs, plan.seed, factory=model)
-    torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task)
-    torch_learner.try_step(counts)
-    learner = with_personal(torch_learner, plan)
-    manifest = learner.manifest
-    # Stacks have cross-entropy and SGD fused into their backward pass.
-    plain = plan.task.kind == "classification" and plan.task.class_weights is None
-    stack = None
-    if plain and plan.training.optimiser == "sgd":
-        stack = stackable(module, manifest, dataset.shape, mixed=mixed)
-    elif mixed:
-        raise UserError(
-            "bfloat16 is for classification by SGD, without class weights", "leave out --precision"
-        )
-    return _Described(manifest, learner.initial(), digest(learner), stack)
-
-
 def _ranges(loads: npt.NDArray[Any], count: int) -> list[tuple[int, int]]:
     """Return `count` contiguous ranges of about equal load."""
     total = np.concatenate([[0], np.cumsum(loads)])
     cuts = [int(np.abs(total - total[-1] * part / count).argmin()) for part in range(count + 1)]
     return list(itertools.pairwise(cuts))
-
-
-def _mebibytes(pid: int) -> float:
-    """Return the proportional set size: shared pages count in parts."""
-    return memory_of_process(pid)[0] / 2**20

@@ -1,24 +1,12 @@
-"""One worker of an engine: a share of the peers, and of the columns of their models.
-
-`Worker` does the work wherever it is, in this process or in one of its own; `main` is such a
-process. It reads commands from a pipe that its parent holds, and ends when the pipe does.
-"""
+"""One worker of an engine: a share of the peers, and of the columns of their models."""
 
 from __future__ import annotations
 
 import itertools
-import logging
-import math
-import os
-import signal
-import sys
-import time
-import traceback
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import cache, cached_property, partial
-from multiprocessing.connection import Connection
+from functools import cached_property, partial
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -29,7 +17,6 @@ from torch import Tensor, nn
 from peer.aggregation.mean import average
 from peer.catalog import model_of
 from peer.data_plan import Scale
-from peer.errors import UserError
 from peer.learning.datasets.dataset import is_text
 from peer.learning.learner import (
     Learner,
@@ -41,7 +28,6 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.local_import import import_module
 from peer.learning.partition import blank_inputs
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
@@ -56,7 +42,8 @@ from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.final_step import Step
 from simulations.engine import trainer
-from simulations.engine.layers import NotStackableError, Stack, compose
+from simulations.engine.gauges import Gauges
+from simulations.engine.layers import Stack, compose
 from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
 from simulations.engine.trainer import balanced
 
@@ -77,9 +64,6 @@ _IN_CACHE = 16_000_000
 
 Measured: with more, the products wait for memory; with much less, Python's share grows.
 """
-
-_SQUARE = {"cpu": 1024, "cuda": 8192}
-"""Rows of the matrices of `peak`: on a GPU smaller ones would measure the way there and back."""
 
 LARGEST = {"float16": 65504.0, "bfloat16": float(torch.finfo(torch.bfloat16).max)}
 
@@ -150,7 +134,7 @@ _Mix = Callable[[Mixture, Tensor, Tensor], Tensor]
 """Mixes own models [n, columns] with all as they arrive [sources, columns]."""
 
 
-class Worker:
+class Worker(Gauges):
     """Trains, compares, mixes and evaluates its share; every command reads and writes the arena.
 
     On the CPU the matrices are the arena's own memory; on another device they live there, and the
@@ -158,13 +142,11 @@ class Worker:
     """
 
     def __init__(self, job: Job, arena: Arena) -> None:
+        super().__init__(find_device(job.device), mixed=job.mixed)
         self._job = job
         self._plan = job.plan
         self._task = task_for(job.plan, job.task)
         self._arena = arena
-        self._device = find_device(job.device)
-        if self._device.type == "cuda":
-            torch.cuda.reset_peak_memory_stats(self._device)
         self._models, self._trained, self._initial = (
             self._matrix(name) for name in ("models", "trained", "initial")
         )
@@ -598,32 +580,6 @@ class Worker:
 
     # The rest
 
-    def peak(self) -> float:
-        """Return the most operations a second of a few square matrix products of this precision."""
-        size, best = _SQUARE[self._device.type], math.inf
-        dtype = torch.bfloat16 if self._job.mixed else torch.float32
-        a = torch.ones(size, size, dtype=dtype, device=self._device)
-        for _ in range(8):
-            start = time.perf_counter()
-            (a @ a)[0, 0].item()
-            best = min(best, time.perf_counter() - start)
-        return 2 * size**3 / best
-
-    def cpu_seconds(self) -> float:
-        """Return how long this process has been computing, waits for a core left out."""
-        return time.process_time()
-
-    def synchronize(self) -> None:
-        """Wait until the device has done what it was asked for."""
-        if self._device.type == "cuda":
-            torch.cuda.synchronize(self._device)
-
-    def gpu_memory(self) -> float:
-        """Return the most MiB of tensors that a GPU has held for this worker; 0 on the CPU."""
-        if self._device.type != "cuda":
-            return 0.0
-        return torch.cuda.max_memory_allocated(self._device) / 2**20
-
     def set_models(self, models: Array) -> None:
         """Start from other models [n, e] than w_0."""
         self._models.copy_(torch.from_numpy(models))
@@ -676,58 +632,3 @@ def _activations(module: nn.Module, inputs: Tensor) -> int:
     for hook in hooks:
         hook.remove()
     return sum(counted)
-
-
-def stackable(
-    module: nn.Module, manifest: Manifest, shape: tuple[int, ...], *, mixed: bool
-) -> Stack | None:
-    """Return the module's stack; None, and one line of the log, when it takes the other path.
-
-    Raises UserError when that path is not for it: it has no mixed precision.
-    """
-    try:
-        return compose(module, manifest, shape, mixed=mixed)
-    except NotStackableError as reason:
-        if mixed:
-            raise UserError(
-                f"the model cannot be trained in bfloat16: {reason}", "leave out --precision"
-            ) from None
-        _tell(f"the model is trained one peer at a time, which is slower: {reason}")
-        return None
-
-
-@cache
-def _tell(message: str) -> None:
-    """Log a warning once, for however many engines of a study it is true."""
-    logging.getLogger(__name__).warning(message)
-
-
-def main() -> None:
-    """Serve the parent whose pipe and memory were inherited as the descriptors of argv."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the parent's: it ends the pipe
-    torch.set_num_threads(1)
-    connection, memory = Connection(int(sys.argv[1])), int(sys.argv[2])
-    try:
-        job: Job = connection.recv()
-        for module in job.modules:
-            import_module(module, "a metric")
-        worker = Worker(job, Arena(job.layout, memory))
-        connection.send(("result", None))  # ready
-        while True:
-            name, arguments = connection.recv()
-            connection.send(_answer(worker, name, arguments))
-    except (EOFError, BrokenPipeError, ConnectionResetError):
-        os._exit(0)  # the parent is gone, and with it whatever there was to clean up
-
-
-def _answer(worker: Worker, name: str, arguments: tuple[Any, ...]) -> tuple[str, Any]:
-    try:
-        return "result", getattr(worker, name)(*arguments)
-    except UserError as error:
-        return "mistake", (error.message, error.hint)
-    except Exception:  # whatever it is, the parent is told, and ends
-        return "failure", traceback.format_exc()
-
-
-if __name__ == "__main__":
-    main()

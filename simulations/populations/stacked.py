@@ -7,23 +7,15 @@ the computation differs.
 from __future__ import annotations
 
 import time
-from bisect import bisect_left
-from collections.abc import Mapping, Sequence
-from functools import lru_cache, partial
+from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.learning.learner import LocalState, Scores, Vector, columns_of, tensors_of
-from peer.matching.base import Choice, Evidence, PulledModels
-from peer.matching.similarity import (
-    GradientEvidence,
-    direction_similarities,
-    faded,
-    loss_similarity,
-)
-from peer.network.vectors import is_sound
+from peer.matching.base import Choice, PulledModels
 from peer.plan import Plan
 from peer.rounds import program, rules
 from simulations.engine.learner import learners_of
@@ -33,12 +25,10 @@ from simulations.engine.shares import Holding
 from simulations.populations.lockstep import Lockstep, Row
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.snapshots import offered
+from simulations.populations.stacked_similarity import StackedSimilarity, by_peer
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
-
-Similarities = dict[int, dict[int, float]]
-"""s_ij by i and j, of those whose evidence arrives."""
 
 
 class StackedPopulation(Lockstep):
@@ -87,7 +77,7 @@ class StackedPopulation(Lockstep):
         self.manifest = self.engine.manifest
         self.seconds = dict.fromkeys(("train", "match", "aggregate", "evaluate"), 0.0)
         self._lapped = 0.0
-        self._sketched = rules.sketches(plan, self.evidence)
+        self._similarity = StackedSimilarity(plan, self.engine, self.evidence)
         # The engine mixes by means alone; other rules, and attackers, are the reference's affair.
         self._reference: ReferencePopulation | None = None
         if isinstance(self.engine, Engine) and (
@@ -151,7 +141,7 @@ class StackedPopulation(Lockstep):
                 self._quantised = self.engine.quantise(t)
             case program.Compare():
                 asked = [(i, j) for i in everyone for j in requests[i].candidates]
-                found = self._similarities(asked)
+                found = self._similarity.of(self.t, asked)
                 return [found.get(i, {}) for i in everyone]
             case program.Pull():
                 return [self._pull(i, requests[i].neighbours) for i in everyone]
@@ -191,106 +181,16 @@ class StackedPopulation(Lockstep):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _similarities(self, asked: list[tuple[int, int]]) -> Similarities:
-        """Return s_ij of the pairs asked for whose evidence arrives."""
-        match self.evidence:
-            case Evidence.LOSS:
-                heard = [(i, j) for i, j in asked if self._arrives(j)]
-                losses = self.engine.losses(self.t, heard)
-                return _by_peer(heard, map(loss_similarity, losses))
-            case Evidence.GRADIENT | Evidence.DIRECTION if self._sketched:
-                return self._compare_sketches(asked)
-            case Evidence.GRADIENT if isinstance(self.engine, ShardedEngine):
-                values = self.engine.similarities(asked)
-                told = [(pair, s) for pair, s in zip(asked, values, strict=True) if s is not None]
-                return _by_peer([pair for pair, _ in told], [s for _, s in told])
-            case Evidence.GRADIENT:
-                return self._compare_vectors(asked)
-        return {}
-
-    def _compare_sketches_exactly(self, asked: list[tuple[int, int]]) -> Similarities:
-        """Cosines of CountSketches, bit by bit those of live peers."""
-        self.engine.sketch()
-        sketches, limit = self.engine.sketches, self.plan.network.norm_limit
-        arrives = [all(is_sound(part, limit) for part in own) for own in sketches]
-        heard: dict[int, list[int]] = {}
-        for i, j in asked:
-            if arrives[j]:
-                heard.setdefault(i, []).append(j)
-        told = [GradientEvidence(*own) for own in sketches]
-        return {
-            i: rules.similarities(self.plan, self.evidence, told[i], ((j, told[j]) for j in own))
-            for i, own in heard.items()
-        }
-
-    def _compare_sketches(self, asked: list[tuple[int, int]]) -> Similarities:
-        """Cosines of CountSketches; a sketch that would be refused is nobody's evidence."""
-        if not asked:
-            return {}
-        if self.engine.exact:
-            return self._compare_sketches_exactly(asked)
-        units, norms, heard = self._units_heard(asked)
-        if self.evidence is Evidence.DIRECTION:
-            return _compare_directions(self.engine.sketches[:, 1], heard)
-        (alpha, fade), found = rules.alpha_and_fade(self.plan), Similarities()
-        for i, own in heard.items():
-            g, h = (units[own, place] @ units[i, place] for place in range(2))
-            weight = faded(alpha, fade, *norms[i].tolist())
-            values = weight * g.clip(-1, 1) + (1 - weight) * h.clip(-1, 1)
-            found[i] = dict(zip(own, values.tolist(), strict=True))
-        return found
-
-    def _units_heard(
-        self, asked: list[tuple[int, int]]
-    ) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.float64], dict[int, list[int]]]:
-        """Return the sketches of g and h as unit vectors [n, 2, buckets], their norms [n, 2], and
-        whom each peer hears of those that it asks."""
-        self.engine.sketch()
-        # In place: at n = 1,000 every copy is 64 MB.
-        units = self.engine.sketches.astype(np.float64)
-        with np.errstate(all="ignore"):
-            norms = np.sqrt(np.einsum("ipb,ipb->ip", units, units))
-            units /= np.where(norms > 0, norms, np.inf)[..., None]
-        sound = np.isfinite(norms)
-        units[~sound] = 0.0  # what is not finite has no direction
-        arrives = (sound & (norms <= self.plan.network.norm_limit)).all(axis=1)
-        heard: dict[int, list[int]] = {}
-        for i, j in asked:
-            if arrives[j]:
-                heard.setdefault(i, []).append(j)
-        return units, norms, heard
-
-    def _compare_vectors(self, asked: list[tuple[int, int]]) -> Similarities:
-        """Cosines of g and h themselves."""
-        assert isinstance(self.engine, Engine)
-        if not asked:
-            return {}
-        dots, own, other = self.engine.cosines(asked).transpose(1, 0, 2)
-        limit = self.plan.network.norm_limit
-        with np.errstate(all="ignore"):
-            cosines = dots / np.sqrt(own * other)
-            arrives = np.isfinite(other[0]) & (other[0] <= limit**2)
-        g, h = np.where(np.isfinite(cosines), cosines, 0.0).clip(-1, 1)
-        alpha, fade = rules.alpha_and_fade(self.plan)
-        norms = np.sqrt(own).T.tolist()
-        weight = np.array([faded(alpha, fade, *pair) for pair in norms])
-        values = (weight * g + (1 - weight) * h).tolist()
-        heard = [arrives[place] and self._arrives(j) for place, (_, j) in enumerate(asked)]
-        return _by_peer(
-            [pair for pair, there in zip(asked, heard, strict=True) if there],
-            [value for value, there in zip(values, heard, strict=True) if there],
-        )
-
     def _pull(self, i: int, neighbours: list[int]) -> PulledModels:
         losses = partial(self.engine.losses_of, i, t=self.t)
         held = partial(losses, held=self._holds_out(i))
-        arrived = [j for j in neighbours if self._arrives(j)]
+        arrived = [j for j in neighbours if self._similarity.arrives(j)]
         return PulledModels(arrived, [], partial(self._model_at, i), losses, held)
 
     def _judge(self, arrived: Sequence[list[int]]) -> list[list[float]]:
         judges = [i for i, own in enumerate(arrived) if own and self._holds_out(i)]
         pairs = [(i, j) for i in judges for j in (i, *arrived[i])]
-        found = _by_peer(pairs, self.engine.losses(self.t, pairs, held=True))
+        found = by_peer(pairs, self.engine.losses(self.t, pairs, held=True))
         self._lap("aggregate")
         return [[*found.get(i, {}).values()] for i in range(self.plan.n)]
 
@@ -322,28 +222,10 @@ class StackedPopulation(Lockstep):
             used, self._weights(), clips, shares, momentum=momentum, restarted=restarted
         )
 
-    def _arrives(self, j: int) -> bool:
-        """Tell whether others would take the model of peer j: finite, and within the norm limit."""
-        return bool(self.engine.norms[j] <= self.plan.network.norm_limit)
-
     def _weights(self) -> Sequence[float]:
         if self.plan.matching.weighting == "samples":
             return self.engine.samples
         return [1.0] * self.plan.n
-
-
-def _compare_directions(
-    sketches: npt.NDArray[np.float32], heard: Mapping[int, list[int]]
-) -> Similarities:
-    """Return the corrected cosines of the `sketches` of h [n, buckets] with those that each peer
-    hears; computed once for all that hear each other."""
-    table = lru_cache(maxsize=1)(lambda peers: direction_similarities(sketches[[*peers]]))
-    found = Similarities()
-    for i, own in heard.items():
-        place = bisect_left(own, i)
-        values = np.delete(table((*own[:place], i, *own[place:]))[place], place)
-        found[i] = dict(zip(own, values.tolist(), strict=True))
-    return found
 
 
 def poisoned_holdings(plan: Plan, threat: Threat | None) -> list[Holding] | None:
@@ -352,10 +234,3 @@ def poisoned_holdings(plan: Plan, threat: Threat | None) -> list[Holding] | None
     if not poisons:
         return None
     return [Holding(i, plan.cluster_of(i), poison=poisons.get(i)) for i in range(plan.n)]
-
-
-def _by_peer(pairs: Sequence[tuple[int, int]], values: Any) -> Similarities:
-    found: Similarities = {}
-    for (i, j), value in zip(pairs, values, strict=True):
-        found.setdefault(i, {})[j] = value
-    return found

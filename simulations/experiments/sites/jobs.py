@@ -20,9 +20,9 @@ from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import task_for
 from peer.methods import ALONE
 from peer.plan import Plan
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.export import LearnedModel
 from peer.storage.run_directory import MODELS
-from peer.storage.state import Checkpoint
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.workers import Workers
 from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population

@@ -1,0 +1,68 @@
+"""What a peer's run returns, with any method."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy.typing as npt
+
+from peer.errors import UserError
+from peer.files.user_files import user_path
+from peer.headline import ACCURACY, Headline
+from peer.learning.learner import Scores, Vector, columns_of
+from peer.learning.trial import SCALE_HINT
+from peer.metrics import MetricRow
+
+
+@dataclass(frozen=True)
+class Result:
+    """A peer's result: index, finished rounds, model [e] (w^T, or its personal model), scores on
+    its test set, bag, directory.
+
+    `keeps` keeps a temporary directory alive. `diverged` counts rounds with diverged training;
+    `untrained`: all diverged. `headline` is the metric that the plan names.
+    """
+
+    index: int
+    rounds: int
+    model: Vector
+    scores: Scores
+    bag: frozenset[int]
+    state: Path
+    keeps: object = field(default=None, repr=False, compare=False)
+    diverged: int = 0
+    untrained: bool = False
+    headline: Headline = ACCURACY
+
+    @property
+    def score(self) -> float | None:
+        """The headline metric on the peer's test set; None where that set does not define it."""
+        return self.headline.of(
+            MetricRow(t=self.rounds, index=self.index, **columns_of(self.scores))
+        )
+
+    def predict(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the class number [m] of each input, or in regression a value in the label's unit.
+
+        Inputs are a data frame of raw rows, or [m, *shape], scaled as the training inputs were.
+        """
+        from peer.storage.export import load_model
+
+        return load_model(self.state).predict(inputs)
+
+    def export(self, out: Path | str, form: str | None = None) -> None:
+        """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx."""
+        from peer.storage.export import export_model
+
+        export_model(self.state, user_path(out), form)
+
+
+def check_trained(results: Sequence[Result]) -> None:
+    """Raise UserError when every training of one of these peers diverged."""
+    lost = [result.index for result in results if result.untrained]
+    if lost:
+        peers = f"peer {lost[0]}" if len(lost) == 1 else f"peers {', '.join(map(str, lost))}"
+        raise UserError(f"training diverged in every round of {peers}", SCALE_HINT)

@@ -1,0 +1,180 @@
+"""Checkpoints: a peer's state as a file.
+
+They alternate between two files; each carries a checksum of all it says, and the newest whole one
+counts. If all are damaged, a person must see that: nothing ever starts silently from nothing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from pydantic import BaseModel, ConfigDict
+from safetensors import SafetensorError, safe_open
+
+from peer.compat.checkpoints import is_version_1
+from peer.compat.formats import STATE
+from peer.errors import StateError
+from peer.files.atomic import Part
+from peer.files.tensor_file import raw, tensor_file
+from peer.learning.learner import LocalState, Manifest
+from peer.learning.schema import Schema
+from peer.network.messages import Index, Round
+from peer.storage.peer_state import PeerState
+
+log = logging.getLogger(__name__)
+
+CHECKPOINTS = "checkpoint-*.safetensors"
+_MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
+"""The tensors of a checkpoint, the last one a prefix."""
+GENERATIONS = 2
+RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another --state"
+
+
+class _Meta(BaseModel):
+    """What a checkpoint says beside the model."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    plan: str
+    index: Index
+    t: Round
+    matcher: dict[str, Any]
+    counters: dict[str, int]
+    data_schema: Schema | None = None
+    frozen: str = ""
+
+
+@dataclass
+class _Owner:
+    plan: str
+    index: int
+
+
+@dataclass
+class Checkpoint(PeerState, _Owner):
+    """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
+    and classes mean to the model, None of a learner that does not say.
+
+    `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`. `frozen` is the digest
+    of the model's frozen tensors, which its factory makes again.
+    """
+
+    counters: dict[str, int]
+    schema: Schema | None = None
+    is_version_1: bool = False
+    frozen: str = ""
+
+    def check_frozen(self, manifest: Manifest, path: Path) -> None:
+        """Raise StateError when the model in `path` was trained on other frozen tensors."""
+        if self.frozen != manifest.frozen_digest:
+            raise StateError(
+                f"the model in {path} was trained with other frozen weights than its factory "
+                "makes now",
+                "a checkpoint has only their digest: let the factory load those of before",
+            )
+
+    @property
+    def file_name(self) -> str:
+        """That of its file, which is not the one of the round before."""
+        return f"checkpoint-{self.t % GENERATIONS}.safetensors"
+
+    def encoded(self) -> Iterable[Part]:
+        """Return the content of its file."""
+        meta = _Meta(
+            plan=self.plan,
+            index=self.index,
+            t=self.t,
+            matcher=self.matcher,
+            counters=self.counters,
+            data_schema=self.schema,
+            frozen=self.frozen,
+        ).model_dump_json()
+        tensors: LocalState = {_MODEL: np.ascontiguousarray(self.model, dtype=np.float32)}
+        if not np.array_equal(self.own, self.model):
+            tensors[_OWN] = np.ascontiguousarray(self.own, dtype=np.float32)
+        for name, vector in ((_PREVIOUS, self.previous), (_PERSONAL, self.personal)):
+            if vector is not None:
+                tensors[name] = np.ascontiguousarray(vector, dtype=np.float32)
+        tensors |= {f"{_LOCAL}{name}": value for name, value in self.local.items()}
+        metadata = STATE.metadata | {"meta": meta, "sha256": checksum(meta, tensors)}
+        return tensor_file(tensors, metadata)
+
+
+def newest_checkpoint(path: Path) -> Checkpoint | None:
+    """Return the newest whole checkpoint in a state directory; None where there has never been one.
+
+    Raises StateError when there are some and none is whole, or one is of a newer release.
+    """
+    files = sorted(path.glob(CHECKPOINTS), key=_claimed_round, reverse=True)
+    for file in files:  # one after the other: models may be large
+        if (checkpoint := _read(file)) is not None:
+            return checkpoint
+    if files:
+        raise StateError(f"every checkpoint in {path} is damaged", RESTORE_OR_LEAVE)
+    return None
+
+
+def _claimed_round(path: Path) -> int:
+    """Return of which round the checkpoint in `path` says it is, -1 where it is damaged."""
+    try:
+        with safe_open(path, framework="numpy") as file:
+            metadata = file.metadata() or {}
+        STATE.check(metadata, path)
+        return _Meta.model_validate_json(metadata["meta"]).t
+    except (OSError, SafetensorError, KeyError, ValueError):
+        return -1
+
+
+def checksum(meta: str, tensors: LocalState) -> str:
+    """Return the SHA-256 of a file's text and tensors."""
+    sha = hashlib.sha256(meta.encode())
+    for name, value in sorted(tensors.items()):
+        sha.update(json.dumps([name, value.dtype.str, value.shape]).encode())
+        sha.update(raw(value))
+    return sha.hexdigest()
+
+
+def _read(path: Path) -> Checkpoint | None:
+    """Return the checkpoint in `path`, or None when it is not whole."""
+    try:
+        with safe_open(path, framework="numpy") as file:
+            metadata = file.metadata() or {}
+            tensors = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        model = tensors[_MODEL]
+        own, previous = tensors.get(_OWN, model), tensors.get(_PREVIOUS)
+        meta = _Meta.model_validate_json(metadata["meta"])
+        whole = checksum(metadata["meta"], tensors) == metadata["sha256"]
+        version_1 = not whole and is_version_1(metadata["meta"], tensors, metadata["sha256"])
+        vectors = [v for v in (model, own, previous, tensors.get(_PERSONAL)) if v is not None]
+        whole = (whole or version_1) and all(v.dtype == np.float32 and v.ndim == 1 for v in vectors)
+    except (OSError, SafetensorError, KeyError, TypeError, ValueError):
+        whole = False
+    if not whole:
+        log.warning("%s is damaged", path)
+        return None
+    return Checkpoint(
+        plan=meta.plan,
+        index=meta.index,
+        t=meta.t,
+        model=model,
+        own=own,
+        matcher=meta.matcher,
+        counters=meta.counters,
+        schema=meta.data_schema,
+        local={
+            name.removeprefix(_LOCAL): value
+            for name, value in tensors.items()
+            if name.startswith(_LOCAL)
+        },
+        previous=previous,
+        personal=tensors.get(_PERSONAL),
+        is_version_1=version_1,
+        frozen=meta.frozen,
+    )

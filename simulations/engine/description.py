@@ -1,0 +1,100 @@
+"""What an engine's model is: its layout, w_0 and digest, and whether it can be stacked."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from functools import cache
+from typing import NamedTuple
+
+from torch import nn
+
+from peer.catalog import model_of
+from peer.errors import UserError
+from peer.learning.build import check_inputs
+from peer.learning.datasets.dataset import Dataset
+from peer.learning.learner import Manifest, Vector, digest
+from peer.learning.partition import deal
+from peer.learning.personal import with_personal
+from peer.learning.training import sklearn_learner
+from peer.learning.training.models import build_model
+from peer.learning.training.tasks import Task, output_count
+from peer.learning.training.torch_learner import TorchLearner
+from peer.plan import Plan
+from simulations.engine.layers import NotStackableError, Stack, compose
+
+
+class Described(NamedTuple):
+    """A model as peer 0 has it: its manifest, w_0 [e], digest, and stack, if it has one."""
+
+    manifest: Manifest
+    initial: Vector
+    digest: str
+    stack: Stack | None
+
+
+def describe(
+    plan: Plan,
+    dataset: Dataset,
+    model: str | None,
+    device: str,
+    counts: Sequence[int],
+    *,
+    mixed: bool,
+    task: Task,
+) -> Described:
+    """Return what the model is, by way of peer 0's learner, on which one step is tried.
+
+    `counts` are all peers' numbers of training samples. Raises UserError when it cannot be trained.
+    """
+    check_inputs(plan.model, dataset)
+    data = deal(dataset, plan, 0, own=False)
+    if model_of(plan.model).library == "sklearn":
+        if device != "cpu":
+            raise UserError(f"the model {plan.model} runs on the cpu only, not on {device}")
+        if mixed:
+            raise UserError(f"the model {plan.model} has no bfloat16", "leave out --precision")
+        estimator = sklearn_learner.EstimatorLearner(plan.model, data, plan, 0)
+        estimator.try_step(counts)
+        learner = with_personal(estimator, plan)
+        return Described(learner.manifest, learner.initial(), digest(learner), None)
+    outputs = output_count(task, dataset.classes)
+    module = build_model(plan.model, dataset.shape, outputs, plan.seed, factory=model)
+    torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task)
+    torch_learner.try_step(counts)
+    learner = with_personal(torch_learner, plan)
+    manifest = learner.manifest
+    # Stacks have cross-entropy and SGD fused into their backward pass.
+    plain = plan.task.kind == "classification" and plan.task.class_weights is None
+    stack = None
+    if plain and plan.training.optimiser == "sgd":
+        stack = stackable(module, manifest, dataset.shape, mixed=mixed)
+    elif mixed:
+        raise UserError(
+            "bfloat16 is for classification by SGD, without class weights", "leave out --precision"
+        )
+    return Described(manifest, learner.initial(), digest(learner), stack)
+
+
+def stackable(
+    module: nn.Module, manifest: Manifest, shape: tuple[int, ...], *, mixed: bool
+) -> Stack | None:
+    """Return the module's stack; None, and one line of the log, when it takes the other path.
+
+    Raises UserError when that path is not for it: it has no mixed precision.
+    """
+    try:
+        return compose(module, manifest, shape, mixed=mixed)
+    except NotStackableError as reason:
+        if mixed:
+            raise UserError(
+                f"the model cannot be trained in bfloat16: {reason}", "leave out --precision"
+            ) from None
+        _tell(f"the model is trained one peer at a time, which is slower: {reason}")
+        return None
+
+
+@cache
+def _tell(message: str) -> None:
+    """Log a warning once, for however many engines of a study it is true."""
+    logging.getLogger(__name__).warning(message)
