@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import csv
+import inspect
 import json
 import re
+import runpy
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from peer.rounds.program import round_of
 from tests.support.marks import first_in_ci
 
 PAGE = (Path(__file__).parents[1] / "docs" / "extending.md").read_text(encoding="utf-8")
@@ -42,8 +45,25 @@ def folder(tmp_path: Path) -> Path:
 
 
 def test_a_method_is_one_short_file() -> None:
-    assert set(FILES) == {"remember.py", "blobs.py", "wide.py", "balanced.py", "plan.toml"}
+    scripts = {"remember.py", "blobs.py", "wide.py", "balanced.py", "softmax.py"}
+    assert set(FILES) == {*scripts, "plan.toml"}
     assert FILES["remember.py"].count("\n") < 60
+
+
+def test_the_learner_finds_its_cluster(folder, capsys):
+    script = runpy.run_path(str(folder / "softmax.py"), run_name="__main__")
+    lines = re.findall(r"^(\d) (\[.*\]) (\S+)$", capsys.readouterr().out, flags=re.M)
+    assert len(lines) == 6
+    for index, bag, _ in lines:
+        assert {j % 2 for j in json.loads(bag)} == {int(index) % 2}
+    plan = script["plan"].model_copy(update={"method": "local"})
+    alone = script["run"](plan, make_learner=script["Softmax"])
+    assert sum(float(line[2]) for line in lines) > sum(result.score for result in alone) + 0.06
+
+
+def test_the_manual_shows_the_program_as_it_is():
+    index = (Path(__file__).parents[1] / "docs" / "README.md").read_text(encoding="utf-8")
+    assert inspect.getsource(round_of) in index
 
 
 @pytest.mark.system

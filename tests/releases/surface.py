@@ -29,6 +29,7 @@ PUBLIC = {
     "peer.learning.learner": "Learner Stateful Scores Manifest Entry",
     "peer.learning.trial": "Tried",
     "peer.matching.base": "Choice Evidence Matcher MatcherSettings PulledModels WeighingMatcher",
+    "peer.matching.common": "BaseMatcher Round",
     "peer.matching.registry": "method",
     "peer.matching.selection": "check_keys check_round draw most_similar",
     "peer.rounds.gossip": "Result",
