@@ -153,9 +153,13 @@ ALONE = "local"
 """The method without any exchange: what learning together is measured against."""
 
 
+_OF_OTHERS = MethodTraits()
+"""Made once: every peer of a population asks several times a round."""
+
+
 def traits_of(name: str) -> MethodTraits:
     """Return what the named method is; of a name that is not built in, what anybody may assume."""
-    return METHODS.get(name, MethodTraits())
+    return METHODS.get(name, _OF_OTHERS)
 
 
 def central_methods() -> list[str]:

@@ -183,7 +183,7 @@ class StackedPopulation(Lockstep):
 
     def _pull(self, i: int, neighbours: list[int]) -> PulledModels:
         losses = partial(self.engine.losses_of, i, t=self.t)
-        held = partial(losses, held=self._holds_out(i))
+        held = partial(losses, held=True) if self._holds_out(i) else losses
         arrived = [j for j in neighbours if self._similarity.arrives(j)]
         return PulledModels(arrived, [], partial(self._model_at, i), losses, held)
 
