@@ -54,7 +54,9 @@ def with_personal(learner: Learner, plan: Plan) -> Learner:
         return learner
     groups = dict(learner.groups()) if isinstance(learner, Grouped) else {}
     names = [*(entry.name for entry in manifest.entries), *manifest.local]
-    chosen = {name for text in plan.training.personal for name in _named(text, names, groups)}
+    frozen = [entry.name for entry in manifest.frozen]
+    patterns = plan.training.personal
+    chosen = {name for pattern in patterns for name in _named(pattern, names, frozen, groups)}
     trained = {entry.name for entry in manifest.entries if entry.trainable}
     if trained <= chosen:
         raise UserError(
@@ -66,16 +68,24 @@ def with_personal(learner: Learner, plan: Plan) -> Learner:
     return PartlyPersonal(learner, chosen, plan.network.norm_limit, has_own_head=has_own_head)
 
 
-def _named(pattern: str, names: Sequence[str], groups: Mapping[str, Sequence[str]]) -> list[str]:
+def _named(
+    pattern: str, names: Sequence[str], frozen: Sequence[str], groups: Mapping[str, Sequence[str]]
+) -> list[str]:
     """Return the tensors of a pattern: by their names or their layers', or else by a word."""
-    found = [n for n in names if fnmatchcase(n, pattern) or fnmatchcase(n, f"{pattern}.*")]
-    word = pattern.replace("normalization", NORMALISATION)
-    if found := found or [name for name in groups.get(word, ()) if name in names]:
-        return found
+    every = [*names, *frozen]
+    found = [n for n in every if fnmatchcase(n, pattern) or fnmatchcase(n, f"{pattern}.*")]
+    found = found or [*groups.get(pattern.replace("normalization", NORMALISATION), ())]
+    if usable := [name for name in found if name in names]:
+        return usable
+    if set(found).intersection(frozen):
+        raise UserError(
+            f"training.personal: {pattern!r} names frozen tensors only",
+            "leave it out: they never travel",
+        )
     shown = [*names] if len(names) <= MAX_SHOWN else [*names[:4], "...", *names[4 - MAX_SHOWN :]]
     words = [word for word, own in groups.items() if set(own).intersection(names)]
     raise UserError(
-        f"training.personal: {pattern!r} names no tensor of the model that is trained or averaged",
+        f"training.personal: {pattern!r} names no tensor of the model",
         f"there are {', '.join(shown)}" + (f"; or write {' or '.join(words)}" if words else ""),
     )
 

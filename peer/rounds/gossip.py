@@ -228,7 +228,7 @@ class GossipRounds:
         while True:
             match await self._in_worker(self._work.advance, steps, answer):
                 case program.Train():
-                    answer, encoded = await self._in_worker(self._train, t)
+                    answer, encoded = await self._train(t)
                     clock.lap("train")
                 case program.Publish():
                     snapshot, own = await self._publish(t, encoded)
@@ -242,9 +242,9 @@ class GossipRounds:
                     clock.lap("aggregate")
                     return await self._close_round(end, clock)
 
-    def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
-        training, encoded = self._work.train(t)
-        self._recorder.keep_spent()
+    async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
+        training, encoded = await self._in_worker(self._work.train, t)
+        await self._in_worker(self._recorder.keep_spent)
         if training.went_back:
             self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
         elif training.diverged:

@@ -497,7 +497,7 @@ class Peer:
         self, swarm: Swarm, rounds: GossipRounds | Coordinated, state: StateDirectory
     ) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
-        async with _hint_at_frozen(rounds.learner), _background() as start:
+        async with _hint_at_roles(rounds.learner), _background() as start:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
             try:
@@ -669,12 +669,14 @@ async def _background() -> AsyncIterator[Start]:
 
 
 @asynccontextmanager
-async def _hint_at_frozen(learner: Learner) -> AsyncIterator[None]:
-    """Say what else may be the reason if a model with frozen tensors is refused."""
+async def _hint_at_roles(learner: Learner) -> AsyncIterator[None]:
+    """Say what else may be the reason if a model with personal or frozen tensors is refused."""
     try:
         yield
     except ModelMismatchError as error:
-        if learner.manifest.frozen:
+        if learner.manifest.personal:
+            error.hint += "; shared tensors must begin alike: make the personal layers last"
+        elif learner.manifest.frozen:
             error.hint += f"; {FROZEN_HINT}"
         raise
 

@@ -249,7 +249,8 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
     except OSError as error:
         raise UserError(
             f"cannot read {state / MODEL_CARD}: {error.strerror}",
-            "it says what the model is: restore it, or start the peer again with its data",
+            "it says what the model is: restore it, or start the peer again with its data; "
+            "a learner of your own has none, and its tensors are in models/",
         ) from None
     except ValidationError as error:
         raise UserError(
@@ -297,11 +298,12 @@ def _load_export(path: Path, task: str | None) -> LearnedModel:
     return LearnedModel(learner, card, checkpoint)
 
 
-def export_model(state: Path, out: Path, form: str | None = None) -> str:
+def export_model(state: Path | str, out: Path | str, form: str | None = None) -> str:
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
     Raises UserError.
     """
+    out = user_path(out)
     chosen = form or FORMATS.get(out.suffix)
     if chosen is None:
         raise UserError(
@@ -312,8 +314,8 @@ def export_model(state: Path, out: Path, form: str | None = None) -> str:
 
 
 def predict_file(
-    state: Path,
-    file: Path,
+    state: Path | str,
+    file: Path | str,
     *,
     label: str | None = None,
     omit: Sequence[str] = (),
@@ -329,7 +331,7 @@ def predict_file(
     """
     model = load_model(state, task=task)
     given = Given(label, omit, separator, dialect or Dialect())
-    return model.labels(model.classes_of(read_inputs(file, model.card, given)))
+    return model.labels(model.classes_of(read_inputs(user_path(file), model.card, given)))
 
 
 def _line(error: Exception) -> str:

@@ -94,9 +94,9 @@ def run(
     backend: Annotated[
         Backend | None,
         typer.Option(
-            help="Real processes (for methods of peers among themselves, if not given), the "
-            "laboratory, its one-process reference, or for scenarios the virtual network (if not "
-            "given) or containers."
+            help="Real processes (if not given: for methods of peers among themselves, without "
+            "--data, --model or the like), the laboratory, its one-process reference, or for "
+            "scenarios the virtual network (if not given) or containers."
         ),
     ] = None,
     netns: Annotated[

@@ -24,7 +24,10 @@ def model_cosines(run: Path) -> tuple[list[int], Values] | None:
     if len(files) < 2 or sum(file.stat().st_size for file in files) > MAX_BYTES:
         return None
     models = [load_file(file) for file in files]
-    names = sorted(models[0])
+    # Personal heads may differ in their names and shapes.
+    layouts = [{(k, v.shape) for k, v in own.items() if v.dtype.kind == "f"} for own in models]
+    if not (names := sorted(name for name, _ in set.intersection(*layouts))):
+        return None
     w = np.stack([np.concatenate([own[name].ravel() for name in names]) for own in models])
     ways = w.astype(np.float64) - w.mean(axis=0, dtype=np.float64)
     norms = np.linalg.norm(ways, axis=1)

@@ -115,6 +115,12 @@ class FlatModule:
         for slot in self._slots:
             _TAKEN.pop(id(slot.tensor), None)
 
+    def part(self) -> None:
+        """Give every tensor memory of its own, until the next `load`. Of views of one storage,
+        torch.export.load makes the buffers need gradients, too, which BatchNorm refuses."""
+        for slot in self._slots:
+            slot.tensor.data = slot.view.clone()
+
     def load(self, model: Vector) -> None:
         """Give the module the weights of `model` [e]."""
         if model.shape != (self.manifest.size,):

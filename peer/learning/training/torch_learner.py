@@ -260,6 +260,7 @@ class TorchLearner:
         For export; the next call of another method changes its weights.
         """
         self._flat.load(model)
+        self._flat.part()
         return self._module.eval()
 
     def _add_gradient(self, x: torch.Tensor, y: torch.Tensor) -> None:

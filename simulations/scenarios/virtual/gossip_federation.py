@@ -224,7 +224,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             case program.Compare():
                 self._answer(peer, {})
             case program.Pull(t, neighbours):
-                assert peer.snapshots[t].content  # its own training is computed by now
+                _ = peer.snapshots[t].content  # computes its own training, if nothing else has
                 models, peer.heard = _arrived(heard, neighbours), {}
                 samples = {j: heard[j].samples for j in models}
                 self._answer(peer, peer.work.pulled(t, models, samples))

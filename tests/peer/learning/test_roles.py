@@ -2,6 +2,7 @@
 
 import copy
 import re
+import shutil
 
 import numpy as np
 import pytest
@@ -9,12 +10,13 @@ import torch
 from safetensors.numpy import load_file
 from torch import nn
 
-from peer import Plan, load_model, run
+from peer import Plan, export_model, load_model, run
 from peer.errors import StateError, UserError
 from peer.learning.build import make_learner, prepare
 from peer.learning.learner import digest, frozen_tensors, local_state, restore, tensors_of
 from peer.rounds import rules
 from peer.storage.run_directory import read_metrics
+from simulations.reports.model_cosines import model_cosines
 from simulations.running.run import changed
 from tests.support.bootstrapped import federate
 from tests.support.softmax_learner import Softmax
@@ -76,6 +78,21 @@ class Teacher(nn.Module):
 
 class SlowTeacher(Teacher):
     period = 3
+
+
+def normed(_shape, classes):
+    base = nn.Sequential(nn.Linear(64, 8), nn.BatchNorm1d(8)).requires_grad_(requires_grad=False)
+    return nn.Sequential(nn.Flatten(), base, nn.BatchNorm1d(8), nn.Linear(8, classes))
+
+
+@pytest.mark.parametrize("personal", [[], "normalisation"])
+def test_an_exported_program_with_batch_norm_runs_with_gradients_on(personal, tmp_path):
+    plan = changed(CUSTOM, {"training.personal": personal})
+    result, _ = run(plan, state=tmp_path, model=f"{__name__}:normed")
+    export_model(str(result.state), str(tmp_path / "model.pt2"))
+    x = np.random.default_rng(0).random((20, 1, 8, 8), dtype=np.float32)
+    logits = torch.export.load(tmp_path / "model.pt2").module()(torch.tensor(x))
+    np.testing.assert_allclose(logits.softmax(1).detach(), load_model(result.state).scores(x), 1e-4)
 
 
 def test_a_model_of_2002_trained_values_sends_8_kb(tmp_path):
@@ -149,8 +166,8 @@ def test_patterns_name_tensors(patterns, names):
     [
         (HeadFirst, "fc", "'fc' names no tensor", "out.weight, .*or write head or normalisation"),
         (HeadFirst, "*", "no trained tensor to share", "local"),
-        (on_copy, 1, "'1' names no tensor", "there are 2.weight, 2.bias; or write head$"),
-        (on_copy, "normalisation", "names no tensor", "or write head$"),
+        (on_copy, 1, "'1' names frozen tensors only", "they never travel"),
+        (on_copy, "normalisation", "names no tensor", "are 2.weight, 2.bias; or write head$"),
     ],
 )
 def test_patterns_that_cannot_be_meant_are_refused(factory, patterns, message, hint):
@@ -207,6 +224,12 @@ def test_peers_have_heads_of_different_sizes(method, tmp_path):
     keys = {"method": method, "rounds": 4, "data": "own", "partition.train_per_peer": None}
     plan = changed(PLAN, keys | {"training.personal": "head"})
     results = federate(plan, tmp_path, f"npz:{tmp_path}/{{}}.npz")
+    merged = tmp_path / "merged"
+    (merged / "models").mkdir(parents=True)
+    for file in tmp_path.glob("peer-*/models/*"):
+        shutil.copy(file, merged / "models")
+    cosines = model_cosines(merged)  # of the shared tensors, which a coordinator makes equal
+    assert cosines is None or cosines[1].shape == (2, 2)
     for result, classes in zip(results, (2, 5), strict=True):
         assert result.score > 0.8
         assert read_metrics(result.state)[-1].payload_received >= 4 * 4 * result.model.size
