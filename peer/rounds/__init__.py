@@ -1,6 +1,6 @@
-"""The round: its rules (pure), the gossip and the coordinated peer, and exchanges of snapshots.
+"""The round: its program and rules (pure), the gossip and the coordinated peer, and exchanges.
 
-`rules` is called by the live peer and by everything simulated. May import learning, matching,
+`program` is run by the live peer and by everything simulated. May import learning, matching,
 aggregation, network, storage and files.
 """
 
