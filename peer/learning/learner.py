@@ -325,7 +325,10 @@ def tensors_of(learner: Learner, model: Vector) -> LocalState:
 
 
 def take_tensors(learner: Learner, tensors: LocalState) -> Vector:
-    """Give a learner what it keeps of a model's `tensors_of`, and return the vector [e]."""
+    """Give a learner what it keeps of a model's `tensors_of`, and return the vector [e].
+
+    Raises ValueError for the tensors of another model.
+    """
     restore(learner, {name: tensors.get(name, own) for name, own in local_state(learner).items()})
     return learner.manifest.flatten(tensors)
 

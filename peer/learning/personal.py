@@ -139,12 +139,19 @@ class PartlyPersonal:
         return self.whole.manifest.flatten(shared | personal)
 
     def fit(self, model: Vector, t: int) -> Vector:
-        """Train `model` [e] together with the personal tensors, and return its shared part."""
+        """Train `model` [e] together with the personal tensors, and return its shared part [e].
+
+        If that diverges, it is all NaN, and the personal tensors are those of the round's start.
+        """
         self._begin(t)
         return self._kept(self.whole.fit(self.joined(model), t))
 
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
-        """Do what `fit` does, near `anchor` [e] and the personal tensors of the round's start."""
+        """Do what `fit` does, near `anchor` [e] and the personal tensors of the round's start.
+
+        [choice] Its personal tensors replace those of the round's `fit`: its model is the exported
+        one. Raises UserError when `whole` has no proximal term.
+        """
         self._begin(t)
         return self._kept(proximal(self.whole).fit_near(self.joined(model), self.joined(anchor), t))
 
@@ -154,7 +161,7 @@ class PartlyPersonal:
         self._values = self._began[1]
 
     def _kept(self, trained: Vector) -> Vector:
-        """Keep the personal part of a training; if any of it diverged, all of it counts as lost."""
+        """Keep the personal part of a training. [choice] If any of it diverged, all of it has."""
         with np.errstate(all="ignore"):
             square = np.einsum("i,i->", trained, trained, dtype=np.float64)
         if not square <= self._norm_limit**2:

@@ -1,6 +1,6 @@
 """What a peer does on its device after the last round, with any method.
 
-It belongs to round T: that round's row and checkpoint have its result, and nothing of it is sent.
+[choice] It belongs to round T, whose row and checkpoint have its result. Nothing of it is sent.
 """
 
 from __future__ import annotations

@@ -50,6 +50,9 @@ def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Progra
 
     While the others still store the snapshots of round t, it was only slow. After a longer absence
     it continues at their round. The `rumour` of their round may be a lie, so each of them is asked.
+
+    [choice] Neither paper has absences. Models come from the bag, or else from l random peers, and
+    the least loss on the peer's training samples decides.
     """
     if isinstance(matcher, Local) or not rules.has_fallen_behind(plan, t, rumour):
         return Begin(t, {})

@@ -193,6 +193,20 @@ def _remove_from_program(file: Path, folders: list[bytes]) -> None:
             program.writestr(name, re.sub(b"|".join(map(re.escape, folders)), b"", content))
 
 
+def pack(archive: Path, folders: list[bytes]) -> None:
+    """Pack the working directory, whose files must hold no key and none of the `folders`."""
+    with tarfile.open(archive, "w:xz") as packed:
+        for file in sorted(Path().rglob("*")):
+            if file.is_dir() or file.suffix in (".png", ".svg", ".pdf", ".html", ".pyc"):
+                continue
+            content = file.read_bytes()
+            assert not any(text in content for text in (*folders, b"PRIVATE KEY")), file
+            entry = tarfile.TarInfo(file.as_posix())
+            entry.size, entry.mode = len(content), file.stat().st_mode
+            with file.open("rb") as source:
+                packed.addfile(entry, source)
+
+
 def main(archive: Path) -> None:
     """Write the stores into the working directory, and pack them."""
     release = Path(peer.__file__).parents[1]
@@ -220,16 +234,7 @@ def main(archive: Path) -> None:
         shutil.copytree(name, f"half-{name}")
         compare(name, "0,1")
 
-    with tarfile.open(archive, "w:xz") as packed:
-        for file in sorted(Path().rglob("*")):
-            if file.is_dir() or file.suffix in (".png", ".svg", ".pdf", ".html", ".pyc"):
-                continue
-            content = file.read_bytes()
-            assert not any(text in content for text in (*folders, b"PRIVATE KEY")), file
-            entry = tarfile.TarInfo(file.as_posix())
-            entry.size, entry.mode = len(content), file.stat().st_mode
-            with file.open("rb") as source:
-                packed.addfile(entry, source)
+    pack(archive, folders)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,6 @@ The code of the release writes every store. Never write an archive again with la
 
 import json
 import sys
-import tarfile
 import tempfile
 from contextlib import chdir
 from pathlib import Path
@@ -20,6 +19,7 @@ import numpy as np
 from torch import nn
 
 from panmesh import Plan, load_model
+from tests.releases.write import pack
 from tests.support.bootstrapped import federate, power_cut
 
 MODEL = "tests.releases.write_frozen:partly_frozen"
@@ -54,12 +54,7 @@ def main(archive):
     states = sorted(Path().glob("*/*/peer-*"))
     answers = {state.as_posix(): load_model(state).predict(INPUTS).tolist() for state in states}
     Path("answers.json").write_text(json.dumps(answers), encoding="utf-8")
-    with tarfile.open(archive, "w:xz") as packed:
-        for file in sorted(file for file in Path().rglob("*") if file.is_file()):
-            entry = tarfile.TarInfo(file.as_posix())
-            entry.size, entry.mode = file.stat().st_size, file.stat().st_mode
-            with file.open("rb") as source:
-                packed.addfile(entry, source)
+    pack(archive, [str(Path.cwd()).encode()])
 
 
 if __name__ == "__main__":

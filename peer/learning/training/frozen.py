@@ -21,7 +21,7 @@ _HELD: WeakValueDictionary[tuple[str, torch.device], Tensor] = WeakValueDictiona
 
 class FrozenTensors:
     """The frozen tensors of a module: float parameters without a gradient that a forward pass in
-    training leaves as they are. One that it changes, such as a codebook, counts as a buffer.
+    training leaves as they are. [choice] One that it changes counts as a buffer.
 
     `entries` are their names and shapes; `digest` is 32 hex digits of these and the values, empty
     without any.

@@ -2,12 +2,11 @@
 
 import copy
 import re
-import shutil
 
 import numpy as np
 import pytest
 import torch
-from safetensors.numpy import load_file
+from safetensors.numpy import load_file, save_file
 from torch import nn
 
 from peer import Plan, export_model, load_model, run
@@ -224,12 +223,6 @@ def test_peers_have_heads_of_different_sizes(method, tmp_path):
     keys = {"method": method, "rounds": 4, "data": "own", "partition.train_per_peer": None}
     plan = changed(PLAN, keys | {"training.personal": "head"})
     results = federate(plan, tmp_path, f"npz:{tmp_path}/{{}}.npz")
-    merged = tmp_path / "merged"
-    (merged / "models").mkdir(parents=True)
-    for file in tmp_path.glob("peer-*/models/*"):
-        shutil.copy(file, merged / "models")
-    cosines = model_cosines(merged)  # of the shared tensors, which a coordinator makes equal
-    assert cosines is None or cosines[1].shape == (2, 2)
     for result, classes in zip(results, (2, 5), strict=True):
         assert result.score > 0.8
         assert read_metrics(result.state)[-1].payload_received >= 4 * 4 * result.model.size
@@ -241,3 +234,12 @@ def test_peers_have_heads_of_different_sizes(method, tmp_path):
         ]
         program = torch.export.load(tmp_path / "model.pt2").module()
         assert program(torch.tensor(x)).argmax(1).tolist() == [*result.predict(x)]
+
+
+def test_a_report_compares_the_tensors_that_all_models_have(tmp_path):
+    (tmp_path / "models").mkdir()
+    for i, body in enumerate((1, 1, -2)):
+        tensors = {"body": np.full(4, body, np.float32), "head": np.ones(2 + i, np.float32)}
+        save_file(tensors, tmp_path / "models" / f"peer-00{i}.safetensors")
+    _, cosines = model_cosines(tmp_path)
+    np.testing.assert_allclose(cosines[0], [1, 1, -1])
