@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
+from typing import get_args
 
 import pytest
 from pydantic import BaseModel
@@ -11,20 +13,30 @@ from pydantic import BaseModel
 from peer.learning.datasets.registry import SOURCES
 from peer.learning.datasets.spec import COMMON_OPTIONS
 from peer.methods import METHODS, VARIANTS
-from peer.plan import (
-    CentralPlan,
-    CflPlan,
-    DefencePlan,
-    MatchingPlan,
-    NetworkPlan,
-    PartitionPlan,
-    Plan,
-    PrivacyPlan,
-    TrainingPlan,
-)
+from peer.plan import Plan
 from peer.runtime.settings import PeerSettings
 
 ROOT = Path(__file__).parents[1]
+
+TABLES: dict[str, type[BaseModel]] = {
+    name: kind
+    for name, field in Plan.model_fields.items()
+    for kind in (field.annotation, *get_args(field.annotation))
+    if isinstance(kind, type) and issubclass(kind, BaseModel)
+}
+NO_KEYS = {"dp", "epsilon_most", "lstm", "metrics.jsonl", "opacus.layers", "summary.json"}
+"""What plans.md sets as code beside keys, their values and methods."""
+
+
+def section(text: str, heading: str) -> str:
+    """Return a page's text from a heading to the next heading of the second level."""
+    return text[text.index(f"\n{heading}\n") + 1 :].partition("\n## ")[0]
+
+
+def first_column(text: str) -> set[str]:
+    """Return the names that are set as code in the first column of the tables of a text."""
+    cells = " ".join(re.findall(r"^\|([^|]*)\|", text, flags=re.M))
+    return set(re.findall(r"`([a-z0-9_-]+)`", cells))
 
 
 def test_every_data_source_and_option_is_documented() -> None:
@@ -41,12 +53,9 @@ def test_every_data_source_and_option_is_documented() -> None:
 
 def test_every_method_and_the_differences_of_every_variant_are_documented() -> None:
     text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
-    methods, _, variants = text[text.index("### Methods") : text.index("## `[task]`")].partition(
-        "### Variants"
-    )
-    first_cell = re.compile(r"^\| `([a-z-]+)`", flags=re.M)
-    assert set(first_cell.findall(methods)) == set(METHODS)
-    assert set(first_cell.findall(variants)) == VARIANTS
+    methods, _, variants = section(text, "## Methods").partition("### Variants")
+    assert first_column(methods) == set(METHODS)
+    assert first_column(variants) == VARIANTS
 
 
 def test_the_methods_that_privacy_refuses_are_documented() -> None:
@@ -56,37 +65,32 @@ def test_the_methods_that_privacy_refuses_are_documented() -> None:
     assert set(re.findall(r"`([a-z-]+)`", part)) == refused
 
 
-def documented(page: str, start: str, end: str) -> set[str]:
-    """Return the keys in the first column of the tables between two headings of a page."""
-    text = (ROOT / "docs" / page).read_text(encoding="utf-8")
-    part = text[text.index(start) :]
-    if end:
-        part = part[: part.index(end)]
-    return set(re.findall(r"^\| `([a-z0-9_]+)`", part, flags=re.M))
+def test_every_setting_is_documented() -> None:
+    text = (ROOT / "docs" / "peers.md").read_text(encoding="utf-8")
+    part = text[text.index("## Settings") :]
+    keys = re.findall(r"^\| `([a-z0-9_]+)`", part[: part.index("## State")], flags=re.M)
+    assert set(keys) == set(PeerSettings.model_fields)
 
 
-@pytest.mark.parametrize(
-    ("page", "start", "end", "model"),
-    [
-        ("plans.md", "## The federation", "### Methods", Plan),
-        ("plans.md", "## `[matching]`", "## `[partition]`", MatchingPlan),
-        ("plans.md", "## `[partition]`", "## `[central]`", PartitionPlan),
-        ("plans.md", "## `[central]`", "## `[cfl]`", CentralPlan),
-        ("plans.md", "## `[cfl]`", "## `[defence]`", CflPlan),
-        ("plans.md", "## `[defence]`", "## `[privacy]`", DefencePlan),
-        ("plans.md", "## `[privacy]`", "## `[training]`", PrivacyPlan),
-        ("plans.md", "## `[training]`", "## `[network]`", TrainingPlan),
-        ("plans.md", "## `[network]`", "", NetworkPlan),
-        ("peers.md", "## Settings", "## ", PeerSettings),
-    ],
-)
-def test_every_key_is_documented(page: str, start: str, end: str, model: type[BaseModel]) -> None:
-    tables = {
-        "matching", "partition", "central", "cfl", "defence", "privacy", "training", "network",
-        "task", "table", "encoding",
-    }  # fmt: skip
-    if page == "peers.md":
-        end = "## State"
-    assert documented(page, start, end) == set(model.model_fields) - (
-        tables if model is Plan else set()
-    )
+@pytest.mark.parametrize("table", ["", *TABLES])
+def test_every_key_of_a_plan_is_in_the_reference(table: str) -> None:
+    text = (ROOT / "docs" / "reference" / "plan.md").read_text(encoding="utf-8")
+    part = section(text, f"## `[{table}]`" if table else "## The federation")
+    keys = set(TABLES[table].model_fields) if table else set(Plan.model_fields) - set(TABLES)
+    assert first_column(part.partition("\n### ")[0]) == keys
+
+
+def test_every_key_that_the_page_of_plans_names_exists() -> None:
+    text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
+    examples = re.compile(r"```toml\n(.*?)```", flags=re.S)
+    for example in examples.findall(text):
+        Plan.model_validate(tomllib.loads(example))
+    known = {*Plan.model_fields, *METHODS, *NO_KEYS}
+    for table, model in TABLES.items():
+        known.add(f"[{table}]")
+        for key, field in model.model_fields.items():
+            # The annotation's text has the values of a choice in quotes.
+            known |= {key, f"{table}.{key}", *re.findall(r"'([^']+)'", str(field.annotation))}
+    spans = re.findall(r"`([^`]+)`", examples.sub("", text))
+    named = {span.partition(" = ")[0] for span in spans}
+    assert {name for name in named if re.fullmatch(r"[a-z0-9_.\[\]-]+", name)} - known == set()
