@@ -74,6 +74,11 @@ class TablePlan(PlanTable):
     test: float | None = Field(
         default=None, gt=0, lt=1, description="share of the rows for testing; 0.2 if not given"
     )
+    train_rows: int | None = Field(
+        default=None,
+        ge=1,
+        description="training rows that each site draws from its own; all if not given",
+    )
 
     @property
     def labels(self) -> tuple[str, ...]:

@@ -23,6 +23,7 @@ from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
 from peer.names import natural
 from peer.plan import PartitionPlan
+from peer.rng import Purpose, generator
 
 _SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
 
@@ -97,7 +98,15 @@ def split_rows(
     elif len(rows) > 1:
         held[rows[split(labels.strata[rows], number[rows], share, seed, table.source)[1]]] = True
         held[[own[0] for own in groups.values() if len(own) == 1]] = False
-    return rows[~held[rows]], rows[held[rows]]
+    train = rows[~held[rows]]
+    if roles.train_rows is not None:
+        # A generator for each group: a site draws the same rows alone and among others.
+        drawn = (
+            generator(seed, Purpose.PARTITION).permutation(own[~held[own]])[: roles.train_rows]
+            for own in groups.values()
+        )
+        train = np.sort(np.concatenate([*drawn]))
+    return train, rows[held[rows]]
 
 
 def _marked(table: Table, name: str, rows: Rows) -> Rows:
