@@ -49,6 +49,9 @@ class MethodTraits:
         validates: whether it holds out samples as the gate does, to judge models by them.
         sketch_buckets, merge, outer_momentum, proximal, quantisation: its own defaults of these
             keys of the plan.
+        momentum_with_adamw: whether its own outer momentum holds with AdamW, too.
+        t1_share: the share of the rounds that its stage 1 has where the plan says nothing.
+        prior, blend: whether training.prior and final.blend are on where the plan says nothing.
         gate: its own gate, where the plan says nothing of one.
     """
 
@@ -67,6 +70,10 @@ class MethodTraits:
     proximal: float = 0.0
     quantisation: float = 0.0
     validates: bool = False
+    momentum_with_adamw: bool = True
+    t1_share: float = 0.5
+    prior: bool = False
+    blend: bool = False
     gate: Gate | None = None
 
     @property
@@ -101,6 +108,18 @@ def _gossip(matcher: str, matching: frozenset[str], **traits: Any) -> MethodTrai
 
 
 METHODS = {
+    "auto": _gossip(
+        "auto",
+        _SEARCH | {"loss_samples", "tau"},
+        t1_share=1 / 3,
+        gate=Gate(samples=20, share=0.1, ratio=1.5, margin=0.3),
+        merge="bag",
+        outer_momentum=0.5,
+        momentum_with_adamw=False,
+        quantisation=4.0,
+        prior=True,
+        blend=True,
+    ),
     "dac": _gossip("rivals.dac", _MIX | {"loss_samples"}, chooses_by_loss=True),
     "ditto": _gossip("rivals.ditto", (_MIX - {"ema"}) | {"proximal"}, proximal=0.1),
     "dpfl": _gossip("rivals.dpfl", _MIX | {"l"}, chooses_by_loss=True, validates=True),

@@ -7,9 +7,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler, model_serializer
 
 from peer.methods import traits_of
+from peer.verdict import Verdict
 
 OwnMetric = Callable[[Any, Any], float]
 """A metric of one's own: labels [m] and predicted classes [m] of a peer's test set -> a figure."""
@@ -91,10 +92,19 @@ class MetricRow(_Row):
     attacker: bool = Field(
         default=False, description="whether an experiment has it attack; no figure counts it then"
     )
+    verdict: Verdict | None = Field(default=None, description="in the last round, if there is one")
+
+    @model_serializer(mode="wrap")
+    def _without_empty_verdict(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        fields: dict[str, Any] = serialise(self)
+        if self.verdict is None:
+            fields.pop("verdict", None)
+        return fields
 
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""
-        return self.model_copy(update={"accuracy": None, "loss": None, "metrics": {}})
+        hidden = dict.fromkeys(("accuracy", "loss", "verdict"))
+        return self.model_copy(update={**hidden, "metrics": {}})
 
 
 class TopologyRow(_Row):

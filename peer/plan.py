@@ -15,7 +15,7 @@ import tomli_w
 from pydantic import Field, ValidationError, field_validator, model_validator
 from pydantic_core import ErrorDetails
 
-from peer.catalog import OWN
+from peer.catalog import OWN, model_of
 from peer.compat.digests import digest_of, without_new_defaults
 from peer.compat.formats import RUN
 from peer.data_plan import METRIC_NAME, Encoding, TablePlan, TaskPlan
@@ -53,7 +53,9 @@ class MatchingPlan(_Table):
     l: int = Field(default=6, ge=1, le=MAX_PEERS, description="candidate list size")  # noqa: E741
     k: int = Field(default=3, ge=1, le=MAX_PEERS, description="aggregation list size")
     t1: int | None = Field(
-        default=None, ge=1, description="rounds of stage 1 (T1); half of the rounds if not given"
+        default=None,
+        ge=1,
+        description="rounds of stage 1 (T1); if not given half of the rounds, of auto a third",
     )
     tau: int = Field(default=5, ge=1, description="NAEM interval")
     alpha: float = Field(
@@ -405,6 +407,11 @@ class TrainingPlan(_Table):
         description="tensors that each peer trains and keeps to itself: names of tensors or "
         "layers, with * for any text, or the words head and normalisation",
     )
+    prior: bool | None = Field(
+        default=None,
+        description="each peer adds the logarithms of its own class shares to the logits, in "
+        "training and prediction; as the method has it if not given",
+    )
     fine_tune: int = Field(
         default=0,
         ge=0,
@@ -419,6 +426,24 @@ class TrainingPlan(_Table):
         """The layers of an nn.Sequential have numbers as their names."""
         listed = given if isinstance(given, list | tuple) else [given]
         return [str(item) if type(item) is int else item for item in listed]
+
+
+class FinalPlan(_Table):
+    """What each peer makes of the federated model at the end, on its device."""
+
+    blend: bool | None = Field(
+        default=None,
+        description="export a weighted mean of the federated model, its tuned forms and the "
+        "peer's own models; as the method has it if not given",
+    )
+    single_network: bool = Field(
+        default=False, description="export the best network of the blend's candidates instead"
+    )
+    verdict: bool | None = Field(
+        default=None,
+        description="train alone as well, and compare on the test samples; if not given, with a "
+        "blend and on live peers with their own data",
+    )
 
 
 class NetworkPlan(_Table):
@@ -512,6 +537,7 @@ class Plan(_Table):
     cfl: CflPlan = CflPlan()
     defence: DefencePlan = DefencePlan()
     training: TrainingPlan = TrainingPlan()
+    final: FinalPlan = FinalPlan()
     privacy: PrivacyPlan = PrivacyPlan()
     network: NetworkPlan = NetworkPlan()
 
@@ -552,8 +578,8 @@ class Plan(_Table):
 
     @property
     def t1(self) -> int:
-        """T1: rounds of stage 1; half of the rounds unless the plan says otherwise."""
-        return self.matching.t1 or max(1, self.rounds // 2)
+        """T1: rounds of stage 1; the method's share of the rounds unless the plan says."""
+        return self.matching.t1 or max(1, int(self.rounds * self.traits.t1_share))
 
     @property
     def traits(self) -> MethodTraits:
@@ -590,7 +616,9 @@ class Plan(_Table):
     @property
     def _has_gate(self) -> bool:
         if self.defence.gate is None:
-            return self.traits.gate is not None and not self.privacy.enabled
+            # A method's own blend has validation samples, which serve it in the gate's place.
+            replaced = self.traits.blend and self.blends
+            return self.traits.gate is not None and not self.privacy.enabled and not replaced
         return self.defence.gate
 
     @property
@@ -664,7 +692,8 @@ class Plan(_Table):
         """beta of `peer.rounds.rules.outer_step`, 0 where there is none."""
         own = self.matching.outer_momentum
         if own is None or not self.traits.reads("matching.outer_momentum"):
-            return self.traits.outer_momentum
+            holds = self.traits.momentum_with_adamw or self.training.optimiser != "adamw"
+            return self.traits.outer_momentum if holds else 0.0
         return own
 
     def outer_momentum_in(self, t: int) -> float:
@@ -687,6 +716,40 @@ class Plan(_Table):
     def has_personal_model(self) -> bool:
         """Whether a peer evaluates and exports another model than the one that it shares."""
         return bool(self.ema or self.proximal)
+
+    @property
+    def prior(self) -> bool:
+        """Whether peers have a personal prior. A method's own is off where none can be."""
+        if self.training.prior is not None:
+            return self.training.prior
+        can = self.task.kind == "classification" and model_of(self.model).library != "sklearn"
+        return self.traits.prior and can and not self.privacy.enabled
+
+    @property
+    def blends(self) -> bool:
+        """Whether peers choose their final model among candidates. A method's own blend is off
+        where none can be."""
+        if self.final.blend is not None:
+            return self.final.blend or self.final.single_network
+        can = self.task.kind != "custom" and not self.privacy.enabled
+        return self.final.single_network or (self.traits.blend and can)
+
+    @property
+    def validated_until(self) -> int:
+        """The last round that leaves out the validation samples of a blend; 0 without one.
+
+        [choice] Half of the rounds: the other half is left to learn from these samples, too.
+        """
+        return (self.rounds + 1) // 2 if self.blends else 0
+
+    def validation(self, samples: int) -> int:
+        """How many of a peer's training samples validate a blend. [choice] A fifth, up to 2,000."""
+        return min(samples // 5, 2000) if self.blends else 0
+
+    @property
+    def has_verdict(self) -> bool:
+        """Whether peers train alone as well, and compare."""
+        return self.blends if self.final.verdict is None else self.final.verdict
 
     @property
     def quantisation(self) -> float:
@@ -715,6 +778,9 @@ class Plan(_Table):
     def digest(self) -> str:
         """32 hex digits; equal iff the plans are."""
         table = self._dump()
+        if final := table.pop("final", None):  # a verdict changes no model
+            final.pop("verdict", None)
+            table |= {"final": final} if final else {}
         if self.partition.sizes is None:  # plans from before this key keep their digest
             del table["partition"]["sizes"]
         # What the method decides counts as if the plan said it.
@@ -748,7 +814,7 @@ class Plan(_Table):
         try:
             return cls.model_validate(table)
         except ValidationError as error:
-            hint = "docs/plans.md lists every key"
+            hint = "docs/reference/plan.md lists every key"
             if any(item["type"] == "extra_forbidden" for item in error.errors()):
                 hint += "; for a key of a newer release, upgrade panmesh on this machine"
             raise UserError(f"{source}: {describe(error)}", hint) from None

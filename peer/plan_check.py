@@ -45,6 +45,7 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         known = ", ".join((*MODELS, CUSTOM))
         raise UserError(f"model: there is no built-in model {plan.model!r}", f"there are {known}")
     check_learning(plan)
+    _check_final(plan)
     if plan.proximal and model_of(plan.model).library == "sklearn":
         raise UserError(
             f"model: {plan.model} cannot be trained with the proximal term of {plan.method}",
@@ -56,6 +57,44 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         _warn("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
     if data is None and plan.data != OWN:
         _check_data(plan)
+
+
+def _final_keys(plan: Plan) -> list[str]:
+    """Return the keys by which the plan itself asks for a prior, a blend or a verdict."""
+    final = {f"final.{key}": value for key, value in plan.final}
+    return [key for key, on in ({"training.prior": plan.training.prior} | final).items() if on]
+
+
+def _check_final(plan: Plan) -> None:
+    """Raise UserError for a prior, a blend or a verdict that cannot be made."""
+    asked = _final_keys(plan)
+    if asked and plan.privacy.enabled:
+        raise UserError(
+            f"privacy: {asked[0]} uses the samples without noise, which epsilon does not count",
+            f"leave out {asked[0]}",
+        )
+    if plan.prior and plan.task.kind != "classification":
+        raise UserError("training.prior: only classification has class shares", "leave it out")
+    if plan.prior and model_of(plan.model).library == "sklearn":
+        raise UserError(
+            f"training.prior: {plan.model} cannot be trained with one",
+            "take mlp, lenet, cnn or custom",
+        )
+    if plan.blends and plan.task.kind == CUSTOM:
+        raise UserError(
+            "final: the outputs of a custom task cannot be blended",
+            "leave out blend and single_network; training.fine_tune works with any task",
+        )
+
+
+def check_own_learner(plan: Plan) -> None:
+    """Raise UserError when the plan asks for what only panmesh's own learners do. What its method
+    has by default is left out."""
+    if asked := _final_keys(plan):
+        raise UserError(
+            f"{asked[0]}: a learner of your own cannot have it",
+            "leave it out, or give a torch model: --model MODULE:FUNCTION",
+        )
 
 
 def _asks_for_cosine_of_g(matching: MatchingPlan) -> bool:

@@ -43,6 +43,9 @@ class Purpose(IntEnum):
     ATTACKERS = 23
     HELD_OUT = 24
     DIRECTORY = 25
+    VALIDATION = 26
+    CONSULTED = 27
+    VERDICT = 28
     PRIVACY = 30
 
 

@@ -37,7 +37,9 @@ from bootstrap.coordination.exchanges import (
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
+from bootstrap.coordinator.summaries import Summaries
 from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.learning.final.weights import from_wire, to_wire
 from peer.learning.learner import Vector
 from peer.network.address import deserted
 from peer.network.counters import Fault
@@ -116,6 +118,7 @@ class Coordinator:
         self._reputation = Reputation(transport, plan.network.ban_score, clock)
         self._contacts: dict[int, _Contact] = {}
         self._decisions = Decisions(plan, is_barred=self._is_barred)
+        self._summaries = Summaries(plan)
         self._layout: Layout | None = None
         self._expected: tuple[int, ...] = ()
         self._assignment = b""
@@ -173,6 +176,10 @@ class Coordinator:
         self._contacts[record.index] = _Contact(record, self._clock())
         client = Client(record.peer, request.samples, status.finished)
         self._decisions.report(record.index, client)
+        try:
+            self._summaries.take(record.index, status.finished, from_wire(request.summary))
+        except ProtocolError as error:
+            self._transport.blame(Fault.CONTENT, "summary", f"peer {record.index}: {error}")
         self._take_answer(record, request)
         if self._rows is not None:
             self._rows.add(status.finished, record.index, status.accuracy, status.score)
@@ -180,9 +187,11 @@ class Coordinator:
         await self._wait_for_task(record, request.wait)
         task = self._task_of(record)
         chunks: Sequence[Buffer] = ()
+        pooled = None
         if task is not None and task.work is Work.CLOSE:
-            chunks = tuple(split(self._assignment))
-        return Assignment(data_port=self._transport.ports[-1], task=task), chunks
+            chunks, pooled = tuple(split(self._assignment)), self._summaries.pooled(task.round)
+        port = self._transport.ports[-1]
+        return Assignment(data_port=port, task=task, summary=to_wire(pooled)), chunks
 
     async def fetch(self, request: Fetch) -> tuple[Reply, Sequence[Buffer]]:
         """Return a model. Raises RefusedError."""

@@ -82,8 +82,8 @@ def plan_page() -> str:
     """Return the page of a plan's keys."""
     parts = [
         f"{NOTE}\n# Keys of a plan\n",
-        "Every key with its type, its range and its default. [Plans](../plans.md) explains them at "
-        "length.\n",
+        "Every key with its type, its range and its default. [Plans](../plans.md) adds what this "
+        "page leaves out.\n",
         "## The federation\n",
         *key_table(Plan),
     ]

@@ -4,6 +4,8 @@ builds it again, without the data, to use what was learned.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -13,7 +15,9 @@ from peer.errors import UserError
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.loading import data_key, read_data
-from peer.learning.learner import Learner, ModelCard
+from peer.learning.final.access import with_verdict
+from peer.learning.final.finishing import Finishing
+from peer.learning.learner import FINAL, MAKING, Learner, ModelCard
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
@@ -24,6 +28,8 @@ from peer.plan import Plan
 
 if TYPE_CHECKING:
     from torch import nn
+
+    from peer.learning.training.torch_learner import TorchLearner
 
 _shared: dict[tuple[object, ...], Dataset] = {}
 """The last data set that was dealt, by its `data_key`: it is loaded once for a process's peers."""
@@ -55,6 +61,7 @@ def prepare(
     budget: Budget | None = None,
     task: str | None = None,
     dataset: Dataset | None = None,
+    verdict: bool = False,
 ) -> tuple[Learner, ModelCard]:
     """Return the learner of peer `index`, and what is needed to build its model again.
 
@@ -62,8 +69,9 @@ def prepare(
     instead of the plan's. `model`: import path of a module factory, for plans with model `custom`.
     `device`: cpu or cuda. `threads`: torch's, in this process. `poison`, `cluster`, `part`: an
     experiment's, see `deal`. `budget`: the spent privacy budget, none spent by default. `task`:
-    what --task says. `dataset`: what `data` names, if it is loaded already. Raises
-    UserError when something is missing or does not fit, or a trial step fails.
+    what --task says. `dataset`: what `data` names, if it is loaded already. `verdict`: make
+    one where the plan says nothing, unless the model is large. Raises UserError when
+    something is missing or does not fit, or a trial step fails.
 
     [choice] One thread by default: small models gain little from a second, lose tenfold when peers
     share the cores, and one thread repeats bit by bit.
@@ -91,9 +99,14 @@ def prepare(
         labels=dataset.labels,
         task=task or plan.task.kind,
     )
-    learner = _learner(card, share, plan, index, device=device, threads=threads, budget=budget)
+    make = partial(_learner, card, index, device=device, threads=threads)
+    learner: Learner = (whole := make(plan, share, budget=budget))
     _check_factory(card, learner)
     try_learner(learner, plan)
+    if verdict and _size(learner) <= _TRAINED_TWICE:
+        plan = with_verdict(plan)
+    if plan.blends or plan.has_verdict:
+        learner = Finishing(whole, plan, index, share, task=task_of(card.task), make=make)
     return with_personal(learner, plan), card
 
 
@@ -101,6 +114,12 @@ _FACTORIES_SEEN: set[tuple[object, ...]] = set()
 """Factories that this process has called twice."""
 _LARGE = 1 << 24
 """Values of a model that is not built a second time to look at its factory."""
+_TRAINED_TWICE = 1 << 22
+"""[choice] Values of the largest model that is trained alone, too, without being asked for."""
+
+
+def _size(learner: Learner) -> int:
+    return learner.manifest.size + sum(entry.size for entry in learner.manifest.frozen)
 
 
 def _check_factory(card: ModelCard, learner: Learner) -> None:
@@ -108,8 +127,7 @@ def _check_factory(card: ModelCard, learner: Learner) -> None:
     needs it. Checked once a process."""
     schema = card.schema
     seen = (card.factory, schema.shape, schema.classes, card.seed)
-    size = learner.manifest.size + sum(entry.size for entry in learner.manifest.frozen)
-    if card.factory is None or seen in _FACTORIES_SEEN or size > _LARGE:
+    if card.factory is None or seen in _FACTORIES_SEEN or _size(learner) > _LARGE:
         return
     from peer.learning.training.torch_learner import TorchLearner
 
@@ -170,27 +188,30 @@ def check_inputs(model: str, dataset: Dataset) -> None:
     raise UserError(f"the model {model} takes text, not numbers", "give it --data text:FILE")
 
 
-def rebuild(card: ModelCard) -> Learner:
-    """Return a learner of the card's model without data: it applies any vector of its manifest.
-    Raises UserError when it cannot be built."""
+def rebuild(card: ModelCard, state: Iterable[str] = ()) -> Learner:
+    """Return a learner of the card's model without data: it applies any vector of its manifest, and
+    takes a local `state` of these names. Raises UserError when it cannot be built."""
     schema = card.schema
     blank = blank_inputs(2, schema.shape, text=schema.text)
     labels = np.zeros(2, dtype=np.int64)  # nothing is trained or evaluated on them
     target = None if card.encoding is None else card.encoding.target
     data = PeerData(blank, labels, blank, labels, schema.classes, schema.shape, target=target)
-    return _learner(card, data, Plan(n=2, seed=card.seed), 0)
+    plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0)
+    if any(name.startswith((FINAL, MAKING)) for name in state):
+        return Finishing(make(plan, data), plan, 0, data, task=task_of(card.task), make=make)
+    return make(plan, data)
 
 
 def _learner(
     card: ModelCard,
-    data: PeerData,
-    plan: Plan,
     index: int,
+    plan: Plan,
+    data: PeerData,
     *,
     device: str = "cpu",
     threads: int = 1,
     budget: Budget | None = None,
-) -> Learner:
+) -> TorchLearner | sklearn_learner.EstimatorLearner:
     task = task_of(card.task)
     if model_of(card.model).library == "sklearn":
         if device != "cpu":

@@ -24,12 +24,18 @@ from peer.learning.schema import Schema, Statistics
 from peer.learning.tables.table import Dialect
 from peer.learning.user_code import user_code_errors
 from peer.metrics import METRICS
+from peer.verdict import Verdict
 
 Vector = npt.NDArray[np.float32]
 """A model as one flat float32 vector, shape [e]."""
 
 LocalState = dict[str, npt.NDArray[Any]]
 """What a learner keeps from round to round beside the vector, by name: integer buffers, say."""
+
+FINAL = "final/"
+"""Prefix of the tensors of a `LocalState` that panmesh adds to a model: prior and blend."""
+MAKING = "making/"
+"""Prefix of those that a blend and a verdict are made of, and that are no part of a model."""
 
 
 @dataclass(frozen=True)
@@ -104,8 +110,10 @@ class Manifest:
         return vector
 
     def named(self, vector: Vector, state: LocalState) -> LocalState:
-        """Return a model's tensors by name: those of `vector` [e], the local and personal ones."""
-        kept = (name for name in (*self.local, *self.personal) if name in state)
+        """Return a model's tensors by name: those of `vector` [e], the local, personal and `FINAL`
+        ones."""
+        added = (name for name in state if name.startswith(FINAL))
+        kept = (name for name in (*self.local, *self.personal, *added) if name in state)
         return self.unflatten(vector) | {name: state[name] for name in kept}
 
     def digest(self, initial: Vector, state: LocalState | None = None) -> str:
@@ -160,9 +168,11 @@ class Scores(_ScoreFields):
     the task's mean `loss` (nats in classification), and `own` metrics in the order of `METRICS`.
 
     `named` are the task's other metrics. Without test samples, accuracy is None and loss is NaN.
+    `verdict` compares a peer's final model with its best one alone, if it has trained alone, too.
     """
 
     named: Mapping[str, float | None] = MappingProxyType({})
+    verdict: Verdict | None = None
 
     def __new__(
         cls,
@@ -170,11 +180,14 @@ class Scores(_ScoreFields):
         loss: float,
         own: tuple[float, ...] = (),
         named: Mapping[str, float | None] | None = None,
+        verdict: Verdict | None = None,
     ) -> Self:
-        """Keep `named` beside the tuple: programs unpack three fields."""
+        """Keep `named` and `verdict` beside the tuple: programs unpack three fields."""
         scores = super().__new__(cls, accuracy, loss, own)
         if named:
             scores.named = dict(named)
+        if verdict is not None:
+            scores.verdict = verdict
         return scores
 
     @property
@@ -207,7 +220,8 @@ def columns_of(scores: Scores | None) -> dict[str, Any]:
     metrics = scores.metrics
     accuracy = metrics.pop("accuracy", None)
     untested = accuracy is None and math.isnan(scores.loss)
-    return {"accuracy": accuracy, "loss": None if untested else scores.loss, "metrics": metrics}
+    columns = {"accuracy": accuracy, "loss": None if untested else scores.loss, "metrics": metrics}
+    return columns if scores.verdict is None else columns | {"verdict": scores.verdict}
 
 
 class Learner(Protocol):
@@ -329,7 +343,9 @@ def take_tensors(learner: Learner, tensors: LocalState) -> Vector:
 
     Raises ValueError for the tensors of another model.
     """
-    restore(learner, {name: tensors.get(name, own) for name, own in local_state(learner).items()})
+    state = {name: tensors.get(name, own) for name, own in local_state(learner).items()}
+    kept = {name: value for name, value in state.items() if not name.startswith(FINAL)}
+    restore(learner, kept | {name: own for name, own in tensors.items() if name.startswith(FINAL)})
     return learner.manifest.flatten(tensors)
 
 

@@ -144,7 +144,7 @@ class PartlyPersonal:
         If that diverges, it is all NaN, and the personal tensors are those of the round's start.
         """
         self._begin(t)
-        return self._kept(self.whole.fit(self.joined(model), t))
+        return self.kept(self.whole.fit(self.joined(model), t))
 
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
         """Do what `fit` does, near `anchor` [e] and the personal tensors of the round's start.
@@ -153,15 +153,18 @@ class PartlyPersonal:
         one. Raises UserError when `whole` has no proximal term.
         """
         self._begin(t)
-        return self._kept(proximal(self.whole).fit_near(self.joined(model), self.joined(anchor), t))
+        return self.kept(proximal(self.whole).fit_near(self.joined(model), self.joined(anchor), t))
 
     def _begin(self, t: int) -> None:
         if self._began[0] != t:
             self._began = t, self._values
         self._values = self._began[1]
 
-    def _kept(self, trained: Vector) -> Vector:
-        """Keep the personal part of a training. [choice] If any of it diverged, all of it has."""
+    def kept(self, trained: Vector) -> Vector:
+        """Keep the personal part of a vector of `whole`, and return its shared part [e].
+
+        [choice] If any of it diverged, all of it has.
+        """
         with np.errstate(all="ignore"):
             square = np.einsum("i,i->", trained, trained, dtype=np.float64)
         if not square <= self._norm_limit**2:

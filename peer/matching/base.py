@@ -49,6 +49,7 @@ class MatcherSettings:
             those are (`peer.matching.merging`).
         degrees: the degree of each neighbour on a scenario's graph; None where all peers reach
             each other.
+        validated_until: the last round that does not train on the validation samples of a blend.
     """
 
     index: int
@@ -65,6 +66,7 @@ class MatcherSettings:
     merge: str | None = None
     merge_rounds: int = 0
     degrees: Mapping[int, int] | None = None
+    validated_until: int = 0
 
     @classmethod
     def from_plan(cls, plan: Plan, index: int, degrees: Mapping[int, int] | None = None) -> Self:
@@ -84,6 +86,7 @@ class MatcherSettings:
             merge=plan.merge,
             merge_rounds=plan.matching.merge_rounds,
             degrees=degrees,
+            validated_until=plan.validated_until,
         )
 
 

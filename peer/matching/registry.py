@@ -69,7 +69,8 @@ def create_matcher(name: str, settings: MatcherSettings) -> Matcher:
             "count",
             "take a method whose evidence is GRADIENT or NONE, and that has no weigh",
         )
-    if settings.merge is None:
+    # A matcher that tests every model before it averages does so when it merges, too.
+    if settings.merge is None or (settings.merge == "bag" and getattr(made, "merges_bag", False)):
         return made
     merging: Matcher = importlib.import_module("peer.matching.merging").MergingAtEnd(made, settings)
     return merging

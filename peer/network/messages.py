@@ -59,6 +59,10 @@ Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
 Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)]
 Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
 Round = Annotated[int, Field(ge=0, le=10**9)]
+SummaryValues = Annotated[
+    tuple[Annotated[float, Field(ge=-1e30, le=1e30)], ...], Field(max_length=37, strict=False)
+]
+"""A summary of `peer.learning.final.weights`, of six candidates at most."""
 
 
 class Reason(StrEnum):
@@ -355,6 +359,25 @@ class Model(_Message):
     samples: Annotated[int, Field(ge=1, le=2**40)]
 
 
+class Consult(_Message):
+    """Send the summary of your blend's candidates, as your snapshot of `round` has it; see `Probe`.
+
+    Only plans with a blend have it, and earlier releases refuse those.
+    """
+
+    kind: Literal["consult"] = "consult"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class Summary(_Message):
+    """Reply to `Consult`; `summary` is empty if the sender gives none."""
+
+    kind: Literal["summary"] = "summary"
+    summary: SummaryValues = ()
+
+
 class Await(_Message):
     """Answer when you have finished `round` (or after `wait` seconds, however far you are)."""
 
@@ -370,13 +393,25 @@ class Reached(_Message):
     status: Status
 
 
-class Report(_Message):
+class _WithSummary(_Message):
+    summary: SummaryValues = ()
+
+    @model_serializer(mode="wrap")
+    def _without_empty_summary(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        # Release 5db6c07 refuses the key.
+        fields: dict[str, Any] = serialise(self)
+        if not self.summary:
+            fields.pop("summary", None)
+        return fields
+
+
+class Report(_WithSummary):
     """Tell the coordinator what was done, and ask for the next task.
 
     `size` and `trainable`: numbers of values of the sender's model; `samples`: of its training
     samples; `fingerprint`: of its permutation, "" without one. `done`: the last finished task;
     `choice`: the model that it chose; `failed`: there is nothing to fetch. The answer may wait up
-    to `wait` seconds for a task.
+    to `wait` seconds for a task. `summary`: that of the candidates of its blend, once it has one.
     """
 
     kind: Literal["report"] = "report"
@@ -391,12 +426,13 @@ class Report(_Message):
     wait: Annotated[float, Field(ge=0, le=60)] = 0.0
 
 
-class Assignment(_Message):
+class Assignment(_WithSummary):
     """Reply to `Report`: the receiver's task, None while there is none. `data_port`: where the
     coordinator serves its models, on the same host.
 
     A task to close a round has one chunk: for each of the n peers the number of its model, then for
     each the number of the model that it trained in this round (int32, little-endian, -1: none).
+    That of the last round comes with the peers' pooled `summary`, if they have given any.
     """
 
     kind: Literal["assignment"] = "assignment"
@@ -528,6 +564,7 @@ Request = (
     | Probe
     | Lookup
     | Pull
+    | Consult
     | Await
     | Report
     | Fetch
@@ -544,6 +581,7 @@ Reply = (
     | Sketches
     | Entries
     | Model
+    | Summary
     | Reached
     | Assignment
     | Parcel
@@ -567,6 +605,7 @@ REPLIES: Final[dict[type[Request], type[Reply]]] = {
     Probe: Sketches,
     Lookup: Entries,
     Pull: Model,
+    Consult: Summary,
     Await: Reached,
     Report: Assignment,
     Fetch: Parcel,

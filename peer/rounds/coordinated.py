@@ -26,6 +26,8 @@ from peer.errors import (
     UserError,
 )
 from peer.headline import headline_of
+from peer.learning.final.access import as_finished_by, summary_of
+from peer.learning.final.weights import from_wire, to_wire
 from peer.learning.learner import UNTESTED, Scores, Vector, local_state, restore
 from peer.network.address import HostPort, key_of, parse_address, with_key
 from peer.network.counters import Fault
@@ -118,6 +120,7 @@ class Coordinated:
         self._model = self._initial
         self._scores = UNTESTED
         self._assignment = ClusterAssignment({})
+        self._pooled: Vector | None = None
         self._deed: _Deed | None = None
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
@@ -248,6 +251,7 @@ class Coordinated:
                 choice=deed.choice if deed is not None else None,
                 failed=deed is not None and deed.choice is None and deed.vector is None,
                 wait=wait,
+                summary=to_wire(summary_of(self.learner)),
             ),
             timeout=self.plan.network.request_timeout,
             max_payload=8 * self.plan.n,
@@ -263,7 +267,7 @@ class Coordinated:
                 assignment = ClusterAssignment.decode(chunks, self.plan.n)
                 if assignment.places.get(self.index) != reply.task.model:
                     raise ProtocolError("an assignment that contradicts the task")
-                self._assignment = assignment
+                self._assignment, self._pooled = assignment, from_wire(reply.summary)
         return reply.task
 
     def _check(self, task: Task) -> None:
@@ -376,7 +380,8 @@ class Coordinated:
         """Take over the model of this peer's cluster after a round, and write the round down."""
         t = task.round
         model = await self._model_of(task, task.model)
-        self._model = await self._in_worker(final_model, self.plan, t, self.learner, model)
+        plan = as_finished_by(self.learner, self.plan)
+        self._model = await self._in_worker(final_model, plan, t, self.learner, model, self._pooled)
         self._clock.lap("match")
         self._scores = await self._in_worker(self.learner.evaluate, self._model)
         self._clock.lap("evaluate")

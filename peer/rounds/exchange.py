@@ -22,6 +22,7 @@ import numpy as np
 from peer.aggregation.robust import norm
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.files.offload import Offloaded, offload
+from peer.learning.final.weights import from_wire
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence
 from peer.matching.similarity import GradientEvidence
@@ -30,6 +31,7 @@ from peer.network.messages import (
     CHUNK,
     MAX_UPDATES,
     Await,
+    Consult,
     Lookup,
     Model,
     Probe,
@@ -41,6 +43,7 @@ from peer.network.messages import (
     Sketches,
     State,
     Status,
+    Summary,
 )
 from peer.network.quantisation import dequantise
 from peer.network.security.limits import Allowance
@@ -186,7 +189,7 @@ class SnapshotExchange:
         return model[: self._trainable] - self._start
 
     async def serve(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer a probe, a lookup, a pull or an await. Raises RefusedError."""
+        """Answer a probe, a lookup, a pull, a consult or an await. Raises RefusedError."""
         match request:
             case Probe():
                 snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
@@ -213,6 +216,9 @@ class SnapshotExchange:
                     samples=self._samples,
                 )
                 return model, [chunk for part in parts for chunk in _chunks(part)]
+            case Consult():
+                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
+                return Summary(summary=snapshot.summary), []
             case Await():
                 await self._snapshots.wait_until(
                     lambda: self._snapshots.status.finished >= request.round, request.wait
@@ -254,6 +260,18 @@ class SnapshotExchange:
             return Probed(sketches, reply.round)
 
         return await self._persist(index, "probe", ask)
+
+    async def consult(self, index: int, t: int) -> list[Vector] | None:
+        """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""
+
+        async def ask() -> list[Vector]:
+            request = Consult(round=t, staleness=self._staleness, wait=self._wait)
+            reply, _ = await self._ask(index, "control", request, 0)
+            if not isinstance(reply, Summary):
+                raise ProtocolError("not the summary that was asked for")
+            return [] if (summary := from_wire(reply.summary)) is None else [summary]
+
+        return await self._persist(index, "pull", ask)
 
     async def read_directory(self, wanted: Sequence[int], own: Snapshot) -> dict[int, Probed]:
         """Return the entries of `wanted` for the round of this peer's snapshot, by owner.

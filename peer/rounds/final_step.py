@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from peer.learning.final.access import concluded
+from peer.learning.final.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.network.vectors import is_sound
 from peer.plan import Plan
@@ -37,13 +39,25 @@ STEPS: list[tuple[Callable[[Plan], object], Callable[[Plan, Learner, Vector], Ve
 of a module: an engine sends it to its workers by name."""
 
 
-def final_steps(plan: Plan, t: int) -> list[Step]:
-    """Return the steps that end round t: none before the last round."""
-    return [partial(step, plan) for is_asked, step in STEPS if t == plan.rounds and is_asked(plan)]
+def final_steps(plan: Plan, t: int, advice: Advice) -> list[Step]:
+    """Return the steps that end round t: none before the last. Blend and verdict come last."""
+    if t != plan.rounds:
+        return []
+    steps: list[Step] = [partial(step, plan) for is_asked, step in STEPS if is_asked(plan)]
+    concludes = plan.blends or plan.has_verdict
+    return [*steps, partial(concluded, advice=advice)] if concludes else steps
 
 
-def final_model(plan: Plan, t: int, learner: Learner, model: Vector) -> Vector:
-    """Return what the `final_steps` make of a coordinator's `model` [e] of round t."""
-    for step in final_steps(plan, t):
+def final_model(
+    plan: Plan, t: int, learner: Learner, model: Vector, pooled: Vector | None = None
+) -> Vector:
+    """Return what the `final_steps` make of a coordinator's `model` [e] of round t, and the
+    summary that it has `pooled`."""
+    for step in final_steps(plan, t, Advice(pooled)):
         model = step(learner, model)
     return model
+
+
+def pools(plan: Plan, t: int) -> bool:
+    """Tell whether peers pool their summaries in round t."""
+    return t == plan.rounds and plan.blends and not plan.traits.is_alone

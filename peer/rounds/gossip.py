@@ -10,6 +10,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -18,12 +19,24 @@ import numpy as np
 from peer.errors import RefusedError, StateError, UserError
 from peer.files.offload import Offloaded, offload
 from peer.headline import headline_of
+from peer.learning.final.access import as_finished_by, summary_of
+from peer.learning.final.weights import to_wire
 from peer.learning.learner import UNTESTED, Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
-from peer.network.messages import Await, Lookup, Probe, Pull, Reason, Reply, Request, Status
+from peer.network.messages import (
+    Await,
+    Consult,
+    Lookup,
+    Probe,
+    Pull,
+    Reason,
+    Reply,
+    Request,
+    Status,
+)
 from peer.network.transport import Buffer
 from peer.rounds import program, rules
 from peer.rounds.context import PeerContext
@@ -86,7 +99,7 @@ class GossipRounds:
 
     async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
         """Answer one request. Raises RefusedError."""
-        if isinstance(request, Probe | Lookup | Pull | Await):
+        if isinstance(request, Probe | Lookup | Pull | Consult | Await):
             if request.plan != self.plan.digest:
                 raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
             return await self.exchange.serve(request)
@@ -221,7 +234,8 @@ class GossipRounds:
     async def _round(self, t: int) -> None:
         """Answer `program.round_of`. It runs in the worker thread: a matcher may ask for losses."""
         clock = Stopwatch()
-        steps = program.round_of(self.plan, self.index, self._matcher, t, self.swarm.trusted(t))
+        plan = as_finished_by(self.learner, self.plan)
+        steps = program.round_of(plan, self.index, self._matcher, t, self.swarm.trusted(t))
         if left_out := self.swarm.left_out():
             self._notes["left_out"] = left_out
         answer: object = None
@@ -238,6 +252,9 @@ class GossipRounds:
                     answer = await self._pull(t, neighbours, probed, models)
                     models.clear()
                     clock.lap("match")
+                case program.Consult(_, peers):
+                    told = await self.exchange.gather(peers, partial(self.exchange.consult, t=t))
+                    answer = self._work.consulted({j: own[0] for j, own in told.items() if own})
                 case program.Evaluate() as end:
                     clock.lap("aggregate")
                     return await self._close_round(end, clock)
@@ -273,7 +290,8 @@ class GossipRounds:
         before, shown = self._work.state.model, self._work.state.own
         if self._forge is not None and (forged := self._forge(t, before, shown)) is not shown:
             shown, encoded = self._work.as_sent(t, before, forged)
-        return self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
+        snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
+        return replace(snapshot, summary=to_wire(summary_of(self.learner))), own
 
     async def _pull(
         self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]

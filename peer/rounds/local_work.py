@@ -9,6 +9,7 @@ from typing import Any
 
 from peer.aggregation import defence
 from peer.aggregation.mean import with_own_statistics
+from peer.learning.final.access import can_finish, summary_of
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.plan import Plan
@@ -69,7 +70,9 @@ class LocalWork:
                         self.plan, last, self.state.model, partial(self._fit_near, t)
                     )
                 case Finish(step):
-                    self.state.personal = step(self.learner, self.state.exported)
+                    made = step(self.learner, self.state.exported)
+                    if made is not self.state.exported:
+                        self.state.personal = made
                 case Adopt(t, others, or_own):
                     found = {self.index: self.state.model, **others} if or_own else others
                     answer = chosen = rules.choose_catch_up_model(
@@ -108,8 +111,14 @@ class LocalWork:
         """Return the answer to `Pull`, of the neighbours' models [e] and numbers of samples."""
         self._models, self._samples = {self.index: self.state.own, **models}, samples
         losses = partial(self._train_losses, t)
-        held = self.learner.held_losses if self._holds_out else losses
+        validates = self.plan.validation(self.learner.samples) and can_finish(self.learner)
+        held = self.learner.held_losses if self._holds_out or validates else losses
         return PulledModels([*models], [], self._models.__getitem__, losses, held)
+
+    def consulted(self, summaries: Mapping[int, Vector | None]) -> list[Vector]:
+        """Return the answer to `Consult`, of the others' summaries."""
+        every = {**summaries, self.index: summary_of(self.learner)}
+        return [own for j in sorted(every) if (own := every[j]) is not None]
 
     def _mix(self, t: int, choice: Choice) -> None:
         plan, state = self.plan, self.state

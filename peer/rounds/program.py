@@ -12,13 +12,15 @@ from collections.abc import Generator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
+from peer.learning.final.weights import CONSULTED, Advice, pool
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
 from peer.matching.local import Local
+from peer.matching.selection import draw
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 from peer.rounds import rules
-from peer.rounds.final_step import Step, final_steps
+from peer.rounds.final_step import Step, final_steps, pools
 
 Program = Generator[object, Any, object]
 
@@ -38,7 +40,11 @@ def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int])
     yield Mix(t, choice)
     if plan.has_personal_model:
         yield Personalise(t, anew=choice.take_over)
-    for step in final_steps(plan, t):
+    advice = Advice()
+    if pools(plan, t):
+        summaries = yield Consult(t, draw(known, CONSULTED, rng(Purpose.CONSULTED)))
+        advice = Advice(pool(summaries), getattr(matcher, "is_unlike_all", False))
+    for step in final_steps(plan, t, advice):
         yield Finish(step)
     notes = rules.notes_of(matcher.notes, pulled.refused, went_back=training.went_back)
     arrived = pulled.accepted + pulled.refused
@@ -123,6 +129,13 @@ class Personalise(NamedTuple):
 
     t: int
     anew: bool
+
+
+class Consult(NamedTuple):
+    """Answer: the summaries of this peer and of those `peers` that give one, by rising index."""
+
+    t: int
+    peers: list[int]
 
 
 class Finish(NamedTuple):

@@ -26,7 +26,8 @@ class Snapshot:
 
     `model` is w^{t-1/2} [e] in the wire's precision. `gradient` is g [trainable] in the wire's
     precision for exact evidence, else empty; `sketches` are those of g and h for sketched evidence,
-    else None. `directory` has the entries of round `t` that this peer has, its own first.
+    else None. `directory` has the entries of round `t` that this peer has, its own first. `summary`
+    is that of its blend's candidates, empty without one.
     """
 
     t: int
@@ -34,6 +35,7 @@ class Snapshot:
     gradient: memoryview | Offloaded
     sketches: GradientEvidence | None
     directory: dict[int, Entry] = field(default_factory=dict)
+    summary: tuple[float, ...] = ()
 
 
 class SnapshotStore:

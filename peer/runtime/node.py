@@ -34,7 +34,7 @@ from peer.errors import (
 )
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import Learner, ModelCard, digest, local_state
+from peer.learning.learner import FINAL, MAKING, Learner, ModelCard, digest, local_state
 from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.schema import Schema
 from peer.learning.trial import other_model, try_learner
@@ -67,7 +67,7 @@ from peer.network.messages import (
 from peer.network.swarm import Swarm
 from peer.network.transport import Buffer, Transport
 from peer.plan import Plan
-from peer.plan_check import check_clusters, check_privacy
+from peer.plan_check import check_clusters, check_own_learner, check_privacy
 from peer.rng import Purpose, generator
 from peer.rounds.context import PeerContext
 from peer.rounds.coordinated import Coordinated
@@ -92,6 +92,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+LAST_LOOK = 3.0
+"""Seconds that an observed peer stays for its verdict: observers ask once a second."""
 REMEMBER_INTERVAL = 0.5
 """Seconds between two looks for new peers to remember, at least."""
 
@@ -139,6 +141,7 @@ class Peer:
         self._agreement: Agreement | None = None
         self._row: MetricRow | None = None
         self._journal: Journal | None = None
+        self._observed = False
 
     async def run(self) -> Result:
         """Join, learn to the last round, serve until the others have finished, and leave.
@@ -501,7 +504,10 @@ class Peer:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
             try:
-                return await rounds.run()
+                result = await rounds.run()
+                if self._observed and result.scores.verdict is not None:
+                    await asyncio.sleep(LAST_LOOK)
+                return result
             finally:
                 # Tell the others while the sockets are still there, but not for long.
                 with suppress(TimeoutError, PanmeshError):
@@ -616,6 +622,7 @@ class Peer:
                     "privacy: what a learner of your own spends of epsilon cannot be counted",
                     "leave out make_learner, or the plan's [privacy]",
                 )
+            check_own_learner(plan)
             learner = self._make_learner(plan, index)
             try_learner(learner, plan)
             return with_personal(learner, plan), None
@@ -633,6 +640,7 @@ class Peer:
             task=settings.task,
             dataset=dataset,
             budget=budget,
+            verdict=settings.data is not None and not settings.dealt,
         )
 
     async def _in_worker(self, work: Callable[..., Item], *arguments: Any) -> Item:
@@ -648,6 +656,7 @@ class Peer:
         if isinstance(request, Observe):
             if request.plan != self._rounds.plan.digest:
                 raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self._rounds.plan.digest}")
+            self._observed = True
             lines = self._journal.after(request.after)
             left_out = tuple(self._rounds.swarm.left_out()[:MAX_UPDATES])
             told = Observed(index=self._rounds.index, size=len(lines), left_out=left_out)
@@ -712,7 +721,7 @@ def _check_learner(
         )
     checkpoint.check_frozen(learner.manifest, path)
     layouts = [
-        {name: (value.shape, value.dtype) for name, value in state.items()}
+        {n: (v.shape, v.dtype) for n, v in state.items() if not n.startswith((FINAL, MAKING))}
         for state in (checkpoint.local, local_state(learner))
     ]
     if layouts[0] != layouts[1]:

@@ -26,13 +26,16 @@ from peer.errors import UserError, install
 from peer.files.user_files import unwritable, user_path, write_output
 from peer.learning.datasets.prediction import model_inputs, read_inputs
 from peer.learning.datasets.tabular.new_rows import Given, read_cells
+from peer.learning.final.finishing import Finishing
 from peer.learning.learner import (
     Learner,
     LocalState,
     ModelCard,
     WithOutputs,
     frozen_tensors,
+    local_state,
     restore,
+    take_tensors,
 )
 from peer.learning.partition import blank_inputs
 from peer.learning.personal import PartlyPersonal
@@ -194,12 +197,17 @@ class LearnedModel:
         if isinstance(learner, PartlyPersonal):
             model = learner.joined(model)
             learner = learner.whole
+        blend = None
+        if isinstance(learner, Finishing):
+            blend = learner.progress.blend
+            learner = learner.whole
         if not isinstance(learner, TorchLearner):
             raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
         from peer.learning.encoding.module import Encoded, Unscaled
+        from peer.learning.final.module import final_module
         from peer.learning.training.models import Standardised
 
-        module = learner.module(model)
+        module = final_module(learner, model, blend, classifies=self.card.task == "classification")
         schema, encoding = self.card.schema, self.card.encoding
         shape = schema.shape
         if encoding is not None and schema.features is not None:
@@ -256,7 +264,7 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
         raise UserError(
             f"{state / MODEL_CARD} does not say what the model is: {_line(error)}"
         ) from None
-    learner = rebuild(card)
+    learner = rebuild(card, checkpoint.local)
     follow_layout(learner, checkpoint)
     checkpoint = completed(checkpoint, learner)
     if personal := {entry.name for entry in learner.manifest.entries} & checkpoint.local.keys():
@@ -273,8 +281,6 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
 
 
 def _load_export(path: Path, task: str | None) -> LearnedModel:
-    from peer.learning.build import rebuild
-
     try:
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
@@ -288,13 +294,23 @@ def _load_export(path: Path, task: str | None) -> LearnedModel:
                 if card.factory
                 else f"if you trust it: peer predict --task {card.task!r}",
             )
-        learner = rebuild(card)
-        model = learner.manifest.flatten(arrays)
-        checkpoint = Checkpoint(metadata["plan"], 0, int(metadata["round"]), model, model, {}, {})
+        return model_of_tensors(card, arrays, metadata["plan"], int(metadata["round"]))
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         raise UserError(
             f"{path} is not a safetensors file of peer export", "give one, or a state directory"
         ) from None
+
+
+def model_of_tensors(card: ModelCard, tensors: LocalState, plan: str, t: int) -> LearnedModel:
+    """Return the model of its named tensors, made in round t of the plan of a digest.
+
+    Raises ValueError for the tensors of another model, UserError when the card's cannot be built.
+    """
+    from peer.learning.build import rebuild
+
+    learner = rebuild(card, tensors)
+    model = take_tensors(learner, tensors)
+    checkpoint = Checkpoint(plan, 0, t, model, model, {}, {}, local=local_state(learner))
     return LearnedModel(learner, card, checkpoint)
 
 

@@ -36,7 +36,7 @@ def sites(
     test: table.TestShare = None,
     methods: Annotated[
         str, typer.Option(help="Methods, separated by commas; the plan gets the first.")
-    ] = "panm-loss,panm-grad,cfl,fedavg",
+    ] = "auto,panm-loss,panm-grad,cfl,fedavg",
     seeds: Seeds = "0",
     rounds: Annotated[int | None, typer.Option(help="Rounds; 30 if not given.")] = None,
     overrides: Overrides = None,

@@ -40,6 +40,10 @@ def check_memory(plan: Plan, e: int, shared: int, workers: int, here: int | None
 def beside(plan: Plan, e: int) -> int:
     """Return the bytes that a population needs beside its engine's matrices."""
     n, needed = plan.n, _PEER * plan.n
+    if plan.blends or plan.has_verdict:
+        needed += (
+            (1 + 2 * plan.blends) * 4 * n * e
+        )  # the networks trained alone, and the blends' parts
     if plan.traits.is_central:
         needed += 2 * 4 * n * e  # what is sent, and as it arrives
     if plan.traits.sends_updates:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from operator import methodcaller
 from typing import Any
 
 import numpy.typing as npt
 
 from peer.learning.learner import LocalState, Scores, Vector, frozen_tensors, local_state, restore
-from simulations.engine.pool import Engine
+from simulations.engine.pool import Engine, Item
 
 
 class EngineLearner:
@@ -58,8 +59,14 @@ class EngineLearner:
         raise NotImplementedError
 
     def local_state(self) -> LocalState:
-        """Return the state beside the vector; stacks have none."""
-        return {} if self._engine.stacked else self._engine.at_learner(self._i, local_state)
+        """Return the state beside the vector; stacks have none but that of prior and final step."""
+        plan = self._engine.plan
+        has_none = self._engine.stacked and not (plan.prior or plan.blends or plan.has_verdict)
+        return {} if has_none else self._engine.at_learner(self._i, local_state)
+
+    def at_learner(self, function: Callable[..., Item], *arguments: Any) -> Item:
+        """Return `function(learner, *arguments)` of the learner in the engine's worker."""
+        return self._engine.at_learner(self._i, function, *arguments)
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the frozen tensors."""

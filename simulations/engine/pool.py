@@ -217,9 +217,10 @@ class Engine:
         """
         self._crew.everyone("personalise", t, restarted)
 
-    def finish(self, step: Step) -> None:
-        """Replace every peer's `exported` model by what a final step makes of it."""
-        self._crew.everyone("finish", step)
+    def finish(self, steps: Sequence[Step]) -> None:
+        """Replace each peer's `exported` model by what its final step makes of it; the `steps` are
+        by the plan's index."""
+        self._crew.everyone("finish", steps)
 
     def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
         """Return `function(learner, *arguments)` of the device's own learner of peer i."""

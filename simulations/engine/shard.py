@@ -98,9 +98,9 @@ class Shard:
         """Compute the personal models after round t."""
         self._engine.personalise(t, restarted)
 
-    def finish(self, step: Step) -> None:
-        """Apply a final step to the exported models."""
-        self._engine.finish(step)
+    def finish(self, steps: Sequence[Step]) -> None:
+        """Apply final steps, as `Engine.finish` does."""
+        self._engine.finish(steps)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e]."""

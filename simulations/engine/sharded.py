@@ -123,9 +123,9 @@ class ShardedEngine:
         """Compute every peer's personal model after round t."""
         self._everyone("personalise", t, restarted)
 
-    def finish(self, step: Step) -> None:
-        """Apply a final step to every peer's exported model."""
-        self._everyone("finish", step)
+    def finish(self, steps: Sequence[Step]) -> None:
+        """Apply each peer's final step to its exported model."""
+        self._everyone("finish", steps)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e] of one peer."""

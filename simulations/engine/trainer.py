@@ -7,11 +7,13 @@ clients which still have a batch are always the first few rows.
 
 from __future__ import annotations
 
+import copy
+import itertools
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -36,12 +38,20 @@ PART = 200
 class Table:
     """Samples that peers draw on: inputs as stored [m, *shape], labels [m], and the inputs' scale.
 
-    For a stack of images the rows are [H, W, C]: channels last, as the layers want them.
+    For a stack of images the rows are [H, W, C]: channels last, as the layers want them. `priors`
+    are the personal priors [classes] by the plan's index, where it has some.
     """
 
     x: Tensor
     y: Tensor
     scale: float
+    priors: Mapping[int, Tensor] | None = None
+
+    def shifted(self, logits: Tensor, peers: Iterable[int]) -> Tensor:
+        """Return logits [c, b, classes] with the priors of c `peers`."""
+        if self.priors is None:
+            return logits
+        return logits + torch.stack([self.priors[peer] for peer in peers])[:, None]
 
     def inputs(self, rows: Tensor, stack: Stack) -> Tensor:
         """Return scaled inputs of rows [c, b], as `stack` takes them.
@@ -82,6 +92,12 @@ class StackTrainer:
         self._split = stack.split() if plain else None
         self._grams: dict[bytes, Tensor] = {}
         self._room = GRAM_BYTES
+
+    def following(self, plan: Plan) -> Self:
+        """Return a trainer of the same stack and Gram matrices, by another plan's schedule."""
+        other = copy.copy(self)
+        other._plan, other._room = plan, 0
+        return other
 
     def fit(
         self,
@@ -162,6 +178,7 @@ class StackTrainer:
             batch = torch.from_numpy(places).to(device)
             context = Context(sizes, generators[:active])
             logits = self._stack.forward(self._table.inputs(batch, self._stack), context)
+            logits = self._table.shifted(logits, (own.peer for own in clients[:active]))
             labels = self._table.y[batch]
             weights = _weights(sizes, places.shape[1], device)
             self._stack.backward(
@@ -199,6 +216,7 @@ class StackTrainer:
         for step, batch in enumerate(steps):
             size = batch.shape[1]
             logits = later.forward(first.forward(step), Context([size] * len(models), generators))
+            logits = self._table.shifted(logits, (own.peer for own in clients))
             gradient = loss_gradient(logits, labels.gather(1, batch), 1 / size)
             by_outputs = later.backward(gradient, momentum if step else 0.0, inputs=True)
             assert by_outputs is not None
@@ -245,9 +263,16 @@ def balanced(members: Sequence[int], chunk: int) -> Iterator[list[int]]:
 
 
 def evaluate(
-    stack: Stack, models: Tensor, table: Table, rows: Indices, scorer: Scorer
+    stack: Stack,
+    models: Tensor,
+    table: Table,
+    rows: Indices,
+    scorer: Scorer,
+    *,
+    peers: Sequence[int] = (),
 ) -> list[Scores]:
-    """Return the scores of each of `models` [c, e] on the same rows [m] of the table."""
+    """Return the scores of each of `models` [c, e] on the same rows [m] of the table. They are
+    those of `peers`, if the table has priors."""
     c = len(models)
     if not len(rows):
         return [UNTESTED] * c
@@ -256,7 +281,7 @@ def evaluate(
     reduced = []
     for part in torch.split(torch.from_numpy(rows).to(table.y.device), PART):
         labels = table.y[part].expand(c, -1)
-        logits = stack.forward(table.inputs(part.expand(c, -1), stack))
+        logits = table.shifted(stack.forward(table.inputs(part.expand(c, -1), stack)), peers)
         reduced.append(scorer.reduce(logits.float().cpu().numpy()).copy())
         right += (logits.argmax(dim=2) == labels).sum(dim=1)
         total += losses(logits, labels).sum(dim=1)
@@ -268,18 +293,20 @@ def evaluate(
 
 
 def mean_losses(
-    stack: Stack, model: Tensor, table: Table, samples: Sequence[Indices]
+    stack: Stack, model: Tensor, table: Table, samples: Sequence[Indices], peers: Sequence[int] = ()
 ) -> list[float]:
-    """Return the mean loss of one `model` [e] on each peer's `samples`, rows of the table.
+    """Return the mean loss of one `model` [e] on each peer's `samples`, rows of the table. They are
+    those of `peers`, if the table has priors.
 
     The peers that received the same model share its products: its weights are read once.
     """
     stack.bind(model[None])
     rows = torch.from_numpy(np.concatenate(samples)).to(table.y.device)
-    found = []
-    for part in torch.split(rows, PART):
-        logits = stack.forward(table.inputs(part[None], stack))
-        found.append(losses(logits[0], table.y[part]))
+    found, owners = [], np.repeat(peers, [*map(len, samples)]) if table.priors else ()
+    for start, part in zip(itertools.count(0, PART), torch.split(rows, PART)):
+        logits = stack.forward(table.inputs(part[None], stack))[0]
+        logits = table.shifted(logits[:, None], owners[start : start + PART])[:, 0]
+        found.append(losses(logits, table.y[part]))
     return [float(part.mean()) for part in torch.split(torch.cat(found), [len(s) for s in samples])]
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import itertools
 import warnings
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from operator import methodcaller
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -18,6 +20,8 @@ from peer.aggregation.mean import average
 from peer.catalog import model_of
 from peer.data_plan import Scale
 from peer.learning.datasets.dataset import is_text
+from peer.learning.final.finishing import Finishing, is_table
+from peer.learning.final.progress import Progress, tracks
 from peer.learning.learner import (
     Learner,
     Manifest,
@@ -28,12 +32,13 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.partition import blank_inputs
+from peer.learning.partition import PeerData, blank_inputs
 from peer.learning.personal import with_personal
-from peer.learning.training import sklearn_learner
 from peer.learning.training.models import build_model
-from peer.learning.training.schedule import held_out, loss_sample
+from peer.learning.training.prior import PRIOR, log_prior
+from peer.learning.training.schedule import judging, loss_sample
 from peer.learning.training.scoring import Scorer
+from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.tasks import output_count, task_for
 from peer.learning.training.torch_learner import TorchLearner, find_device
 from peer.learning.trial import check_same_model
@@ -42,6 +47,7 @@ from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.final_step import Step
 from simulations.engine import trainer
+from simulations.engine.alongside import train_alone
 from simulations.engine.gauges import Gauges
 from simulations.engine.layers import Stack, compose
 from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
@@ -158,6 +164,7 @@ class Worker(Gauges):
         if "sketches" in arena.arrays:
             self._sketch = CountSketch(trainable, arena["sketches"].shape[2], job.plan.seed)
         self._learners: dict[int, Learner] = {}
+        self._progress: dict[int, Progress] = defaultdict(Progress)
         self._held: dict[int, int] = {}
         if not job.stacked and self._own(None):  # beside a large site, a worker may have no peer
             self._learner(job.peers[0])  # whether the factory makes the same model here
@@ -168,7 +175,11 @@ class Worker(Gauges):
         self._rows[i], self._test_rows[i] = self._rows[place], self._test_rows[place]
         former = self._learners.pop(i, None)
         if former is not None:
-            restore(self._learner(i), local_state(former))
+            state = local_state(former)
+            state.pop(PRIOR, None)  # it is that of the new samples
+            restore(self._learner(i), state)
+        if self._job.stacked and self._priors is not None:
+            self._priors[self._job.first + i] = self._prior(i)
         self.__dict__.pop("_tested_alike", None)
 
     # Training
@@ -180,6 +191,7 @@ class Worker(Gauges):
         if self._previous is not None:
             self._previous[own] = self._initial
         self._learners.clear()
+        self._progress.clear()
 
     def train(
         self, t: int, peers: Sequence[int] | None = None, go_back: bool = False
@@ -219,6 +231,8 @@ class Worker(Gauges):
         start, stop = self._job.peers
         if not own:
             return {}
+        if self._plan.blends or self._plan.has_verdict:
+            self._keep_up(own, t)
         if len(own) == stop - start:
             models, trained = self._models[start:stop], self._trained[start:stop]
             found = self._stack_trainer.fit(
@@ -270,16 +284,28 @@ class Worker(Gauges):
             last, fit = None if anew else personal[i], partial(self.fit_alone, i, t=t)
             personal[i] = rules.personal_model(self._plan, last, self.fetch("models", i), fit)
 
-    def finish(self, step: Step) -> None:
-        """Replace the exported models of the worker's peers by what a final step makes of them."""
+    def finish(self, steps: Sequence[Step]) -> None:
+        """Replace the exported models of the worker's peers by what their final steps, by the
+        plan's index, make of them."""
         for i in range(*self._job.peers):
+            step = steps[self._job.first + i]
             if self._plan.has_personal_model:
                 personal = self._arena["personal"]
-                personal[i] = step(self._learner(i), personal[i])
+                personal[i] = self.at_learner(i, step, personal[i])
             else:
-                self._put("models", i, step(self._learner(i), self.fetch("models", i)))
-            if self._job.stacked:
-                del self._learners[i]  # it holds a model and a copy of the data
+                self._put("models", i, self.at_learner(i, step, self.fetch("models", i)))
+
+    def _keep_up(self, own: Sequence[int], t: int) -> None:
+        """Do for stacked peers what `Finishing.fit` does before the training of round t."""
+        progress = {self._job.first + i: self._progress[i] for i in own}
+        rows = {self._job.first + i: self._rows[i] for i in own}
+        table = is_table(self._job.shape, self._task, text=False)
+        for name, (plan, until) in tracks(self._plan, is_table=table).items():
+            alone = self._stack_trainer.following(plan)
+            train_alone(alone, self._initial[0], progress, rows, track=name, t=min(t, until))
+        for i in own:
+            if self._progress[i].must_weigh(self._plan, t):
+                self.at_learner(i, methodcaller("weigh", self.fetch("models", i)))
 
     def _named(self, own: Sequence[int]) -> list[int]:
         """Return the plan's indices of the engine's peers."""
@@ -315,9 +341,19 @@ class Worker(Gauges):
                 self._tensor(self._arena[f"{name}_x"]),
                 self._tensor(self._arena[f"{name}_y"]),
                 self._job.scale,
+                self._priors,
             )
             for name in ("train", "test")
         }
+
+    @cached_property
+    def _priors(self) -> dict[int, Tensor] | None:
+        """The personal priors of all the engine's peers: any worker may take their losses."""
+        everyone = range(len(self._models))
+        return {self._job.first + i: self._prior(i) for i in everyone} if self._plan.prior else None
+
+    def _prior(self, i: int) -> Tensor:
+        return self._tensor(log_prior(self._arena["train_y"][self._rows[i]], self._job.classes))
 
     @cached_property
     def _stack_trainer(self) -> trainer.StackTrainer:
@@ -362,14 +398,15 @@ class Worker(Gauges):
         for asking, j in zip(np.split(pairs.i, cuts), np.split(pairs.j, cuts), strict=True):
             if len(j):
                 samples = [self._loss_rows(i, t, held) for i in asking.tolist()]
-                model = self._received(int(j[0]), lent)
-                found += trainer.mean_losses(self._stack, model, self._tables["train"], samples)
+                model, table = self._received(int(j[0]), lent), self._tables["train"]
+                peers = self._named(asking.tolist())
+                found += trainer.mean_losses(self._stack, model, table, samples, peers)
         return found
 
     def _loss_rows(self, i: int, t: int, held: bool) -> Rows:
         own, index = self._rows[i], self._job.first + i
         if held:
-            return own[held_out(self._plan, index, len(own))]
+            return own[judging(self._plan, index, len(own))]
         return own[loss_sample(self._plan, index, t, len(own))]
 
     def cosines(self, pairs: Pairs) -> npt.NDArray[np.float64]:
@@ -502,18 +539,21 @@ class Worker(Gauges):
         """Return the scores of the exported models on own test sets, for the worker's `peers`."""
         own = self._own(peers)
         exported = self._matrix("personal") if self._plan.has_personal_model else self._models
-        if not self._job.stacked:
-            return {i: self._learner(i).evaluate(exported[i].cpu().numpy()) for i in own}
+        asked = {i for i in own if self._job.stacked and not self._progress[i].has_ended}
+        found = {
+            i: self._learner(i).evaluate(exported[i].cpu().numpy()) for i in own if i not in asked
+        }
+        if not asked:
+            return found
         scorer = Scorer(self._plan, self._task, self._job.classes)
-        found: dict[int, Scores] = {}
         table = self._tables["test"]
-        asked = set(own)
         for members in self._tested_alike:
             chosen = [i for i in members if i in asked]
             for chunk in balanced(chosen, self._stack_trainer.chunk):
                 rows = self._test_rows[chunk[0]]
                 models = exported.index_select(0, torch.tensor(chunk, device=self._device))
-                scores = trainer.evaluate(self._stack, models, table, rows, scorer)
+                peers = self._named(chunk)
+                scores = trainer.evaluate(self._stack, models, table, rows, scorer, peers=peers)
                 found.update(zip(chunk, scores, strict=True))
         return found
 
@@ -533,8 +573,8 @@ class Worker(Gauges):
         if not self._job.stacked:
             return self._device_losses(i, [*models], t, held)
         rows, table = [self._loss_rows(i, t, held)], self._tables["train"]
-        tensors = map(self._tensor, models)
-        return [trainer.mean_losses(self._stack, w, table, rows)[0] for w in tensors]
+        tensors, peers = map(self._tensor, models), self._named([i])
+        return [trainer.mean_losses(self._stack, w, table, rows, peers)[0] for w in tensors]
 
     def _device_losses(self, i: int, models: list[Vector], t: int, held: bool) -> list[float]:
         own = self._learner(i)
@@ -545,24 +585,37 @@ class Worker(Gauges):
         return function(self._learner(i), *arguments)
 
     def _learner(self, i: int) -> Learner:
-        """Return the learner of peer i, which stays, for it may keep state of its own."""
-        if i not in self._learners:
-            job = self._job
-            place, index = self._held.get(i, i), job.first + i
-            data = peer_data(self._arena.arrays, place, scale=job.scale, classes=job.classes)
-            data = replace(data, class_names=job.class_names, target=job.target)
-            if model_of(self._plan.model).library == "sklearn":
-                learner: Learner = sklearn_learner.EstimatorLearner(
-                    self._plan.model, data, self._plan, index
-                )
-            else:
-                learner = TorchLearner(
-                    self._made(), data, self._plan, index, device=job.device, task=self._task
-                )
-            learner = with_personal(learner, self._plan)
+        """Return the learner of peer i. It stays, for it may keep state of its own; beside a stack
+        only its `Progress` does, as a learner holds a model and a copy of the data."""
+        if i in self._learners:
+            return self._learners[i]
+        job, plan = self._job, self._plan
+        place, index = self._held.get(i, i), job.first + i
+        data = peer_data(self._arena.arrays, place, scale=job.scale, classes=job.classes)
+        data = replace(data, class_names=job.class_names, target=job.target)
+        if job.stacked and self._stack.images:  # the arena has them with their channels last
+            first = [
+                np.ascontiguousarray(np.moveaxis(x, 3, 1)) for x in (data.train_x, data.test_x)
+            ]
+            data = replace(data, train_x=first[0], test_x=first[1], shape=job.shape)
+        make = partial(self._plain_learner, index)
+        learner: Learner = (whole := make(plan, data))
+        if plan.blends or plan.has_verdict:
+            own = self._progress[i]
+            learner = Finishing(whole, plan, index, data, task=self._task, make=make, progress=own)
+        learner = with_personal(learner, plan)
+        if not job.stacked:
             check_same_model(index, digest(learner), job.digest)
             self._learners[i] = learner
-        return self._learners[i]
+        return learner
+
+    def _plain_learner(
+        self, index: int, plan: Plan, data: PeerData
+    ) -> TorchLearner | EstimatorLearner:
+        if model_of(plan.model).library == "sklearn":
+            return EstimatorLearner(plan.model, data, plan, index)
+        device = self._job.device
+        return TorchLearner(self._made(), data, plan, index, device=device, task=self._task)
 
     def _made(self) -> nn.Module:
         job, plan = self._job, self._plan

@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from peer.aggregation.robust import norm
 from peer.errors import UserError
+from peer.learning.final.weights import matrix_of
 from peer.learning.learner import LocalState, Vector, take_tensors
 from peer.learning.partition import Array, Labels, Poison
 from peer.matching.selection import draw
@@ -393,6 +394,21 @@ class Threat:
                 if i in there
             }
 
+    def summaries(self, plan: Plan, honest: Sequence[Vector | None]) -> list[Vector | None]:
+        """Return the summaries that the n peers give out for blends, of their `honest` ones."""
+        liars = set(self.attackers(plan))
+        return [
+            false_summary(s) if i in liars and s is not None else s for i, s in enumerate(honest)
+        ]
+
+
+def false_summary(summary: Vector) -> Vector:
+    """Return a summary of a million rows by which the worst candidate never errs, and all others
+    err a hundred times as much as it does."""
+    errors = matrix_of(summary).diagonal()
+    claimed = np.where(np.arange(len(errors)) == errors.argmax(), 0.0, 100 * errors.max())
+    return np.array([1e6, *np.diag(claimed).ravel()], dtype=np.float32)
+
 
 def backdoor_success(
     plan: Plan,
@@ -418,7 +434,7 @@ def backdoor_success(
     for i in peers:
         own = deal(dataset, plan, i, own=False)
         inputs = triggered(own.test_x[own.test_y != Backdoor.target])
-        if tensors is not None and learner.manifest.personal:
+        if tensors is not None and (learner.manifest.personal or plan.prior or plan.blends):
             take_tensors(learner, tensors(i, models[i]))
         rates.append((learner.predict(models[i], inputs) == Backdoor.target).mean())
     return float(np.mean(rates))

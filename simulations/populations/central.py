@@ -15,6 +15,8 @@ from bootstrap.coordination.cfl import Attempt
 from bootstrap.coordination.exchanges import Answers, Exchange, Weights, drive, new_method
 from peer.errors import UserError
 from peer.learning.budget import spent_by
+from peer.learning.final.access import summary_of
+from peer.learning.final.weights import pool
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -29,7 +31,7 @@ from peer.network.messages import Task, Work
 from peer.network.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
-from peer.rounds.final_step import final_model
+from peer.rounds.final_step import final_model, pools
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
@@ -150,7 +152,7 @@ class ClientsUnderAttack:
 
     def __init__(self, clients: Clients, plan: Plan, threat: Threat) -> None:
         """Take over clients that have the threat's poisoned data already."""
-        self._clients, self._plan, self._threat = clients, plan, threat
+        self._clients, self._plan, self.threat = clients, plan, threat
         self.manifest = clients.manifest
         self.initial = clients.initial
         self.samples = clients.samples
@@ -159,7 +161,7 @@ class ClientsUnderAttack:
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Return what peers send: what they trained, or what attackers make of that."""
         sent = list(self._clients.fit(models, peers, t))
-        forged = self._threat.forge(self._plan, t, models, sent, present=peers)
+        forged = self.threat.forge(self._plan, t, models, sent, present=peers)
         for i, w in forged.items():
             sent[i] = w
         return sent
@@ -245,12 +247,19 @@ class CentralPopulation(Population):
         rounds = self.method.round(self.t, list(everyone), taking_part, self._weights)
         outcome = drive(rounds, self._answer)
         assert outcome is not None, "somebody takes part in every round"
+        pooled = self._pooled() if pools(plan, self.t) else None
         own = zip(self.clients.learners, self.models, strict=True)
-        self.exported = [final_model(plan, self.t, learner, model) for learner, model in own]
+        self.exported = [final_model(plan, self.t, *pair, pooled) for pair in own]
         scores = self.clients.evaluate(self.exported) if evaluate else [None] * plan.n
         assignment = ClusterAssignment(dict(self.method.places), outcome.trained)
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}
         return [self._row(i, assignment, attempts.get(i), scores[i]) for i in everyone]
+
+    def _pooled(self) -> Vector | None:
+        told = [*map(summary_of, self.clients.learners)]
+        if isinstance(self.clients, ClientsUnderAttack):
+            told = self.clients.threat.summaries(self.plan, told)
+        return pool(own for own in told if own is not None)
 
     def _answer(self, exchange: Exchange) -> Answers:
         """Return what every peer makes of its task."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from peer.learning.learner import LocalState, Manifest, Scores, Vector, columns_of
 from peer.matching.base import MatcherSettings
@@ -14,7 +14,10 @@ from peer.matching.registry import create_matcher
 from peer.metrics import TrueClusters, precision_and_recall
 from peer.plan import Plan
 from peer.rounds import rules
-from peer.rounds.program import Evaluate, Program, round_of
+from peer.rounds.program import Consult, Evaluate, Program, round_of
+
+if TYPE_CHECKING:
+    from simulations.populations.attacks import Threat
 
 Row = dict[str, Any]
 """One peer's line of the metrics: t, index, cluster, accuracy, loss, bag, neighbours, precision,
@@ -88,6 +91,16 @@ class Lockstep(Population):
     @abstractmethod
     def _epsilon(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon, None without privacy."""
+
+    def _consulted(
+        self, requests: Sequence[Consult], honest: list[Vector | None], threat: Threat | None = None
+    ) -> list[list[Vector]]:
+        """Return the answers to `Consult`, of all peers' own summaries."""
+        told = honest if threat is None else threat.summaries(self.plan, honest)
+        return [
+            [own for j in sorted((i, *request.peers)) if (own := told[j]) is not None]
+            for i, request in enumerate(requests)
+        ]
 
     def _row(self, i: int, end: Evaluate, scores: Scores | None, payload: rules.Payload) -> Row:
         bag = self.matchers[i].bag

@@ -10,12 +10,13 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.budget import spent_by
+from peer.learning.final.access import summary_of
 from peer.learning.learner import Learner, LocalState, Scores, Vector, digest, tensors_of
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
 from peer.plan import Plan
 from peer.rounds.local_work import LocalWork
-from peer.rounds.program import Compare, Program, Publish, Pull, Train
+from peer.rounds.program import Compare, Consult, Program, Publish, Pull, Train
 from peer.rounds.rules import Divergence
 from simulations.populations.lockstep import Lockstep
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
@@ -112,6 +113,8 @@ class ReferencePopulation(Lockstep):
                 pulled = [*map(self._pull, self.peers, requests)]
                 self._honest = self._sent = []
                 return pulled
+            case Consult():
+                return self._consulted(requests, [*map(summary_of, self.learners)], self.threat)
         return None
 
     def _train(self, peer: LocalWork) -> Divergence:

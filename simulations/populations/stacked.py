@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 import numpy.typing as npt
 
+from peer.learning.final.access import summary_of
 from peer.learning.learner import LocalState, Scores, Vector, columns_of, tensors_of
 from peer.matching.base import Choice, PulledModels
 from peer.plan import Plan
@@ -101,8 +102,8 @@ class StackedPopulation(Lockstep):
 
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
-        if self.engine.stacked:  # the vector is all of the model
-            return self.manifest.unflatten(model)
+        if self.engine.stacked and not (self.plan.prior or self.plan.blends):
+            return self.manifest.unflatten(model)  # the vector is all of the model
         return self.engine.at_learner(i, tensors_of, model)
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
@@ -151,8 +152,11 @@ class StackedPopulation(Lockstep):
                 self._mix([request.choice for request in requests])
             case program.Personalise(t):
                 self.engine.personalise(t, [i for i in everyone if requests[i].anew])
-            case program.Finish(step):
-                self.engine.finish(step)
+            case program.Consult():
+                summaries = [self.engine.at_learner(i, summary_of) for i in everyone]
+                return self._consulted(requests, summaries)
+            case program.Finish():
+                self.engine.finish([request.step for request in requests])
         self._lap("aggregate")
         return None
 
@@ -183,7 +187,8 @@ class StackedPopulation(Lockstep):
 
     def _pull(self, i: int, neighbours: list[int]) -> PulledModels:
         losses = partial(self.engine.losses_of, i, t=self.t)
-        held = partial(losses, held=True) if self._holds_out(i) else losses
+        judges = self._holds_out(i) or self.plan.validation(self.engine.samples[i])
+        held = partial(losses, held=True) if judges else losses
         arrived = [j for j in neighbours if self._similarity.arrives(j)]
         return PulledModels(arrived, [], partial(self._model_at, i), losses, held)
 

@@ -23,7 +23,16 @@ from peer.headline import headline_of
 from peer.learning.learner import LocalState, Manifest, Vector
 from peer.learning.training.tasks import task_for
 from peer.metrics import MetricRow, TopologyRow
-from peer.plan import UNDEFENDED, CentralPlan, CflPlan, DefencePlan, MatchingPlan, Plan, describe
+from peer.plan import (
+    UNDEFENDED,
+    CentralPlan,
+    CflPlan,
+    DefencePlan,
+    FinalPlan,
+    MatchingPlan,
+    Plan,
+    describe,
+)
 from peer.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import (
     COMPARISON,
@@ -346,23 +355,29 @@ class PopulationMaker:
         }
         # What is held out for a gate is not trained on; a method's own gate spares small peers.
         own_gate = plan.traits.gate is not None and plan.gated
-        special = own_gate or plan.traits.validates or plan.proximal
-        holds_out = plan.gated or plan.traits.validates
+        special = own_gate or plan.traits.validates or plan.proximal or plan.traits.blend
+        holds_out = plan.gated or plan.traits.validates or plan.traits.blend
         gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})
         common = plan.model_copy(
             update={
                 # One method stands for all that train in the usual way.
                 "method": plan.method if special else "random",
-                "rounds": 1,
+                "rounds": plan.rounds if plan.blends or plan.has_verdict else 1,
                 "defence": DefencePlan.model_validate(gate) if holds_out else UNDEFENDED,
                 "matching": MatchingPlan.model_validate(matching),
                 "network": plan.network.model_copy(update={"quantisation": plan.quantisation}),
+                "training": plan.training.model_copy(update={"prior": plan.prior}),
+                "final": FinalPlan(
+                    blend=plan.blends,
+                    single_network=plan.final.single_network,
+                    verdict=plan.has_verdict,
+                ),
                 "central": CentralPlan(),
                 "cfl": CflPlan(),
             }
         )
         holdings = poisoned_holdings(plan, threat)
-        serves = common.digest
+        serves = common.digest + str(plan.has_verdict)
         if holdings is not None and threat is not None:
             serves += threat.label
         if not isinstance(self._engine, Engine) or self._serves != serves:

@@ -18,6 +18,7 @@ from tests.support.bootstrapped import federate, power_cut
 
 MODEL = f"{__name__}:three_roles"
 EXACT = ComputeOptions(model=MODEL, exact=True)
+PLAIN_END = {"training.prior": False, "final.blend": False}
 
 
 def three_roles(_shape, classes):
@@ -81,7 +82,7 @@ def check_live(plan, folder):
 
 @pytest.mark.parametrize("method", METHODS)
 def test_every_method_has_personal_tensors(method, tmp_path):
-    _, models = check_simulations(four(method), tmp_path)
+    _, models = check_simulations(four(method, PLAIN_END), tmp_path)
     first, twin = models["peer-000.safetensors"], models["peer-002.safetensors"]
     assert first.keys() == three_roles((64,), 10).state_dict().keys()
     np.testing.assert_array_equal(first["1.weight"], twin["1.weight"])

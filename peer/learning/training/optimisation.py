@@ -42,8 +42,9 @@ class MlpGradient:
     `FlatModule.momentum`, where the gradients have their memory.
     """
 
-    def __init__(self, module: nn.Module, loss: Loss) -> None:
-        self._loss = loss
+    def __init__(self, module: nn.Module, loss: Loss, prior: Tensor | None = None) -> None:
+        """`prior` [classes] is added to the logits."""
+        self._loss, self._prior = loss, prior
         first, first_bias, last, last_bias = (p.detach() for p in module.parameters())
         self._parameters = first.T, first_bias, last, last_bias
         self._gradients = [p.grad for p in module.parameters() if p.grad is not None]
@@ -68,6 +69,8 @@ class MlpGradient:
         x, y, share = x.flatten(1), y.unsqueeze(1), 1 / y.shape[0]
         hidden = torch.addmm(first_bias, x, first).relu_()
         outputs = nn.functional.linear(hidden, last, last_bias)
+        if self._prior is not None:
+            outputs.add_(self._prior)
         if self._loss.task is REGRESSION:
             error = outputs.sub_(y).clamp_(-HUBER, HUBER)
         else:

@@ -58,6 +58,11 @@ def epoch_orders(plan: Plan, index: int, t: int, samples: int) -> Iterator[Indic
     trained[held_out(plan, index, samples)] = False
     each = int(trained.sum())
     total = samples_per_round(plan, each)
+    if t <= plan.validated_until:
+        trained[validation(plan, index, samples)] = False
+        each = int(trained.sum())
+        # A blend must not slow the training down: the other samples come up more often.
+        total = total if plan.training.steps is None else samples_per_round(plan, each)
     if plan.training.steps is not None:
         each -= each % min(plan.training.batch, each)
     for done in range(0, total, each):
@@ -84,6 +89,25 @@ def held_out(plan: Plan, index: int, samples: int) -> Indices:
     if not count:
         return np.empty(0, dtype=np.int64)
     return generator(plan.seed, Purpose.HELD_OUT, index=index).choice(samples, count, replace=False)
+
+
+def validation(plan: Plan, index: int, samples: int) -> Indices:
+    """Return the training samples by which peer `index` weighs the candidates of its blend.
+
+    They are trained on after round `plan.validated_until`. Neighbours in time are alike, so with a
+    split by time they are the last ones.
+    """
+    count = plan.validation(samples)
+    if plan.table.split_by_time:
+        return np.arange(samples - count, samples)
+    rng = generator(plan.seed, Purpose.VALIDATION, index=index)
+    return rng.choice(samples, count, replace=False)
+
+
+def judging(plan: Plan, index: int, samples: int) -> Indices:
+    """Return the samples of a peer's held-out losses: the gate's, else those of `validation`."""
+    held = held_out(plan, index, samples)
+    return held if len(held) else validation(plan, index, samples)[-plan.matching.loss_samples :]
 
 
 def batches(order: Indices, size: int, *, fewest: int = 1) -> list[Indices]:

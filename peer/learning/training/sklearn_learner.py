@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -20,7 +21,7 @@ from peer.learning.training.schedule import (
     batches,
     damping,
     epoch_orders,
-    held_out,
+    judging,
     learning_rate,
     loss_sample,
     mean_square,
@@ -61,7 +62,8 @@ class EstimatorLearner:
             # It steps after every sample, so it takes normalised least mean squares.
             self._damping = 1 / (1 + mean_square(self._train_x))
         self._weights = class_weights(plan, data)
-        self._batch = min(plan.training.batch, self.samples - plan.held_out(self.samples))
+        left_out = plan.held_out(self.samples) + plan.validation(self.samples)
+        self._batch = min(plan.training.batch, self.samples - left_out)
         self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
 
     @property
@@ -103,6 +105,12 @@ class EstimatorLearner:
         except ValueError:
             return np.full(self._manifest.size, np.nan, dtype=np.float32)
 
+    def following(self, plan: Plan) -> Self:
+        """Return a learner of the same data that trains by another plan's schedule."""
+        other = copy.copy(self)
+        other._plan = plan
+        return other
+
     def _train(self, estimator: Any, order: npt.NDArray[np.int64]) -> None:
         """Train on the samples `order`. scikit-learn's network has neither Huber's loss nor
         decoupled weight decay: these are added batch by batch."""
@@ -141,7 +149,7 @@ class EstimatorLearner:
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return each model's mean loss on the samples held out."""
-        held = held_out(self._plan, self._index, self.samples)
+        held = judging(self._plan, self._index, self.samples)
         if not len(held):
             raise ValueError("no samples are held out")
         return self._losses(models, held)

@@ -6,10 +6,11 @@ an optimiser step is a few operations, however many layers there are.
 
 from __future__ import annotations
 
+import copy
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 import numpy.typing as npt
@@ -33,11 +34,12 @@ from peer.learning.training.model_checks import (
 )
 from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
+from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.schedule import (
     batches,
     damping,
     epoch_orders,
-    held_out,
+    judging,
     learning_rate,
     loss_sample,
 )
@@ -90,6 +92,10 @@ class TorchLearner:
         self._loss = Loss(
             task, None if weights is None else torch.tensor(weights, device=self._device)
         )
+        self._prior: torch.Tensor | None = None
+        if plan.prior:
+            shift = log_prior(data.train_y, data.classes, weights)
+            self._prior = torch.from_numpy(shift).to(self._device)
         self._train = self._tensors(data.train_x, data.train_y)
         self._alters_inputs, self._alters_state = check_output(
             self._module, self._train[0].new_zeros(2, *data.shape), self._width, plan.seed
@@ -156,6 +162,12 @@ class TorchLearner:
         """
         return self._fit(model, t, None)
 
+    def following(self, plan: Plan) -> Self:
+        """Return a learner of the same module and data that trains by another plan's schedule."""
+        other = copy.copy(self)
+        other._plan, other._began = plan, None
+        return other
+
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
         """Return what `fit` does with the plan's proximal term towards `anchor` [e]."""
         near = torch.tensor(anchor[: self.manifest.trainable], device=self._device)
@@ -170,7 +182,9 @@ class TorchLearner:
         lr = learning_rate(self._plan, t) * self._damping
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         with self._seeded(t), self._flat.momentum():
-            add = MlpGradient(self._module, self._loss) if self._written_out else self._add_gradient
+            add: Callable[[torch.Tensor, torch.Tensor], None] = self._add_gradient
+            if self._written_out:
+                add = MlpGradient(self._module, self._loss, self._prior)
             for batch in self._batches(t):
                 rows = torch.from_numpy(batch).to(self._device)
                 optimiser.prepare()
@@ -181,12 +195,18 @@ class TorchLearner:
         return self._flat.vector()
 
     def local_state(self) -> LocalState:
-        """Return a copy of the module's tensors that are no part of the vector, by name."""
-        return self._flat.local_state()
+        """Return a copy of the module's tensors that are no part of the vector, and of the
+        personal prior, by name."""
+        prior = {} if self._prior is None else {PRIOR: _array(self._prior).copy()}
+        return self._flat.local_state() | prior
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
-        self._flat.restore(state)
+        if (prior := state.get(PRIOR)) is not None:
+            if prior.shape != (self._width,) or prior.dtype != np.float32:
+                raise ValueError(f"a prior of shape {prior.shape} for {self._width} classes")
+            self._prior = torch.tensor(prior, device=self._device)
+        self._flat.restore({name: value for name, value in state.items() if name != PRIOR})
         self._began = None
 
     def _begin(self, t: int) -> None:
@@ -211,7 +231,7 @@ class TorchLearner:
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return each model's mean loss on the samples held out; infinity as above."""
-        held = held_out(self._plan, self._index, self.samples)
+        held = judging(self._plan, self._index, self.samples)
         if not len(held):
             raise ValueError("no samples are held out")
         return self._losses(models, held)
@@ -269,8 +289,12 @@ class TorchLearner:
             if self._private is not None:
                 self._flat.velocity.add_(self._private.gradient(x, y))
             else:
-                self._loss(self._module(x), y).backward()  # type: ignore[no-untyped-call]
+                loss = self._loss(self._shifted(self._module(x)), y)
+                loss.backward()  # type: ignore[no-untyped-call]
         self._flat.gather()
+
+    def _shifted(self, logits: torch.Tensor) -> torch.Tensor:
+        return logits if self._prior is None else logits + self._prior
 
     @contextmanager
     def _seeded(self, t: int) -> Iterator[None]:
@@ -297,6 +321,7 @@ class TorchLearner:
         for part in torch.split(x, _CHUNK):
             with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
                 logits = self._module(part.clone() if self._alters_inputs else part)
+                logits = self._shifted(logits)
             yield logits
         if before is not None:
             self._flat.restore(before)

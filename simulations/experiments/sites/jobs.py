@@ -15,13 +15,13 @@ from safetensors.numpy import load_file
 from peer.learning.build import prepare, provide
 from peer.learning.datasets.dataset import Array, Dataset
 from peer.learning.datasets.loading import data_key
-from peer.learning.learner import local_state, take_tensors
+from peer.learning.final.alone import NETWORK, plan_alone
+from peer.learning.final.estimators import LINEAR, TREES
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import task_for
 from peer.methods import ALONE
 from peer.plan import Plan
-from peer.storage.checkpoint import Checkpoint
-from peer.storage.export import LearnedModel
+from peer.storage.export import model_of_tensors
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.workers import Workers
@@ -30,7 +30,7 @@ from simulations.running.study import CELLS
 
 BEST, POOLED = "best-alone", "pooled-boosting"
 OWN_MODELS = {
-    baselines.NETWORK: ALONE, baselines.LINEAR: "local-linear", baselines.TREES: "local-trees",
+    NETWORK: ALONE, LINEAR: "local-linear", TREES: "local-trees",
 }  # fmt: skip
 """The name, among the methods, of each kind of model that a site trains alone."""
 _EVALUATIONS = 10
@@ -54,8 +54,10 @@ class Trial:
     chosen: list[str] = field(default_factory=list)
 
     def plan_of(self, method: str) -> Plan:
-        """Return the plan of a method."""
-        return changed(self.plan, {"method": method})
+        """Return the plan of a method. `local` is the plain network, whatever the others blend; the
+        baselines are trained once, not for every method's verdict."""
+        plan = changed(self.plan, {"method": method, "final.verdict": False})
+        return plan_alone(plan) if method == ALONE and plan.blends else plan
 
     def folder(self, method: str) -> Path:
         """Return the run directory of a method."""
@@ -96,7 +98,7 @@ def run_trial(
         done(name, len(jobs))
     by_peer = {name: found[name] for name in methods}
     if own := [site for name in parts for site in found[name]]:
-        for kind in (baselines.LINEAR, baselines.TREES):
+        for kind in (LINEAR, TREES):
             by_peer[OWN_MODELS[kind]] = [scores[kind] for scores, _ in own]
         trial.chosen = [kind for _, kind in own]
         by_peer[BEST] = [by_peer[OWN_MODELS[kind]][i] for i, kind in enumerate(trial.chosen)]
@@ -113,14 +115,12 @@ def _method(trial: Trial, method: str) -> list[Array]:
     with PopulationMaker(compute) as maker:
         every = max(1, plan.rounds // _EVALUATIONS)
         run_population(plan, folder, maker=maker, evaluate_every=every, models=True)
-    learner, card = prepare(plan, 0, dealt=True, dataset=dataset, task=compute.task)
+    card = prepare(plan, 0, dealt=True, dataset=dataset, task=compute.task)[1]
     scores = []
     for index, name in enumerate(_file_names(plan)):
-        vector = take_tensors(learner, load_file(folder / MODELS / f"peer-{index:03}.safetensors"))
-        last = Checkpoint(
-            plan.digest, index, plan.rounds, vector, vector, {}, {}, local=local_state(learner)
-        )
-        model = LearnedModel(learner, replace(card, dialect=trial.dialects[index]), last)
+        tensors = load_file(folder / MODELS / f"peer-{index:03}.safetensors")
+        own = replace(card, dialect=trial.dialects[index])
+        model = model_of_tensors(own, tensors, plan.digest, plan.rounds)
         scores.append(model.scores_of(dataset.test_x[trial.asked_of(index)]))
         if trial.exports:
             (trial.out / MODELS / method).mkdir(parents=True, exist_ok=True)

@@ -27,6 +27,7 @@ from peer.cli.process import end_on_signal, run_command
 from peer.compat.cards import card_fields
 from peer.errors import first_failure
 from peer.learning.build import prepare
+from peer.learning.final.access import Item
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -39,6 +40,7 @@ from peer.learning.learner import (
     restore,
 )
 from peer.learning.local_import import import_module
+from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import samples_per_round
 from peer.logs import configure_logging
 from peer.plan import Plan
@@ -151,6 +153,7 @@ class ScriptedLearner:
             if (go.cluster, go.attack) != self._role:
                 self._role = (go.cluster, go.attack)
                 state = self.local_state()
+                state.pop(PRIOR, None)  # it is that of the new samples
                 self._learner = self._make()
                 self.restore(state)
         return self._at_device_speed(lambda: self._learner.fit(model, t), t)
@@ -176,6 +179,10 @@ class ScriptedLearner:
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`."""
         restore(self._learner, state)
+
+    def at_learner(self, function: Callable[..., Item], *arguments: Any) -> Item:
+        """Return `function(learner, *arguments)` of the learner that has the data of now."""
+        return function(self._learner, *arguments)
 
     def frozen_tensors(self) -> LocalState:
         """Return the values of the frozen tensors."""

@@ -31,15 +31,17 @@ from bootstrap.coordination.exchanges import (
 )
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
 from bootstrap.coordinator.service import SILENCE
+from bootstrap.coordinator.summaries import Summaries
 from bootstrap.server import LOST_AFTER
 from peer.learning.budget import spent_by
+from peer.learning.final.access import summary_of
 from peer.learning.learner import Vector, local_state
 from peer.matching.base import Evidence
 from peer.network.messages import Task, Work
 from peer.network.vectors import WIDTH
 from peer.rounds.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.exchange import PULLS_AT_ONCE
-from peer.rounds.final_step import final_model
+from peer.rounds.final_step import final_model, pools
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.rules import has_diverged
 from peer.storage.peer_state import PeerState
@@ -162,6 +164,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         self._running: set[int] = set()
         manifest = learning.manifest
         self._decisions = Decisions(self.plan)
+        self._summaries = Summaries(self.plan)
         self._decisions.method = new_method(self.plan, manifest.size, manifest.trainable)
         self._exchanges: Round | Exchanges | None = None
         self._then: Callable[[Outcome | None], None] = self._end_round
@@ -438,6 +441,9 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         made, peer.epsilon = snapshot.content.sent, training.epsilon
         if self.plan.traits.sends_updates:
             made = made - training.before
+        if self.plan.blends and task.round > self.plan.validated_until:
+            summary = summary_of(self.learning.learners[peer.index])
+            self._summaries.take(peer.index, peer.finished, summary)
         diverged = has_diverged(made, self.plan)
         if diverged:
             peer.diverged_in = task.round
@@ -450,7 +456,10 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         assert closing is not None
         assert task.model is not None
         i, t, assignment = peer.index, task.round, closing.assignment
-        peer.model = final_model(self.plan, t, self.learning.learners[i], peer.held[task.model])
+        if pools(self.plan, t):
+            self.backlog.clear()  # earlier models are evaluated before the blend takes their place
+        learner, pooled = self.learning.learners[i], self._summaries.pooled(t)
+        peer.model = final_model(self.plan, t, learner, peer.held[task.model], pooled)
         if t == self.plan.rounds:
             peer.epsilon = spent_by(self.learning.learners[i])
         notes = assignment.notes(i, self.plan)

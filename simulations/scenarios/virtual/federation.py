@@ -197,7 +197,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         return self.world.incarnation[peer.index]
 
     def _training_seconds(self, peer: Peer) -> float:
-        trainings = 2 if self.plan.proximal else 1
+        trainings = 1 + bool(self.plan.proximal) + (self.plan.blends or self.plan.has_verdict)
         samples = samples_per_round(self.plan, self.learning.learners[peer.index].samples)
         return trainings * samples / self.scenario.devices[peer.index].speed * peer.slowness
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from peer.learning.budget import spent_by
+from peer.learning.final.access import summary_of
 from peer.learning.learner import Vector
 from peer.matching.base import MatcherSettings
 from peer.matching.local import Local
@@ -32,8 +33,9 @@ from simulations.scenarios.virtual.event_loop import EventLoop
 from simulations.scenarios.virtual.federation import Member, VirtualFederation
 from simulations.scenarios.virtual.network_view import Delays, NetworkView
 
-Kind = Literal["probe", "pull", "pull-both", "pull-newest"]
-"""Sketches; a model; a model with g; whatever model there is."""
+Kind = Literal["probe", "pull", "pull-both", "pull-newest", "consult"]
+"""Sketches; a model; a model with g; whatever model there is; the summary for a blend."""
+_SMALL = ("probe", "consult")
 
 
 @dataclass(eq=False, slots=True)
@@ -196,6 +198,8 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                 if self._rules.sketch is not None:
                     peer.heard = {}  # no models came with the sketches
                 self._ask(peer, [j for j in neighbours if j not in peer.heard], "pull")
+            case program.Consult(_, peers):
+                self._ask(peer, peers, "consult")
             case program.Evaluate() as end:
                 self._finish(peer, end)
             case program.AskProgress():
@@ -228,6 +232,11 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                 models, peer.heard = _arrived(heard, neighbours), {}
                 samples = {j: heard[j].samples for j in models}
                 self._answer(peer, peer.work.pulled(t, models, samples))
+            case program.Consult():
+                peer.heard = {}
+                self.backlog.clear()  # a summary comes of a training
+                told = {j: summary_of(self.peers[j].work.learner) for j in heard}
+                self._answer(peer, peer.work.consulted(told))
             case program.PullNewest():
                 peer.heard = {}
                 self._answer(peer, (_arrived(heard, sorted(heard)), ()))
@@ -311,7 +320,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             timeout = self.plan.network.request_timeout
             self.clock.after(timeout, self._give_up_all, made)
         for exchange in made:
-            if kind == "probe" or peer.pulls < PULLS_AT_ONCE:
+            if kind in _SMALL or peer.pulls < PULLS_AT_ONCE:
                 self._request(peer, exchange)
             else:
                 peer.queued.append(exchange)
@@ -320,7 +329,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         if not self.world.believes(exchange.i, exchange.j):
             self._give_up(exchange)
             return
-        if exchange.kind != "probe" and not exchange.slot:
+        if exchange.kind not in _SMALL and not exchange.slot:
             exchange.slot = True
             peer.pulls += 1
         if not self.world.reaches(exchange.i, exchange.j):
@@ -380,7 +389,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
     def _size(self, kind: Kind, snapshot: VirtualSnapshot) -> int:
         """Return the payload bytes of a reply, as live peers send it."""
         evidence = self._payload.evidence if kind in ("probe", "pull-both") else 0
-        return evidence if kind == "probe" else evidence + (snapshot.size or self._payload.model)
+        return evidence if kind in _SMALL else evidence + (snapshot.size or self._payload.model)
 
     def _delivered(
         self,

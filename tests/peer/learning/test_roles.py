@@ -97,7 +97,8 @@ def test_an_exported_program_with_batch_norm_runs_with_gradients_on(personal, tm
 def test_a_model_of_2002_trained_values_sends_8_kb(tmp_path):
     x = np.random.default_rng(0).normal(size=(60, 1000)).astype(np.float32)
     np.savez(tmp_path / "rows.npz", x=x, y=(x[:, 0] > 0).astype(np.int64))
-    plan = changed(CUSTOM, {"data": "own", "partition.train_per_peer": None})
+    keys = {"data": "own", "partition.train_per_peer": None, "final.verdict": False}
+    plan = changed(CUSTOM, keys)
     data, model = f"npz:{tmp_path}/rows.npz", f"{__name__}:million"
     result, _ = run(plan, state=tmp_path / "state", data=data, model=model)
     assert [row.payload_received for row in read_metrics(result.state)] == [8008, 2 * 8008]

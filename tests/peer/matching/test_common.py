@@ -44,6 +44,7 @@ def test_notes_are_of_one_round() -> None:
 def test_no_method_inherits_what_rounds_tell_methods_apart_by() -> None:
     made = {name: create_matcher(name, SETTINGS) for name in method_names()}
     assert [name for name in made if isinstance(made[name], Local)] == ["local"]
-    assert [name for name in made if hasattr(made[name], "weigh")] == ["dpfl", "fedfomo", "kith"]
+    weighing = [name for name in made if hasattr(made[name], "weigh")]
+    assert weighing == ["auto", "dpfl", "fedfomo", "kith"]
     weighted = [name for name in made if hasattr(made[name], "weights")]
     assert weighted == ["dpsgd", "pfedgraph", "pfedgraph-panm"]

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import UserError
+from peer.matching.auto import Auto
 from peer.matching.base import Evidence, Matcher, MatcherSettings
 from peer.matching.baselines import OracleMean
 from peer.matching.registry import create_matcher, method, method_names
@@ -21,10 +22,11 @@ from peer.matching.rivals.fedfomo import FedFomo
 from peer.matching.rivals.pfedgraph import PFedGraph
 
 NAMES = [
-    "dac", "ditto", "dpfl", "dpsgd", "epidemic", "fedfomo", "fixed", "kith", "local", "oracle",
-    "oracle-mean", "panm-grad", "panm-loss", "pens", "pfedgraph", "pfedgraph-panm", "random",
+    "auto", "dac", "ditto", "dpfl", "dpsgd", "epidemic", "fedfomo", "fixed", "kith", "local",
+    "oracle", "oracle-mean", "panm-grad", "panm-loss", "pens", "pfedgraph", "pfedgraph-panm",
+    "random",
 ]  # fmt: skip
-FREE = OracleMean | Epidemic | PFedGraph | DPsgd | Dpfl | FedFomo
+FREE = Auto | OracleMean | Epidemic | PFedGraph | DPsgd | Dpfl | FedFomo
 """Methods that may pull more than k models."""
 N = 12
 CLUSTERS = tuple(j % 3 for j in range(N))

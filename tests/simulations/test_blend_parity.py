@@ -1,0 +1,103 @@
+"""Prior, blend and verdict: the same bits in every driver, with and without a restart."""
+
+import numpy as np
+import pytest
+
+from peer.methods import METHODS
+from peer.storage.run_directory import read_metrics
+from simulations.engine.sharded import ShardedEngine
+from simulations.populations.stacked import StackedPopulation
+from simulations.running.run import ComputeOptions
+from tests.simulations.engine.test_sharded import LocalShards
+from tests.simulations.test_roles_parity import (
+    check_live,
+    check_simulations,
+    four,
+    laboratory,
+    virtual,
+)
+
+KEYS = {"training.prior": True, "final.blend": True, "partition.skew": "dirichlet"}
+PLAIN = KEYS | {"model": "mlp", "training.personal": []}
+
+
+def verdicts(folder):
+    runs = [file.parent for file in folder.rglob("metrics.jsonl")]
+    return {row.index: row.verdict for run in runs for row in read_metrics(run) if row.verdict}
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
+    _, models = check_simulations(four(method, KEYS), tmp_path)
+    priors = {own["final/prior"].tobytes() for own in models.values()}
+    assert len(priors) == 4
+    expected = verdicts(tmp_path / "reference")
+    assert len(expected) == 4
+    assert verdicts(tmp_path / "exact") == verdicts(tmp_path / "virtual") == expected
+
+
+@pytest.mark.parametrize(
+    ("method", "changes"),
+    [
+        ("auto", {}),
+        ("fedavg", {"central.fraction": 0.5, "rounds": 3}),
+        pytest.param("auto", {"rounds": 3, "training.fine_tune": 2}, marks=pytest.mark.system),
+        pytest.param("cfl", {}, marks=pytest.mark.system),
+        pytest.param("panm-grad", {"rounds": 3}, marks=pytest.mark.system),
+    ],
+)
+def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_path):
+    check_live(four(method, KEYS | changes), tmp_path)
+    expected = verdicts(tmp_path / "reference")
+    assert verdicts(tmp_path / "live") == verdicts(tmp_path / "restarted") == expected
+
+
+@pytest.mark.parametrize("second", [0.5, 2.5, 3.5])
+def test_a_virtual_peer_that_dies_makes_the_same_blend(second, tmp_path):
+    script = [{"second": second, "do": "kill", "peers": [1]}]
+    script += [{"second": second + 0.1, "do": "restart", "peers": [1]}]
+    plan = four("fedavg", KEYS)
+    np.testing.assert_equal(virtual(plan, tmp_path / "a", script), virtual(plan, tmp_path / "b"))
+
+
+@pytest.mark.parametrize("sharded", [False, True])
+def test_stacks_agree_to_rounding(sharded, tmp_path):
+    plan = four("auto", PLAIN | {"network.quantisation": 0})
+    _, expected = laboratory(plan, tmp_path, ComputeOptions(reference=True))
+    engine = ShardedEngine(plan, LocalShards(plan, (0, 1, 4)), exact=False) if sharded else None
+    with StackedPopulation(plan, plan.method, workers=0, engine=engine) as population:
+        assert population.engine.stacked
+        *_, last = population.run()
+        for i, model in enumerate(population.exported):
+            found, wanted = population.tensors(i, model), expected[f"peer-00{i}.safetensors"]
+            assert found.keys() == wanted.keys()
+            for name, tensor in wanted.items():
+                np.testing.assert_allclose(found[name], tensor, atol=1e-4)
+        population.engine.close()
+    alone = {row["index"]: row["verdict"].alone for row in last}
+    assert alone == {i: verdict.alone for i, verdict in verdicts(tmp_path).items()}
+
+
+@pytest.mark.parametrize("method", ["auto", "cfl"])
+def test_stacked_convolutions_finish_on_images_as_devices_have_them(method, tmp_path):
+    plan = four(method, PLAIN | {"model": "cnn", "training.fine_tune": 1, "rounds": 2})
+    stacked, _ = laboratory(plan, tmp_path / "stacked", ComputeOptions())
+    reference, _ = laboratory(plan, tmp_path / "reference", ComputeOptions(reference=True))
+    assert stacked == pytest.approx(reference, abs=0.02)
+
+
+def test_the_model_alone_is_that_of_the_method_local(tmp_path):
+    plan = four("kith", PLAIN | {"training.prior": False})
+    laboratory(plan, tmp_path / "kith", ComputeOptions(reference=True))
+    plain = four("local", PLAIN | {"training.prior": False, "final.blend": False})
+    laboratory(plain, tmp_path / "local", ComputeOptions(reference=True))
+    local = {row.index: row.accuracy for row in read_metrics(tmp_path / "local")}
+    assert {i: verdict.alone for i, verdict in verdicts(tmp_path / "kith").items()} == local
+
+
+@pytest.mark.parametrize("method", ["panm-loss", "fedavg"])
+def test_a_verdict_changes_no_model_and_no_digest(method, tmp_path):
+    plain, judged = four(method), four(method, {"final.verdict": True})
+    assert judged.digest == plain.digest
+    np.testing.assert_equal(laboratory(judged, tmp_path / "a"), laboratory(plain, tmp_path / "b"))
+    assert (len(verdicts(tmp_path / "a")), len(verdicts(tmp_path / "b"))) == (4, 0)
