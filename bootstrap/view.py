@@ -74,13 +74,22 @@ def print_results(results: Results) -> None:
     console = rich.get_console()
     console.print(title, highlight=False, markup=False)
     console.print(table)
+    for line in _where_verdicts_are(results):
+        console.print(line, highlight=False)
 
 
 def result_lines(results: Results) -> list[str]:
     """Return the results as lines of text."""
     title, headings, rows = _cells(results)
     widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
-    return [title, *("  ".join(map(str.rjust, row, widths)).rstrip() for row in (headings, *rows))]
+    table = ["  ".join(map(str.rjust, row, widths)).rstrip() for row in (headings, *rows)]
+    return [title, *table, *_where_verdicts_are(results)]
+
+
+def _where_verdicts_are(results: Results) -> list[str]:
+    """Return a pointer, if the plan asks for verdicts: the status that peers send has none."""
+    pointer = "Each peer has its verdict: peer status --state DIR on its device"
+    return [pointer] if results.plan.has_verdict else []
 
 
 def _cells(results: Results) -> tuple[str, list[str], list[list[str]]]:

@@ -204,6 +204,7 @@ def run(
 
 
 async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
+    from peer.cli.last_lines import tell_verdicts
     from peer.rounds.result import check_trained
     from peer.runtime.runner import host
     from peer.tracking.tracker import PeerTrackers
@@ -228,6 +229,7 @@ async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
         else:
             with PeerView() as view:
                 results = await host(settings, on_round=tracked(view.update))
+        tell_verdicts(results, settings.log)
         check_trained(results)
     finally:
         await asyncio.to_thread(trackers.close, sys.exception())

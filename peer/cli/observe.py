@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
+from peer import verdict_text
 from peer.cli.display import FederationView
 from peer.errors import UserError, first_failure
 from peer.formatting import filled, human_bytes, percent, ratio, site_cell
@@ -88,6 +89,7 @@ async def watch(observer: Observer) -> None:
             for index in log.peers:
                 if (row := log.last(index)) is not None:
                     view.update(row)
+    _print_verdicts(log)
 
 
 _WORDS = {Presence.ALIVE: "running", Presence.DEAD: "gone"}
@@ -162,6 +164,12 @@ def _print_status(log: FederationLog, told: dict[str, Any]) -> None:
     console.print(table)
     if log.trouble:
         console.print(log.trouble)
+    _print_verdicts(log)
+
+
+def _print_verdicts(log: FederationLog) -> None:
+    if lines := verdict_text.lines(log.plan, log.verdicts()):
+        print("", *lines, sep="\n", flush=True)
 
 
 async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:

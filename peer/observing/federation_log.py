@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from peer.headline import balanced_beside, headline_of
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import Plan
+from peer.verdict_figures import PeerVerdict, count_verdicts, verdict_in
 
 EVENTS = 1000
 """Events that are kept."""
@@ -139,6 +140,15 @@ class FederationLog:
             found |= own
         return found
 
+    def verdict_of(self, index: int) -> PeerVerdict | None:
+        """Return a peer's verdict; None if its last row has none, or is an attacker's."""
+        row = self._last.get(index)
+        return None if row is None else verdict_in(self.plan, row, self.topology(row.t).get(index))
+
+    def verdicts(self) -> list[PeerVerdict]:
+        """Return the verdicts that there are, by index."""
+        return [told for told in map(self.verdict_of, self.peers) if told is not None]
+
     def cluster_of(self, index: int) -> int | None:
         """Return a peer's true cluster, None where it is not known."""
         row = self._last.get(index)
@@ -180,6 +190,7 @@ class FederationLog:
             **self.headline.summary(map(self.headline.of, rows)),
             "wire_sent": sum(row.wire_sent for row in rows),
             "wire_received": sum(row.wire_received for row in rows),
+            **count_verdicts(told.verdict for told in self.verdicts()),
             "peers": [self.peer_summary(index) for index in self.peers],
         }
 
@@ -197,6 +208,8 @@ class FederationLog:
             told["score"] = self.headline.of(row)
             if (balanced := balanced_beside(self.plan, row)) is not None:
                 told["balanced_accuracy"] = balanced
+        if (verdict := self.verdict_of(index)) is not None:
+            told["verdict"] = verdict.to_json()
         return told
 
     def wrong(self, index: int) -> str:

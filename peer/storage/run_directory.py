@@ -32,6 +32,7 @@ from peer.files.atomic import write_atomically
 from peer.headline import headline_of
 from peer.metrics import MetricRow, TopologyRow, clusters_found, is_untrained
 from peer.plan import Plan, describe
+from peer.verdict_figures import count_verdicts
 
 if TYPE_CHECKING:  # not otherwise: a bootstrap node needs no numpy
     from peer.learning.learner import LocalState
@@ -297,6 +298,7 @@ class RunTally:
             "loss_mean": loss,
             "perplexity": perplexity(plan, loss),
             **_own_metrics(honest),
+            **count_verdicts(row.verdict for row in honest),
             "epsilon_most": max(_present(row.epsilon for row in honest), default=None),
             "peers": len(last),
             "finished": sum(row.t >= plan.rounds for row in last),

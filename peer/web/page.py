@@ -12,6 +12,7 @@ from nicegui import ui
 from peer.formatting import filled, human_bytes, peer_title, percent, ratio, site_cell, site_name
 from peer.observing.federation_log import FederationLog, Presence
 from peer.web import charts
+from peer.web.verdicts import VerdictList, VerdictTable
 
 REFRESH = 1.0
 """Seconds between two updates of a page."""
@@ -83,6 +84,7 @@ class _Panel:
         with ui.element("section").classes("w-full min-w-0").props(f'aria-label="{log.plan.name}"'):
             self._facts = ui.label().classes("text-base").props("role=status")
             self._trouble = ui.label().classes("text-red-700 dark:text-red-300")
+            self._verdicts = VerdictTable(log, number)
             with ui.element("div").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
                 self._build_topology()
                 with ui.element("div").classes("min-w-0 grid gap-2"):
@@ -167,6 +169,7 @@ class _Panel:
             f"{human_bytes(told['wire_sent'])} sent"
         )
         self._trouble.text = log.trouble
+        self._verdicts.draw()
         self._draw_topology()
         _show(self._accuracy, charts.accuracy_options(log))
         bags = charts.bags_options(log)
@@ -252,6 +255,7 @@ class _PeerPage:
         titles = {"score": log.headline.title}
         with ui.element("main").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
             self._facts = ui.label().classes("text-base lg:col-span-2").props("role=status")
+            self._verdict = VerdictList(log, index)
             self._curves = ui.echart(charts.peer_options(log, index)).classes("w-full h-72")
             self._curves.props('role=img aria-label="figures over rounds"')
             with ui.element("div").classes("min-w-0"):
@@ -288,6 +292,7 @@ class _PeerPage:
             + log.headline.text(told.get("score"))
             + (f"; {told['wrong']}" if told["wrong"] else "")
         )
+        self._verdict.draw()
         _show(self._curves, charts.peer_options(log, index))
         similarities = charts.similarity_options(log, index)
         self._no_similarities.visible = similarities is None

@@ -15,9 +15,11 @@ import typer
 
 from peer.catalog import OWN
 from peer.errors import FederationError, UserError
+from peer.headline import headline_of
 from peer.plan import Plan
 from peer.tracking.targets import Target
 from peer.tracking.tracker import FederationTrackers
+from peer.verdict_text import counts_line
 from simulations.cli.options import (
     Attackers,
     AttackName,
@@ -251,6 +253,8 @@ def _run_plan(
     if "attack" in summary:
         names = ", ".join(map(str, summary["attackers"]))
         print(f"Attack:   {summary['attack']} by peers {names}; all figures are of the others")
+    if "verdicts" in summary:
+        print(f"Verdict:  {counts_line(headline_of(plan), summary['verdicts'])}")
     print(f"Summary:  {target / SUMMARY}")
     print(f"Report:   {write_report(target)[0]}")
     tell_divergence([summary])

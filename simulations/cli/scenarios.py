@@ -18,8 +18,10 @@ from rich.progress import (
 
 from peer.files.atomic import write_atomically
 from peer.formatting import human_bytes
+from peer.headline import headline_in
 from peer.metrics import MetricRow
 from peer.storage.run_directory import SUMMARY
+from peer.verdict_text import counts_line
 from simulations.experiments.compare import make_console
 from simulations.experiments.demo import comparison_table
 from simulations.experiments.sweep import parse_grid, run_sweep, sweep_table, write_csv
@@ -86,6 +88,8 @@ def run(
     where = "virtual network" if isolation is None else isolation.value
     console.print(comparison_table([(where, summary)]))
     console.print(_account(summary, isolation))
+    if "verdicts" in summary:
+        print(f"Verdict:  {counts_line(headline_in(summary), summary['verdicts'])}")
     print(f"Summary:  {out / SUMMARY}")
     print(f"Report:   {write_report(out, animate=animate)[0]}")
     tell_divergence([summary])

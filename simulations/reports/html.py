@@ -14,6 +14,7 @@ from peer.files.atomic import write_atomically
 from peer.storage.run_directory import panmesh_version
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import PartnerTable
+from simulations.reports.verdicts import VerdictTable
 
 CSS_DPI = 96.0
 TYPES = {".png": "image/png", ".gif": "image/gif"}
@@ -60,6 +61,7 @@ class Page:
     collection: bool = False
     partners: Sequence[PartnerTable] = ()
     by_site: Sheet | None = None
+    verdicts: VerdictTable | None = None
 
 
 def write_page(page: Page, path: Path) -> Path:

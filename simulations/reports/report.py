@@ -41,6 +41,7 @@ from simulations.reports.html import Page, Picture, write_page
 from simulations.reports.latex import latex, run_sheet, study_sheet
 from simulations.reports.partners import has_partners, partner_table
 from simulations.reports.study_tables import write_csv
+from simulations.reports.verdicts import verdict_table
 from simulations.running.run import check_out
 from simulations.scenarios.spec.scenario import SCENARIO
 
@@ -111,6 +112,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         lead=_lead(plan),
         notes=notes,
         facts=_facts(summary),
+        verdicts=verdict_table(plan, rows, topology),
         sheet=sheet,
         pictures=pictures,
         partners=[partner_table(run, plan.method)] if has_partners(plan) else [],

@@ -23,6 +23,8 @@ from peer.plan import Plan
 from peer.storage.run_directory import RunWriter
 from simulations.running.launcher import free_port
 from tests.support.live_federation import Start, finished, identity, small, wait_for
+from tests.support.site_runs import NAMES, site_plan
+from tests.support.verdict_runs import verdict_run
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 
@@ -187,6 +189,25 @@ def test_no_serious_fault_of_accessibility(tmp_path: Path, browser: Any) -> None
                 found = axe.Axe().run(page).response["violations"]
                 grave = [own for own in found if own["impact"] in ("serious", "critical")]
                 assert not grave, [(own["id"], own["nodes"][0]["html"][:200]) for own in grave]
+
+
+@pytest.mark.system
+@needs_browser
+def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> None:
+    RunWriter(tmp_path, site_plan()).close()
+    with served("simulations", "view", str(tmp_path), "--web", "127.0.0.1:0") as url:
+        page = browser.new_page(viewport={"width": 390, "height": 800})
+        page.goto(url)
+        page.wait_for_selector("canvas")
+        assert not page.get_by_role("heading", name="verdict", exact=True).is_visible()
+        verdict_run(tmp_path, site_plan())
+        page.get_by_text("gain at 1 of 5 peers").wait_for()
+        line = page.get_by_role("row").filter(has_text="2,000 worse")
+        assert line.inner_text().startswith(NAMES[1])
+        assert page.evaluate("document.documentElement.scrollWidth") <= 390
+        page.goto(f"{url}peer/0/4")
+        page.get_by_text("cannot tell (too few test rows)").wait_for()
+        assert NAMES[1] in page.inner_text("dl")
 
 
 def test_the_page_is_for_this_machine_and_for_no_other_site(tmp_path: Path) -> None:

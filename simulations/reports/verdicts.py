@@ -1,0 +1,57 @@
+"""The verdicts of a run, as the table of its report."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from peer import verdict_text
+from peer.headline import headline_of
+from peer.metrics import MetricRow, TopologyRow
+from peer.plan import Plan
+from peer.storage.run_directory import final_rows
+from peer.verdict_figures import PeerVerdict, count_verdicts, verdict_in
+
+LISTED = 200
+"""Peers that the table lists at most."""
+
+
+@dataclass(frozen=True)
+class VerdictTable:
+    """Plain text; a line has its outcome, and its cells by the keys of `headings`."""
+
+    counts: str
+    headings: Mapping[str, str]
+    lines: Sequence[tuple[str, Mapping[str, str]]]
+    caption: str
+
+
+def verdict_table(
+    plan: Plan, rows: Sequence[MetricRow], topology: Sequence[TopologyRow]
+) -> VerdictTable | None:
+    """Return the table of a run's rows; None if no honest peer has a verdict."""
+    choices = {row.index: row for row in final_rows(topology)}
+    found = (verdict_in(plan, row, choices.get(row.index)) for row in final_rows(rows))
+    verdicts = [told for told in found if told is not None]
+    if not verdicts:
+        return None
+    headline = headline_of(plan)
+    counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
+    caption = (
+        f"{headline.capitalised} on each peer's own test rows: of the model that it exports, and "
+        "of the best one that it trained alone. Partners are those at the end of the run."
+    )
+    if len(verdicts) > LISTED:
+        caption += (
+            f" These are {LISTED} of {len(verdicts):,} peers, evenly spaced from the worst "
+            "difference to the best; metrics.jsonl has all."
+        )
+        ranked = sorted(verdicts, key=lambda told: headline.sign * _difference(told))
+        verdicts = [ranked[k * (len(ranked) - 1) // (LISTED - 1)] for k in range(LISTED)]
+    lines = [(told.verdict.outcome, verdict_text.cells(plan, told)) for told in verdicts]
+    headings = verdict_text.HEADINGS | ({"peer": "site"} if plan.partition.names else {})
+    return VerdictTable(verdict_text.counts_line(headline, counts), headings, lines, caption)
+
+
+def _difference(told: PeerVerdict) -> float:
+    return told.verdict.difference or 0.0
