@@ -61,6 +61,7 @@ nav:
   - Home: README.md
   - Tutorial: tutorial.md
   - One peer per site: sites.md
+  - auto: auto.md
   - Algorithms: algorithms.md
   - kith: kith.md
   - Researcher:
