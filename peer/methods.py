@@ -168,6 +168,8 @@ METHODS = {
 VARIANTS = frozenset({"dac", "ditto", "dpfl", "fedfomo", "pens", "pfedgraph", "pfedgraph-panm"})
 """Rivals that differ from their authors' code, as docs/plans.md lists. Comparisons say so."""
 
+AUTO = "auto"
+"""The method that is recommended for one's own data."""
 ALONE = "local"
 """The method without any exchange: what learning together is measured against."""
 

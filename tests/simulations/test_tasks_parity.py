@@ -101,7 +101,9 @@ def check(plan: Plan, data: str, out: Path) -> dict[Any, Any]:
 def test_every_method_runs_regression(method: str, data: str, tmp_path: Path) -> None:
     found = check(sites(method, kind="regression"), data, tmp_path)
     assert found[3, 0, "r2"] > 0.5
-    assert 1 < found[3, 0, "rmse"] < 30
+    # The rule of these data is linear, and a blend has a linear model.
+    least, most = (0, 1) if method == "auto" else (1, 30)
+    assert least < found[3, 0, "rmse"] < most
 
 
 @pytest.mark.parametrize("task", [{}, {"metric": "auc"}, {"class_weights": "balanced"}])

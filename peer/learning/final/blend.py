@@ -85,8 +85,7 @@ class Blend:
         stored = within(PREFIX, tensors)
         if not stored:
             return None
-        shares = {name: stored.get(f"{name}.{_SHARE}") for name in CANDIDATES}
-        weights = {name: float(own.item()) for name, own in shares.items() if own is not None}
+        weights = shares_of(tensors)
         if min(weights.values(), default=0) <= 0 or not np.isclose(sum(weights.values()), 1):
             raise ValueError("the weights of a blend are positive, and sum to 1")
         parts: dict[str, Part] = {}
@@ -100,6 +99,12 @@ class Blend:
                 parts[name] = estimator = KINDS[name](**own)
                 estimator.check(shape[0], k)
         return cls(weights, parts)
+
+
+def shares_of(tensors: LocalState) -> dict[str, float]:
+    """Return the weights of the blend among a model's tensors, by part; none without a blend."""
+    shares = {name: tensors.get(f"{PREFIX}{name}.{_SHARE}") for name in CANDIDATES}
+    return {name: float(own.item()) for name, own in shares.items() if own is not None}
 
 
 def under(prefix: str, tensors: LocalState) -> LocalState:

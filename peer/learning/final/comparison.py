@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import numpy as np
 
+from peer.errors import UserError
 from peer.headline import MAX_SCORE, headline_of
 from peer.learning.datasets.dataset import Array
 from peer.learning.learner import UNTESTED, Scores, columns_of
@@ -60,7 +61,10 @@ def compare(
     def score(outputs: Array, rows: Array) -> float | None:
         if headline.is_accuracy and scorer.task is CLASSIFICATION and len(rows):
             return float((outputs[rows].argmax(axis=1) == labels[rows]).mean())
-        scores = evaluate(scorer, outputs[rows], labels[rows])
+        try:
+            scores = evaluate(scorer, outputs[rows], labels[rows])
+        except UserError:  # a user's metric may need rows that a part of the test set lacks
+            return None
         return headline.of(MetricRow(t=0, index=index, **columns_of(scores)))
 
     def difference(rows: Array) -> float:

@@ -63,6 +63,8 @@ def epoch_orders(plan: Plan, index: int, t: int, samples: int) -> Iterator[Indic
         each = int(trained.sum())
         # A blend must not slow the training down: the other samples come up more often.
         total = total if plan.training.steps is None else samples_per_round(plan, each)
+        if plan.training.steps is None and total > each and total % each == 1:
+            total -= 1  # BatchNorm cannot train on an epoch of one sample
     if plan.training.steps is not None:
         each -= each % min(plan.training.batch, each)
     for done in range(0, total, each):

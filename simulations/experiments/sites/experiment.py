@@ -18,12 +18,13 @@ from peer.files.spreadsheet import csv_text
 from peer.files.user_files import write_output
 from peer.headline import headline_of
 from peer.learning.schema import shown
-from peer.methods import ALONE
+from peer.methods import ALONE, AUTO
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from simulations.experiments.compare import make_console
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
 from simulations.experiments.sites.planning import Planned, read_sites
 from simulations.experiments.sites.results import Results
+from simulations.experiments.sites.verdicts import verdicts_of
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.collection import read_collection
 from simulations.reports.gallery import pictures_of_collection
@@ -31,12 +32,14 @@ from simulations.reports.html import Page, write_page
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import partner_table
 from simulations.reports.report import PLOTS, save_pictures
+from simulations.reports.verdicts import VerdictTable
 from simulations.running.divergence import tell_divergence
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.study import CELLS
 
 SITES, PREDICTIONS, SCORES, REPORT = "sites.json", "predictions.csv", "scores.csv", "report.html"
 _PRINTED_SITES = 40
+_RECOMMENDED = f"For devices, {AUTO} is recommended: it also uses each site's own models."
 
 
 def check_out(out: Path, *, overwrite: bool) -> None:
@@ -88,7 +91,11 @@ def run_sites(
     if plan.n <= _PRINTED_SITES:
         _print(results.by_site([BEST, *methods[:-1]]), console)
     _print(results.by_method(), console)
-    _report(planned, results, notes)
+    verdicts = verdicts_of(results.first)
+    _report(planned, results, notes, verdicts)
+    if verdicts is not None:
+        print(f"\nVerdict of {plan.method}, seed {seeds[0]}: {verdicts.counts}")
+    print(_RECOMMENDED if plan.method == AUTO else f"{_RECOMMENDED} Name it first in --methods.")
     print(f"\nwrote {out / REPORT}, {PREDICTIONS}, {SCORES}, {MODELS}/, and {PLAN} for live peers")
     tell_divergence([read_json(path) for path in sorted((out / CELLS).glob(f"*/{SUMMARY}"))])
 
@@ -150,7 +157,9 @@ def _print(sheet: Sheet, console: Console) -> None:
     console.print("", table, Text(sheet.caption, "dim"))
 
 
-def _report(planned: Planned, results: Results, notes: Sequence[str]) -> None:
+def _report(
+    planned: Planned, results: Results, notes: Sequence[str], verdicts: VerdictTable | None
+) -> None:
     trial = results.first
     out, plan, data = trial.out, trial.plan, trial.dataset
     (out / PLOTS).mkdir(exist_ok=True)
@@ -167,6 +176,7 @@ def _report(planned: Planned, results: Results, notes: Sequence[str]) -> None:
         sheet=results.by_method(),
         by_site=results.by_site(dict.fromkeys([BEST, *results.metrics])),
         partners=[partner_table(trial.folder(name), name) for name in results.methods[:-1]],
+        verdicts=verdicts,
         pictures=pictures,
         files=[
             ("notes on the data", "\n".join(notes) or "none"),

@@ -63,6 +63,10 @@ class Trial:
         """Return the run directory of a method."""
         return self.out / CELLS / f"{method}-{self.plan_of(method).digest[:12]}"
 
+    def tensors(self, method: str, index: int) -> dict[str, Array]:
+        """Return the final model of a site by the names of its tensors, once the method has run."""
+        return load_file(self.folder(method) / MODELS / f"peer-{index:03}.safetensors")
+
     def asked_of(self, index: int) -> Array:
         """Return the test rows that a peer predicts: its own, and those of sites without a peer."""
         group = np.asarray(self.dataset.test_group)
@@ -118,9 +122,8 @@ def _method(trial: Trial, method: str) -> list[Array]:
     card = prepare(plan, 0, dealt=True, dataset=dataset, task=compute.task)[1]
     scores = []
     for index, name in enumerate(_file_names(plan)):
-        tensors = load_file(folder / MODELS / f"peer-{index:03}.safetensors")
         own = replace(card, dialect=trial.dialects[index])
-        model = model_of_tensors(own, tensors, plan.digest, plan.rounds)
+        model = model_of_tensors(own, trial.tensors(method, index), plan.digest, plan.rounds)
         scores.append(model.scores_of(dataset.test_x[trial.asked_of(index)]))
         if trial.exports:
             (trial.out / MODELS / method).mkdir(parents=True, exist_ok=True)

@@ -22,6 +22,7 @@ from simulations.cli.main import app as simulate
 from simulations.experiments.sites import jobs, workers
 from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.launcher import FederationProcesses
+from tests.support.live_federation import rows
 from tests.support.tables import clinic, clinics
 
 NAMES = {"ill": "=1+1", "well": "well,\nso far"}
@@ -50,6 +51,25 @@ def study(tmp_path_factory):
         "--split-column", "part", "--methods", "panm-loss", "--rounds", 4, "--out", folder / "out",
     )  # fmt: skip
     return frame, folder / "out", text
+
+
+def test_it_gives_verdicts_and_recommends_auto(study):
+    _, out, text = study
+    assert "Verdict of panm-loss, seed 0: gain at " in text
+    assert "auto is recommended" in text
+    assert "cannot tell (too few test rows)" in (out / "report.html").read_text()
+
+
+def test_sites_can_train_on_a_part_of_their_rows(tmp_path):
+    clinics(tmp_path)
+    spec, roles = f"csv:{tmp_path}/*.csv", TablePlan(label="cost")
+    whole, part = (
+        read_sites(spec, *plan_sites(spec, roles, None, ["auto"], keys)[:2]).sites
+        for keys in ({}, {"table.train_rows": 7})
+    )
+    for every, some in zip(whole, part, strict=True):
+        assert len(set(some.train) & set(every.train)) == len(some.train) == 7
+        np.testing.assert_array_equal(some.test, every.test)
 
 
 def test_every_test_row_is_predicted_in_the_labels_unit(study):
@@ -169,6 +189,7 @@ def test_class_names_stay_text(tmp_path):
     [
         pytest.param("panm-loss", "--label state --omit cost", marks=pytest.mark.slow),
         pytest.param("cfl", "--label cost --split-by-time seen", marks=pytest.mark.system),
+        pytest.param("auto", "--label state --omit cost", marks=pytest.mark.system),
     ],
 )
 def test_live_peers_with_keys_equal_the_laboratory(tmp_path, method, flags):
@@ -191,6 +212,15 @@ def test_live_peers_with_keys_equal_the_laboratory(tmp_path, method, flags):
         )
         assert live.card.encoding == simulated.card.encoding
         np.testing.assert_array_equal(live.checkpoint.exported, simulated.checkpoint.exported)
+        np.testing.assert_equal(live.arrays, simulated.arrays)
+    # The devices' verdicts compare with the same models as the experiment does.
+    scores, verdicts = (
+        pd.read_csv(out / "scores.csv"),
+        [rows(p)[-1].verdict for p in federation.peers],
+    )
+    best = scores[scores.method == jobs.BEST]
+    assert [own.alone_model for own in verdicts] == best.chosen.tolist()
+    np.testing.assert_allclose([own.alone for own in verdicts], best.iloc[:, 6], rtol=1e-5)
 
 
 def test_each_sites_model_reads_new_rows_in_its_own_dialect(tmp_path):

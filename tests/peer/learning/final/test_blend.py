@@ -153,6 +153,12 @@ def test_validation_samples_are_trained_on_only_later_and_cost_no_steps():
     assert held == set(late) - set(early)
 
 
+@pytest.mark.parametrize("epochs", range(1, 7))
+def test_no_epoch_is_of_a_single_sample(epochs):
+    plan = changed(DIGITS, {"training.epochs": epochs})
+    assert min(len(order) for m in range(2, 60) for order in epoch_orders(plan, 0, 1, m)) > 1
+
+
 def test_a_model_that_was_spoiled_after_the_weighing_gets_no_weight():
     plan = changed(DIGITS, {"rounds": 16, "training.batch": 5})
     learner = make_learner(plan, 0)
