@@ -73,6 +73,10 @@ def _check_final(plan: Plan) -> None:
             f"privacy: {asked[0]} uses the samples without noise, which epsilon does not count",
             f"leave out {asked[0]}",
         )
+    if plan.privacy.enabled and plan.traits.blend:
+        _warn(
+            f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or verdict"
+        )
     if plan.prior and plan.task.kind != "classification":
         raise UserError("training.prior: only classification has class shares", "leave it out")
     if plan.prior and model_of(plan.model).library == "sklearn":

@@ -143,6 +143,9 @@ class Finishing:
         assert own is not None
         own_only = advice.own_only or self._is_spoiled(federated, own)
         allowed = [at for at, name in enumerate(names) if name in OWN_PARTS or not own_only]
+        if not own_only and self.summary() is None:
+            # The others' own models have had more rows: their errors tell nothing of this peer's.
+            allowed = [names.index(FEDERATED), names.index(LIGHT)]
         if self._plan.final.single_network:
             networks = [at for at in allowed if names[at] not in KINDS]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}

@@ -134,3 +134,11 @@ def test_sites_of_one_row_and_without_test_rows_finish(classes):
     assert np.isfinite(
         population.learners[0].outputs(population.exported[0], sites[2].test_x)
     ).all()
+
+
+def test_a_tiny_site_does_not_take_its_trees_for_those_of_large_ones():
+    sites = [site(0, 8, 400, 0), site(1, 300, 20, 0), site(2, 150, 20, 0)]
+    _, (tiny, large, _) = federation(0, sites)
+    assert "trees" in large.parts
+    assert tiny.parts.keys() <= {"federated", "tuned-lightly"}
+    assert tiny.outcome == "gain"
