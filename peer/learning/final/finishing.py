@@ -145,7 +145,7 @@ class Finishing:
         allowed = [at for at, name in enumerate(names) if name in OWN_PARTS or not own_only]
         if not own_only and self.summary() is None:
             # The others' own models have had more rows: their errors tell nothing of this peer's.
-            allowed = [names.index(FEDERATED), names.index(LIGHT)]
+            allowed = [at for at, name in enumerate(names) if name not in OWN_PARTS]
         if self._plan.final.single_network:
             networks = [at for at in allowed if names[at] not in KINDS]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}

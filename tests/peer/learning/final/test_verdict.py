@@ -140,5 +140,5 @@ def test_a_tiny_site_does_not_take_its_trees_for_those_of_large_ones():
     sites = [site(0, 8, 400, 0), site(1, 300, 20, 0), site(2, 150, 20, 0)]
     _, (tiny, large, _) = federation(0, sites)
     assert "trees" in large.parts
-    assert tiny.parts.keys() <= {"federated", "tuned-lightly"}
+    assert tiny.parts.keys() <= {"federated", "tuned-lightly", "tuned-heavily"}
     assert tiny.outcome == "gain"
