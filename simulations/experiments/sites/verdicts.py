@@ -25,7 +25,7 @@ def verdicts_of(trial: Trial) -> VerdictTable | None:
     def outputs(method: str, rows: Array) -> Array:
         scores = trial.scores[method][rows]
         if target is None:
-            return np.log(scores.clip(LEAST_PROBABLE))
+            return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
         return np.asarray((scores[:, None] - target.centre) / target.scale)
 
     rows = []
