@@ -50,13 +50,25 @@ def site_name(plan: Plan, index: int, width: int = 28) -> str:
 
 
 def peer_title(plan: Plan, index: int) -> str:
-    """Return how a sentence calls a peer: "peer 3", or "peer 3 (Cleveland)"."""
+    """Return how a sentence calls a peer: "peer 3", "peer 3 (Cleveland)", or a device's name."""
+    if index < len(plan.devices) and plan.devices[index]:
+        return site_name(plan, index)
     return f"peer {index}" + (f" ({site_name(plan, index)})" if plan.partition.names else "")
+
+
+def round_of(plan: Plan, t: int, of: str = " of ") -> str:
+    """Return a round as people read it: "7 of 40", or "7" where the rounds are open."""
+    return str(t) if plan.until == "open" else f"{t}{of}{plan.last}"
+
+
+def rounds_of(plan: Plan) -> str:
+    """Return "40 rounds", or "open rounds"."""
+    return f"{'open' if plan.until == 'open' else plan.last} rounds"
 
 
 def site_cell(plan: Plan, index: int) -> str:
     """Return the cell of a table's column of sites; empty where sites have no names."""
-    return site_name(plan, index) if plan.partition.names else ""
+    return site_name(plan, index) if plan.has_names else ""
 
 
 def filled(rows: Sequence[Mapping[str, object]], optional: Collection[str]) -> list[str]:

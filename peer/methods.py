@@ -42,6 +42,7 @@ class MethodTraits:
         search: how its stage 1 looks for the own cluster: as PANM, as PENS, or not at all.
         chooses_by_loss: whether losses on a peer's training samples decide whose model it takes.
         needs_clusters: whether it must be told the true clusters.
+        needs_n: whether it draws a graph of all n peers, so that the membership cannot be open.
         several_models: whether the coordinator holds c models from the start.
         sends_updates: whether peers send the coordinator updates instead of models, and it keeps
             a parameter tree.
@@ -75,6 +76,7 @@ class MethodTraits:
     prior: bool = False
     blend: bool = False
     gate: Gate | None = None
+    needs_n: bool = False
 
     @property
     def is_central(self) -> bool:
@@ -123,12 +125,12 @@ METHODS = {
     "dac": _gossip("rivals.dac", _MIX | {"loss_samples"}, chooses_by_loss=True),
     "ditto": _gossip("rivals.ditto", (_MIX - {"ema"}) | {"proximal"}, proximal=0.1),
     "dpfl": _gossip("rivals.dpfl", _MIX | {"l"}, chooses_by_loss=True, validates=True),
-    "dpsgd": _gossip("rivals.dpsgd", _MIX - {"weighting"}),
-    "epidemic": _gossip("rivals.epidemic", _MIX),
+    "dpsgd": _gossip("rivals.dpsgd", _MIX - {"weighting"}, needs_n=True),
+    "epidemic": _gossip("rivals.epidemic", _MIX, needs_n=True),
     "fedfomo": _gossip(
         "rivals.fedfomo", (_MIX - {"k", "weighting"}) | {"l"}, chooses_by_loss=True, validates=True
     ),
-    "fixed": _gossip("baselines", _MIX),
+    "fixed": _gossip("baselines", _MIX, needs_n=True),
     "kith": _gossip(
         "kith",
         _MIX | {"l", "loss_samples", "sketch_buckets"},
@@ -170,6 +172,10 @@ VARIANTS = frozenset({"dac", "ditto", "dpfl", "fedfomo", "pens", "pfedgraph", "p
 
 AUTO = "auto"
 """The method that is recommended for one's own data."""
+TABLE_TRAINING = {
+    "optimiser": "adamw", "batch": 32, "lr": 0.01, "lr_decay": 0.9, "weight_decay": 0.1,
+}  # fmt: skip
+"""[choice] The [training] of the plans that panmesh writes for tables."""
 ALONE = "local"
 """The method without any exchange: what learning together is measured against."""
 

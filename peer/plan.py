@@ -23,8 +23,15 @@ from peer.data_plan import PlanTable as _Table
 from peer.errors import UserError
 from peer.files.user_files import parse_toml, text_of
 from peer.methods import USUAL_GATE, Gate, MethodTraits, traits_of
+from peer.periods import ENDLESS, OPEN, Periods, seconds_of
 
 MAX_PEERS = 100_000
+OPEN_PLACES = 1000
+"""Devices of a federation without n, at most."""
+RENEWAL = 10
+"""[choice] Rounds between two usable models of a rolling plan."""
+ADJUSTABLE = ("until", "pace", "renew", "rolling", "devices")
+"""Keys that may change while a federation runs: they are no part of its digest."""
 LEAST_GATED = 4
 """Training samples from which on a peer can hold out one for the gate."""
 _OPTIONAL_KEYS = (
@@ -500,12 +507,58 @@ class Plan(_Table):
     """What a federation agrees on. Equal plans have equal digests; others are refused."""
 
     name: Name = Field(default="panmesh", description="name of the federation")
-    n: int = Field(ge=2, le=MAX_PEERS, description="number of peers (indices 0 to n - 1)")
+    n: int = Field(
+        default=0,
+        ge=0,
+        le=MAX_PEERS,
+        description="number of peers (indices 0 to n - 1); 0: devices with their own data join at "
+        f"any time, up to {OPEN_PLACES:,}",
+    )
     min_peers: int | None = Field(
-        default=None, ge=2, description="start when so many are present; all n if not given"
+        default=None,
+        ge=2,
+        description="start when so many are present; all n if not given, and 2 without n",
     )
     seed: int = Field(default=0, ge=0, lt=2**63, description="of every random draw")
-    rounds: int = Field(default=40, ge=1, le=1_000_000, description="T, rounds to run")
+    rounds: int = Field(
+        default=40,
+        ge=1,
+        le=1_000_000,
+        description='T, rounds to run; may be raised later. "open" is short for until = "open"',
+    )
+    until: Annotated[int, Field(ge=1, lt=ENDLESS)] | Literal["open"] | None = Field(
+        default=None,
+        description="live peers go on after round T: up to this round, or without end (open)",
+    )
+    pace: float = Field(
+        default=0.0,
+        ge=0,
+        le=1e7,
+        description='seconds from one live round to the next at least, or a text such as "10m"; '
+        "in a rolling plan not during a device's first T rounds",
+    )
+    renew: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="after round T, rounds between two usable models and verdicts; T if not "
+        f"given, and {RENEWAL} in a rolling plan",
+    )
+    rolling: bool | None = Field(
+        default=None,
+        description="after round T a model keeps about T rounds of learning, and forgets older "
+        "ones; on if not given and the rounds are open",
+    )
+    devices: tuple[Annotated[str, Field(max_length=100)], ...] = Field(
+        default=(),
+        max_length=MAX_PEERS,
+        description="names of the invited devices by index; panmesh fills them in",
+    )
+    start: str | None = Field(
+        default=None,
+        pattern=_DIGEST,
+        description="digest of the model that replaces w_0; bootstrap init --start-from sets it",
+    )
     method: Name = Field(default="panm-grad", description="how peers choose whom to learn with")
     model: Name = Field(
         default="mlp", description="a built-in model, or custom: every peer names its own factory"
@@ -541,10 +594,36 @@ class Plan(_Table):
     privacy: PrivacyPlan = PrivacyPlan()
     network: NetworkPlan = NetworkPlan()
 
+    @model_validator(mode="before")
+    @classmethod
+    def _open_rounds(cls, given: object) -> object:
+        if isinstance(given, dict) and given.get("rounds") == OPEN:
+            return {key: own for key, own in given.items() if key != "rounds"} | {"until": OPEN}
+        return given
+
+    @field_validator("pace", mode="before")
+    @classmethod
+    def _duration(cls, given: object) -> object:
+        return seconds_of(given) if isinstance(given, str) else given
+
+    @model_validator(mode="after")
+    def _has_peers_and_rounds(self) -> Self:
+        if self.n == 1:
+            raise ValueError("n = 1 is no federation: write 2 or more")
+        if not self.n and (self.data != OWN or self.partition.kind != "none"):
+            raise ValueError('n is missing: only data = "own" without a partition needs none')
+        if not self.n and self.traits.needs_n:
+            raise ValueError(f"n is missing: {self.method} draws a graph of all n peers")
+        if self.last < self.rounds:
+            raise ValueError(f"until = {self.until} is less than rounds = {self.rounds}")
+        if self.rolls and self.privacy.enabled:
+            raise ValueError("[privacy] needs a number of rounds: its epsilon is spent only once")
+        return self
+
     @model_validator(mode="after")
     def _consistent(self) -> Self:
-        if self.min_peers is not None and self.min_peers > self.n:
-            raise ValueError(f"min_peers = {self.min_peers} is more than n = {self.n}")
+        if self.min_peers is not None and self.min_peers > self.places:
+            raise ValueError(f"min_peers = {self.min_peers} is more than n = {self.places}")
         names = self.class_names
         if names is not None and len({name.strip() for name in names}) < len(names):
             raise ValueError("class_names has a name twice")
@@ -577,6 +656,32 @@ class Plan(_Table):
         return self
 
     @property
+    def places(self) -> int:
+        """The number of indices: n, or `OPEN_PLACES` where the membership is open."""
+        return self.n or OPEN_PLACES
+
+    @property
+    def last(self) -> int:
+        """The last round of live peers: T unless they go on, `ENDLESS` with open rounds."""
+        return ENDLESS if self.until == "open" else self.until or self.rounds
+
+    @property
+    def horizon(self) -> int:
+        """The last round that an honest peer can be in. Once a plan goes on, its end may move."""
+        return self.rounds if self.until is None else ENDLESS
+
+    @property
+    def rolls(self) -> bool:
+        """Whether models forget what they learned more than about T rounds ago."""
+        return self.until == OPEN if self.rolling is None else self.rolling
+
+    @property
+    def periods(self) -> Periods:
+        """The rounds that end with a usable model."""
+        every = self.renew or (RENEWAL if self.rolls else self.rounds)
+        return Periods(self.rounds, every, self.last)
+
+    @property
     def t1(self) -> int:
         """T1: rounds of stage 1; the method's share of the rounds unless the plan says."""
         return self.matching.t1 or max(1, int(self.rounds * self.traits.t1_share))
@@ -601,7 +706,7 @@ class Plan(_Table):
     @property
     def quorum(self) -> int:
         """How many peers must be present before round 1."""
-        return self.min_peers or self.n
+        return self.min_peers or self.n or 2
 
     @property
     def lockstep(self) -> bool:
@@ -665,7 +770,13 @@ class Plan(_Table):
 
     def name_of(self, index: int) -> str:
         """Name of a peer for people: that of its site, else its index."""
-        return str(index) if self.partition.names is None else self.partition.names[index]
+        names = self.devices or self.partition.names or ()
+        return (names[index] if index < len(names) else "") or str(index)
+
+    @property
+    def has_names(self) -> bool:
+        """Whether peers have names of devices or of sites."""
+        return bool(self.devices or self.partition.names)
 
     def true_cluster(self, index: int) -> int | None:
         """True cluster of a peer, None where nobody knows it."""
@@ -698,7 +809,7 @@ class Plan(_Table):
 
     def outer_momentum_in(self, t: int) -> float:
         """beta in round t: 0 in those that merge at the end."""
-        merging = self.merge is not None and t > self.rounds - self.matching.merge_rounds
+        merging = self.merge is not None and self.periods.merges(t, self.matching.merge_rounds)
         return 0.0 if merging else self.outer_momentum
 
     @property
@@ -738,9 +849,12 @@ class Plan(_Table):
     def validated_until(self) -> int:
         """The last round that leaves out the validation samples of a blend; 0 without one.
 
-        [choice] Half of the rounds: the other half is left to learn from these samples, too.
+        [choice] Half of the rounds: the other half is left to learn from these samples, too. A
+        rolling plan weighs its candidates again and again, so its rounds never train on them.
         """
-        return (self.rounds + 1) // 2 if self.blends else 0
+        if not self.blends:
+            return 0
+        return ENDLESS if self.rolls else (self.rounds + 1) // 2
 
     def validation(self, samples: int) -> int:
         """How many of a peer's training samples validate a blend. [choice] A fifth, up to 2,000."""
@@ -776,8 +890,8 @@ class Plan(_Table):
 
     @property
     def digest(self) -> str:
-        """32 hex digits; equal iff the plans are."""
-        table = self._dump()
+        """32 hex digits; equal iff the plans are, but for the `ADJUSTABLE` keys."""
+        table = {key: own for key, own in self._dump().items() if key not in ADJUSTABLE}
         if final := table.pop("final", None):  # a verdict changes no model
             final.pop("verdict", None)
             table |= {"final": final} if final else {}

@@ -50,7 +50,7 @@ def partners_in(plan: Plan, choice: TopologyRow) -> tuple[int, ...]:
     """Return whom a peer learned with, by its last row of topology."""
     # With a coordinator an empty bag says that nobody shares the peer's model.
     named = choice.bag if plan.traits.is_central else choice.bag or choice.neighbours
-    return tuple(sorted({j for j in named if 0 <= j < plan.n and j != choice.index}))
+    return tuple(sorted({j for j in named if 0 <= j < plan.places and j != choice.index}))
 
 
 def verdict_in(plan: Plan, row: MetricRow, choice: TopologyRow | None) -> PeerVerdict | None:

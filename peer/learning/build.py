@@ -17,7 +17,7 @@ from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.loading import data_key, read_data
 from peer.learning.final.access import with_verdict
 from peer.learning.final.finishing import Finishing
-from peer.learning.learner import FINAL, MAKING, Learner, ModelCard
+from peer.learning.learner import FINAL, MAKING, Learner, LocalState, ModelCard
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
@@ -62,6 +62,7 @@ def prepare(
     task: str | None = None,
     dataset: Dataset | None = None,
     verdict: bool = False,
+    start: LocalState | None = None,
 ) -> tuple[Learner, ModelCard]:
     """Return the learner of peer `index`, and what is needed to build its model again.
 
@@ -70,8 +71,9 @@ def prepare(
     `device`: cpu or cuda. `threads`: torch's, in this process. `poison`, `cluster`, `part`: an
     experiment's, see `deal`. `budget`: the spent privacy budget, none spent by default. `task`:
     what --task says. `dataset`: what `data` names, if it is loaded already. `verdict`: make
-    one where the plan says nothing, unless the model is large. Raises UserError when
-    something is missing or does not fit, or a trial step fails.
+    one where the plan says nothing, unless the model is large. `start`: the tensors of w_0 by name,
+    if the plan names a model to start from. Raises UserError when something is missing or does not
+    fit, or a trial step fails.
 
     [choice] One thread by default: small models gain little from a second, lose tenfold when peers
     share the cores, and one thread repeats bit by bit.
@@ -99,9 +101,10 @@ def prepare(
         labels=dataset.labels,
         task=task or plan.task.kind,
     )
-    make = partial(_learner, card, index, device=device, threads=threads)
+    make = partial(_learner, card, index, device=device, threads=threads, start=start)
     learner: Learner = (whole := make(plan, share, budget=budget))
-    _check_factory(card, learner)
+    if start is None:
+        _check_factory(card, learner)
     try_learner(learner, plan)
     if verdict and _size(learner) <= _TRAINED_TWICE:
         plan = with_verdict(plan)
@@ -211,7 +214,18 @@ def _learner(
     device: str = "cpu",
     threads: int = 1,
     budget: Budget | None = None,
+    start: LocalState | None = None,
 ) -> TorchLearner | sklearn_learner.EstimatorLearner:
+    if start is not None:
+        learner = _learner(card, index, plan, data, device=device, threads=threads, budget=budget)
+        try:
+            learner.start_from(learner.manifest.flatten(start))
+        except ValueError as error:
+            raise UserError(
+                f"the model that the federation starts from does not fit this one: {error}",
+                "give the --model that it was trained with",
+            ) from None
+        return learner
     task = task_of(card.task)
     if model_of(card.model).library == "sklearn":
         if device != "cpu":

@@ -86,6 +86,8 @@ class Auto(BaseMatcher):
     def choose(self, now: Round) -> list[int]:
         """Return the peers whose models fit, and update the bag."""
         s, heard = self._settings, now.similarities
+        if now.t > s.rounds and self._bag:  # in a long run, old refusals must not count for ever
+            self._alone = max(0, min(self._alone, s.rounds) - 1)
         fitting = _fitting(heard)
         # Once it has trained on its validation samples, a peer's own model seems better than it is.
         checks = now.t <= s.validated_until or self._bag.isdisjoint(fitting)
@@ -118,7 +120,7 @@ class Auto(BaseMatcher):
 
     def _merges(self, t: int) -> bool:
         s = self._settings
-        return s.merge is not None and t > s.rounds - s.merge_rounds
+        return s.merge is not None and s.merges(t)
 
     def _own_cluster(self, heard: Similarities) -> set[int]:
         """Return those in NAEM's Gaussian of the own cluster; all where it finds only one."""

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, Self, cas
 import numpy as np
 
 from peer.matching.similarity import Vector
+from peer.periods import Periods
 
 if TYPE_CHECKING:
     from peer.plan import Plan
@@ -50,6 +51,7 @@ class MatcherSettings:
         degrees: the degree of each neighbour on a scenario's graph; None where all peers reach
             each other.
         validated_until: the last round that does not train on the validation samples of a blend.
+        periods: where rounds go on after T, those that end with a usable model.
     """
 
     index: int
@@ -67,13 +69,19 @@ class MatcherSettings:
     merge_rounds: int = 0
     degrees: Mapping[int, int] | None = None
     validated_until: int = 0
+    periods: Periods | None = None
+
+    def merges(self, t: int) -> bool:
+        """Tell whether round t is one of the `merge_rounds` before a usable model."""
+        periods = self.periods or Periods(self.rounds, 1, self.rounds)
+        return periods.merges(t, self.merge_rounds)
 
     @classmethod
     def from_plan(cls, plan: Plan, index: int, degrees: Mapping[int, int] | None = None) -> Self:
         """Return the settings of peer `index` of a federation."""
         return cls(
             index=index,
-            n=plan.n,
+            n=plan.places,
             seed=plan.seed,
             l=plan.matching.l,
             k=plan.matching.k,
@@ -87,6 +95,7 @@ class MatcherSettings:
             merge_rounds=plan.matching.merge_rounds,
             degrees=degrees,
             validated_until=plan.validated_until,
+            periods=None if plan.until is None else plan.periods,
         )
 
 

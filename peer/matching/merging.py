@@ -27,7 +27,7 @@ class MergingAtEnd:
     def __init__(self, matcher: Matcher, settings: MatcherSettings) -> None:
         self._matcher = matcher
         self._everybody = settings.merge == "all"
-        self._from = settings.rounds - settings.merge_rounds + 1
+        self._merges = settings.merges
         self._merged = False
         self.evidence = matcher.evidence
 
@@ -41,7 +41,7 @@ class MergingAtEnd:
         """Return the method's neighbours, in the last rounds the whole bag or everybody."""
         neighbours = self._matcher.settle(t, known, similarities, rng)
         members: list[int] = []
-        if t >= self._from and (neighbours or self._everybody):
+        if self._merges(t) and (neighbours or self._everybody):
             members = [*known] if self._everybody else sorted(among(self.bag, known))
         self._merged = bool(members)
         return members or neighbours

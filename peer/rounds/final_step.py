@@ -1,6 +1,7 @@
 """What a peer does on its device after the last round, with any method.
 
 [choice] It belongs to round T, whose row and checkpoint have its result. Nothing of it is sent.
+Where rounds go on, every period ends in the same way (`peer.periods`).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def fine_tuned(plan: Plan, learner: Learner, model: Vector) -> Vector:
     [choice] They count on from T: the learning rate decays further, and under privacy they spend
     epsilon as any round does. If one diverges, the model before it stays.
     """
-    for t in range(plan.rounds + 1, plan.rounds + 1 + plan.training.fine_tune):
+    for t in range(plan.last + 1, plan.last + 1 + plan.training.fine_tune):
         trained = learner.fit(model, t)
         if not is_sound(trained, plan.network.norm_limit):
             break
@@ -40,12 +41,13 @@ of a module: an engine sends it to its workers by name."""
 
 
 def final_steps(plan: Plan, t: int, advice: Advice) -> list[Step]:
-    """Return the steps that end round t: none before the last. Blend and verdict come last."""
-    if t != plan.rounds:
+    """Return the steps that end round t: none inside a period. Blend and verdict come last."""
+    if not plan.periods.ends(t):
         return []
-    steps: list[Step] = [partial(step, plan) for is_asked, step in STEPS if is_asked(plan)]
+    ending = plan if t == plan.last else plan.model_copy(update={"until": t})
+    steps: list[Step] = [partial(step, ending) for is_asked, step in STEPS if is_asked(plan)]
     concludes = plan.blends or plan.has_verdict
-    return [*steps, partial(concluded, advice=advice)] if concludes else steps
+    return [*steps, partial(concluded, advice=advice, t=t)] if concludes else steps
 
 
 def final_model(
@@ -60,4 +62,4 @@ def final_model(
 
 def pools(plan: Plan, t: int) -> bool:
     """Tell whether peers pool their summaries in round t."""
-    return t == plan.rounds and plan.blends and not plan.traits.is_alone
+    return plan.periods.ends(t) and plan.blends and not plan.traits.is_alone

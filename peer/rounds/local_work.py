@@ -9,7 +9,7 @@ from typing import Any
 
 from peer.aggregation import defence
 from peer.aggregation.mean import with_own_statistics
-from peer.learning.final.access import can_finish, summary_of
+from peer.learning.final.access import can_finish, reopen, summary_of
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.plan import Plan
@@ -53,6 +53,12 @@ class LocalWork:
             saved.t, saved.model, own, {}, previous=previous, personal=saved.personal
         )
 
+    def reopen(self) -> None:
+        """Drop what the final steps have made, so that the rounds can go on."""
+        reopen(self.learner)
+        if not self.plan.has_personal_model:
+            self.state.personal = None
+
     def advance(self, program: Program, answer: object = None) -> Any:
         """Resume a program, and return its next request that the driver must answer."""
         while True:
@@ -87,9 +93,7 @@ class LocalWork:
     ) -> tuple[rules.Divergence, memoryview | None]:
         """Train by `rules.train`. Return the answer to `Train`, and w^{t-1/2} if quantised."""
         plan, state = self.plan, self.state
-        done = rules.train(
-            lambda model: self.learner.fit(model, t), state.model, state.own, plan, first=first
-        )
+        done = rules.train(partial(self._fit, t), state.model, state.own, plan, first=first)
         state.model = done.start
         state.own, encoded = self.as_sent(t, done.start, done.model)
         self._outer_step = rules.outer_step(plan, t, done, state.previous, self._trainable)
@@ -147,6 +151,9 @@ class LocalWork:
 
     def _train_losses(self, t: int, models: list[Vector]) -> list[float]:
         return self.learner.train_losses(models, t)
+
+    def _fit(self, t: int, model: Vector) -> Vector:
+        return self.learner.fit(rules.faded(self.plan, t, model, self.initial, self._trainable), t)
 
     def _fit_near(self, t: int, model: Vector, anchor: Vector) -> Vector:
         return proximal(self.learner).fit_near(model, anchor, t)

@@ -80,6 +80,20 @@ def train(
     return Trained(own, own, diverged=True)
 
 
+def faded(plan: Plan, t: int, model: Vector, initial: Vector, trainable: int) -> Vector:
+    """Return the `model` [e] that round t trains: in a rolling plan after round T, its trained
+    values are first moved by 1 / T of the way to w_0, `initial` [e].
+
+    [choice] Thousands of rounds would learn a few hundred rows by heart, and never forget deleted
+    ones. With this decay a model holds about T rounds of learning, however long it runs.
+    """
+    if not plan.rolls or t <= plan.rounds:
+        return model
+    model = model.copy()
+    model[:trainable] += (initial[:trainable] - model[:trainable]) / np.float32(plan.rounds)
+    return model
+
+
 def quantised(
     plan: Plan, index: int, t: int, *, before: Vector, model: Vector, initial: Vector
 ) -> Quantised:
@@ -294,12 +308,12 @@ def confirmed(rounds: Iterable[int]) -> int:
 
 def has_fallen_behind(plan: Plan, t: int, front: int) -> bool:
     """Tell whether peers in round `front` no longer store a snapshot for round `t`."""
-    return t <= plan.rounds and front - t >= slack(plan.network)
+    return t <= plan.last and front - t >= slack(plan.network)
 
 
 def round_to_join(plan: Plan, *fronts: int) -> int:
     """Return the round in which a peer goes on that has fallen behind those at `fronts`."""
-    return min(max(fronts) + 1, plan.rounds)
+    return min(max(fronts) + 1, plan.last)
 
 
 def catch_up_sources(

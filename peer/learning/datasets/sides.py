@@ -1,4 +1,4 @@
-"""Keeps every sample on its side of the split when a peer's data change between two starts."""
+"""Keeps every sample on its side of the split when a peer's data change."""
 
 from __future__ import annotations
 

@@ -42,15 +42,21 @@ def summary_of(learner: Learner) -> Vector | None:
     return None if finishing is None else finishing.summary()
 
 
-def concluded(learner: Learner, model: Vector, advice: Advice) -> Vector:
+def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = None) -> Vector:
     """Return the vector [e] to export after `Finishing.conclude` of the federated `model` [e]."""
     if isinstance(learner, Proxy):
-        return learner.at_learner(concluded, model, advice)
+        return learner.at_learner(concluded, model, advice, t)
     if (finishing := finishing_in(learner)) is None:
         return model
     if isinstance(learner, PartlyPersonal):
-        return learner.kept(finishing.conclude(learner.joined(model), advice))
-    return finishing.conclude(model, advice)
+        return learner.kept(finishing.conclude(learner.joined(model), advice, t))
+    return finishing.conclude(model, advice, t)
+
+
+def reopen(learner: Learner) -> None:
+    """Let a learner evaluate the federated model again, after it has been `concluded`."""
+    if (finishing := finishing_in(learner)) is not None:
+        finishing.progress.blend = finishing.progress.verdict = None
 
 
 def with_verdict(plan: Plan) -> Plan:

@@ -3,6 +3,9 @@
 Beside the rounds it trains the same network alone. When the validation rows are about to be
 trained on, it measures all candidates on them. After the last round it makes those candidates
 again that have weight. All this is local state, so every driver checkpoints it.
+
+A rolling plan weighs and concludes in every period. After round T the models alone depend on the
+rows only. They are made when they are first needed, and are not stored, so new rows renew them.
 """
 
 from __future__ import annotations
@@ -96,12 +99,17 @@ class Finishing:
         self._tracks = tracks(plan, is_table=self._is_table)
         self._candidates = CANDIDATES if self._is_table else CANDIDATES[:3]
         self._initial_integers = self._integers()
+        self._is_rolling = False
+        self._estimators: dict[tuple[str, str], Part] = {}
+        self._best_kind: str | None = None
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
         if self.progress.must_weigh(self._plan, t):
             self.weigh(model)
-        self._train_alone(t)
+        self._is_rolling = self._plan.rolls and t > self._plan.rounds
+        if not self._is_rolling:
+            self._train_alone(t)
         return self.whole.fit(model, t)
 
     def weigh(self, model: Vector) -> None:
@@ -119,14 +127,16 @@ class Finishing:
         own = self.progress.summary
         return own if own is not None and own[0] >= weights.LEAST_SHARED else None
 
-    def conclude(self, model: Vector, advice: weights.Advice) -> Vector:
-        """Make the blend and the verdict, as far as the plan asks for them, of the last federated
-        `model` [e] and the federation's `advice`. Return the vector [e] to export."""
+    def conclude(self, model: Vector, advice: weights.Advice, t: int | None = None) -> Vector:
+        """Make the blend and the verdict, as far as the plan asks for them, of the federated
+        `model` [e] of round t (T if not given) and the federation's `advice`. Return the vector [e]
+        to export."""
         plan, progress, shares = self._plan, self.progress, dict[str, float]()
         progress.blend = progress.verdict = None
-        if progress.must_weigh(plan, plan.rounds + 1):
+        t = t or plan.rounds
+        if plan.blends and progress.summary is None:
             self.weigh(model)
-        self._train_alone(alone.last_round(plan))
+        self._train_alone(t + plan.training.fine_tune)
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
             federated = Network(model.copy(), self._integers())
@@ -134,7 +144,9 @@ class Finishing:
             model = self._blend(federated, shares)
         if plan.has_verdict:
             progress.verdict = self._verdict(model).model_copy(update={"parts": shares})
-        progress.networks, progress.rounds = {}, {}
+        self._is_rolling = plan.rolls
+        if t >= plan.last:
+            progress.networks, progress.rounds = {}, {}
         return model
 
     def _shares(self, federated: Network, advice: weights.Advice) -> dict[str, float]:
@@ -176,7 +188,10 @@ class Finishing:
         if name in KINDS:
             if track == TRIAL:
                 data = alone.part_of(data, np.setdiff1d(np.arange(self.samples), self._validation))
-            return fit_estimator(name, plan, self._index, data)
+            kept = self._estimators if self._plan.until is not None else {}
+            if (name, track) not in kept:
+                kept[name, track] = fit_estimator(name, plan, self._index, data)
+            return kept[name, track]
         if name not in TUNING:
             return federated if name == FEDERATED else self._network(track)
         training, times = plan.training, TUNING[name]
@@ -191,11 +206,11 @@ class Finishing:
 
     def _verdict(self, model: Vector) -> Verdict:
         plan, index, data = self._plan, self._index, self._data
-        kind = NETWORK
-        if self._is_table and len(data.test_y):
+        if self._best_kind is None and self._is_table and len(data.test_y):
             if self.samples > MOST_ROWS // 4:
                 log.info("choosing the best model alone, for the verdict")
-            kind = alone.best_kind(plan, index, data, self._make)
+            self._best_kind = alone.best_kind(plan, index, data, self._make)
+        kind = self._best_kind or NETWORK
         if kind == NETWORK:
             theirs = self._network_outputs(self._network(OWN), data.test_x)
         else:
@@ -286,7 +301,8 @@ class Finishing:
 
     def local_state(self) -> LocalState:
         """Return the state of `whole`, and the progress."""
-        return local_state(self.whole) | self.progress.tensors(self.manifest)
+        progress = self.progress.tensors(self.manifest, networks=not self._is_rolling)
+        return local_state(self.whole) | progress
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""

@@ -33,10 +33,12 @@ def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
     """Return the networks that a peer of a plan with a blend or a verdict trains alone."""
     training = plan.training.model_copy(update={"prior": plan.prior})
     alone = plan_alone(plan).model_copy(update={"training": training})
-    found = {OWN: Track(alone, last_round(plan))}
+    # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
+    later = 0 if plan.rolls else plan.last - plan.rounds
+    found = {OWN: Track(alone, last_round(plan) + later)}
     if plan.blends:
         is_short = plan.traits.blend and not is_table
-        until = -(-plan.validated_until // (SHORT_TRIAL if is_short else 1))
+        until = -(-min(plan.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
         found[TRIAL] = Track(alone.model_copy(update={"final": FinalPlan(blend=True)}), until)
     return found
 
@@ -59,12 +61,14 @@ class Progress:
 
     def must_weigh(self, plan: Plan, t: int) -> bool:
         """Tell whether the candidates must be measured before the training of round t."""
+        if plan.rolls:
+            return plan.blends and plan.periods.ends(t)
         return plan.blends and self.summary is None and t > plan.validated_until
 
-    def tensors(self, manifest: Manifest) -> LocalState:
-        """Return the blend's tensors, and under `MAKING` the rest."""
+    def tensors(self, manifest: Manifest, *, networks: bool = True) -> LocalState:
+        """Return the blend's tensors, and under `MAKING` the rest, with or without `networks`."""
         making = LocalState()
-        for name, network in self.networks.items():
+        for name, network in self.networks.items() if networks else ():
             making |= under(f"{name}/", network.tensors(manifest))
             making[f"{name}.rounds"] = np.array([self.rounds[name]])
         if self.summary is not None:

@@ -24,8 +24,15 @@ every weight by the whole learning rate in its first step, however small the gra
 
 
 def learning_rate(plan: Plan, t: int) -> float:
-    """Return the learning rate of round t (1-based): lr * lr_decay^(t-1)."""
-    return plan.training.lr * plan.training.lr_decay ** (t - 1)
+    """Return the learning rate of round t (1-based): lr * lr_decay^(t-1).
+
+    [choice] Later rounds of a rolling plan have the mean rate of the first T: any T rounds then
+    learn as much as those did.
+    """
+    lr, decay = plan.training.lr, plan.training.lr_decay
+    if plan.rolls and t > plan.rounds + plan.training.fine_tune and decay < 1:
+        return lr * (1 - decay**plan.rounds) / (plan.rounds * (1 - decay))
+    return lr * decay ** (t - 1)
 
 
 def damping(plan: Plan, x: npt.NDArray[Any]) -> float:
@@ -103,6 +110,8 @@ def validation(plan: Plan, index: int, samples: int) -> Indices:
     if plan.table.split_by_time:
         return np.arange(samples - count, samples)
     rng = generator(plan.seed, Purpose.VALIDATION, index=index)
+    if plan.rolls:  # new samples come last, and leave the draw of the others as it is
+        return np.argsort(rng.random(samples))[:count]
     return rng.choice(samples, count, replace=False)
 
 

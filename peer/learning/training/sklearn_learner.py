@@ -65,6 +65,7 @@ class EstimatorLearner:
         left_out = plan.held_out(self.samples) + plan.validation(self.samples)
         self._batch = min(plan.training.batch, self.samples - left_out)
         self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
+        self._start: Vector | None = None
 
     @property
     def manifest(self) -> Manifest:
@@ -80,8 +81,14 @@ class EstimatorLearner:
         """Return the tensors that each word of training.personal stands for."""
         return {HEAD: [entry.name for entry in self._manifest.entries[-2:]]}
 
+    def start_from(self, model: Vector) -> None:
+        """Make `model` [e] this learner's w_0."""
+        self._start = model
+
     def initial(self) -> Vector:
         """Return w_0 [e]: zeros, or for the hidden layers Glorot's uniform draw."""
+        if self._start is not None:
+            return self._start.copy()
         vector = np.zeros(self._manifest.size, dtype=np.float32)
         if self._kind == "sklearn-mlp":
             rng = generator(self._plan.seed, Purpose.INITIAL_WEIGHTS)

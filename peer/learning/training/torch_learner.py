@@ -121,6 +121,11 @@ class TorchLearner:
         self._initial = self._flat.vector()
         self._initial.flags.writeable = False
 
+    def start_from(self, model: Vector) -> None:
+        """Make `model` [e] this learner's w_0. Call before the learner is used."""
+        self._initial = model
+        self._initial.flags.writeable = False
+
     def share_frozen(self) -> None:
         """Make the frozen tensors part of the vector, see `peer.compat.frozen`. Call before the
         learner is used."""

@@ -22,7 +22,7 @@ from peer.learning.datasets.tabular.table_data import TableData
 from peer.learning.schema import printable, shown
 from peer.learning.training.tasks import task_for
 from peer.logs import warn_once
-from peer.methods import ALONE, traits_of
+from peer.methods import ALONE, TABLE_TRAINING, traits_of
 from peer.plan import Plan
 from peer.task_check import task_kind
 from simulations.running.run import changed
@@ -31,7 +31,7 @@ ROUNDS = 30
 BATCH = 32
 STEPS = range(12, 101)
 """[choice] Every site takes as many steps in a round as the median site needs for an epoch."""
-TRAINING = {"optimiser": "adamw", "batch": BATCH, "lr": 0.01, "lr_decay": 0.9, "weight_decay": 0.1}
+TRAINING = TABLE_TRAINING | {"batch": BATCH}
 MOST_CLASSES = 1000
 
 
