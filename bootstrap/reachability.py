@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from peer.errors import MisdirectedError, ProtocolError, RefusedError, UnreachableError
-from peer.network.address import Answer, place, what_answers
+from peer.network.address import Answer, place
 from peer.network.counters import Fault
 from peer.network.messages import PeerRecord, Ping
 from peer.network.transport import Transport
@@ -87,7 +87,7 @@ class Reachability:
             self._absent(record, trial, address, answered_by=error.answered_by)
             return
         except UnreachableError:
-            if await what_answers(address, TIMEOUT) is not Answer.ZEROMQ:
+            if await self._transport.what_answers(address, TIMEOUT) is not Answer.ZEROMQ:
                 self._absent(record, trial, address)
             return
         trial.open.discard(address)

@@ -1,7 +1,9 @@
-"""Addresses as people write them (HOST:PORT) and as ZeroMQ wants them (tcp://HOST:PORT); IPv4.
+"""Addresses as people write them (HOST:PORT) and as ZeroMQ wants them (tcp://HOST:PORT).
 
-With keys an address is tcp://KEY@HOST:PORT; KEY is the listener's CURVE public key, 64 hexadecimal
-digits. A connection is made with the holder of that key, or not at all.
+An IPv6 address stands in brackets: [::1]:7700. With keys an address is tcp://KEY@HOST:PORT; KEY is
+the listener's CURVE public key, 64 hexadecimal digits. A connection is made with the holder of that
+key, or not at all. An invited device has a *key address*, which names no host and never changes:
+`peer.network.reach` finds the holder of the key.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ import asyncio
 import re
 import socket
 from enum import Enum, auto
-from ipaddress import IPv4Address
+from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
 
 from peer.errors import UserError
@@ -19,7 +21,12 @@ BOOTSTRAP_PORT = 7700
 """Default port of a bootstrap node."""
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - a name, nothing is bound here
 """What to listen on for all interfaces; nobody can dial it."""
+WILDCARDS = (EVERYWHERE, "::")
+"""The same, and all interfaces of both IPv4 and IPv6."""
 LAST_PORT = 65_535
+CONTROL, DATA = 1, 2
+"""The ports of key addresses."""
+_NO_HOST = ".device.invalid"
 _GREETING = b"\xff"
 """The first byte of ZMTP, on every connection."""
 
@@ -30,15 +37,18 @@ _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}")
 
 
 class HostPort(NamedTuple):
-    """A host name or IPv4 address, and a TCP port."""
+    """A host name or IP address, and a TCP port."""
 
     host: str
     port: int
 
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
     @property
     def url(self) -> str:
         """As ZeroMQ wants it."""
-        return f"tcp://{self.host}:{self.port}"
+        return f"tcp://{self}"
 
 
 def parse_address(
@@ -51,9 +61,10 @@ def parse_address(
     found = _KEYED.fullmatch(text.strip())
     bare = found[2] if found and not (listening and found[1]) else ""
     host, colon, digits = bare.rpartition(":")
-    if not colon:
-        host, digits = digits, "" if default_port is None else str(default_port)
-    if not _HOST.fullmatch(host) or not re.fullmatch("[0-9]{1,5}", digits):
+    if not colon or bare.endswith("]"):
+        host, digits = bare, "" if default_port is None else str(default_port)
+    host = _ipv6(host) or (host if _HOST.fullmatch(host) else "")
+    if not host or not re.fullmatch("[0-9]{1,5}", digits):
         raise _no_address(text, bare)
     port = int(digits)
     if port > LAST_PORT or (port == 0 and not listening):
@@ -61,9 +72,17 @@ def parse_address(
             f"{text!r}: {port} is not a port" + ("" if listening else " that can be dialled"),
             f"ports are numbers from {int(not listening)} to {LAST_PORT}",
         )
-    if host == EVERYWHERE and not listening:
-        raise UserError(f"{text!r}: {EVERYWHERE} is no address to dial", "name the host itself")
+    if host in WILDCARDS and not listening:
+        raise UserError(f"{text!r}: {host} is no address to dial", "name the host itself")
     return HostPort(host, port)
+
+
+def _ipv6(host: str) -> str:
+    """Return the usual spelling of an IPv6 address in brackets; "" of anything else."""
+    try:
+        return str(IPv6Address(host[1:-1])) if re.fullmatch(r"\[[0-9A-Fa-f:.]+\]", host) else ""
+    except ValueError:
+        return ""
 
 
 def _no_address(text: str, bare: str) -> UserError:
@@ -75,10 +94,8 @@ def _no_address(text: str, bare: str) -> UserError:
     if "@" in bare or not bare:
         why = ""  # what stands before an @ may be a secret
     elif "[" in plain or (_IPV6.fullmatch(plain) and plain.count(":") > 1):
-        why, hint = (
-            "IPv6 is not supported yet",
-            "give an IPv4 address, or a host's name, and a port",
-        )
+        why = "an IPv6 address stands in brackets, without a zone, and a port follows"
+        hint = "write [2001:db8::1]:7700"
     elif foreign:
         why = f"panmesh does not speak {foreign[1]}"
         hint = f"write {plain}" if re.fullmatch(r"[^/]+:[0-9]+", plain) else hint
@@ -107,16 +124,31 @@ def check_ports(option: str, first: HostPort, *, replicas: int = 1) -> None:
         return
     more = f" and each of the {replicas} replicas the next two" if replicas > 1 else ""
     raise UserError(
-        f"{option} {first.host}:{first.port}: it takes the port given and the next{more}; "
-        f"{last} is over {LAST_PORT}",
+        f"{option} {first}: it takes the port given and the next{more}; {last} is over {LAST_PORT}",
         f"give a port of at most {LAST_PORT + 1 - 2 * replicas}",
     )
 
 
 def place(address: str) -> str:
-    """Return HOST:PORT of an address, as messages show it."""
-    host, port = parse_address(address)
-    return f"{host}:{port}"
+    """Return HOST:PORT of an address, as messages show it; of a key address, the name in it."""
+    found = parse_address(address)
+    return found.host.removesuffix(_NO_HOST) if is_key_address(address) else str(found)
+
+
+def shown_address(address: str) -> str:
+    """Return an address for a log: a key address is shown by the name in it."""
+    return place(address) if is_key_address(address) else address
+
+
+def key_address(key: bytes, name: str, port: int = CONTROL) -> str:
+    """Return the key address of the holder of a CURVE key; its `name` is only for logs."""
+    label = re.sub(r"[^A-Za-z0-9._-]", "_", name)[:40] or "device"
+    return with_key(HostPort(label + _NO_HOST, port).url, key)
+
+
+def is_key_address(address: str) -> bool:
+    """Tell whether an address names a key and no host."""
+    return address.rpartition(":")[0].endswith(_NO_HOST)
 
 
 def dial_address(text: str) -> str:
@@ -148,11 +180,16 @@ def without_password(text: str) -> str:
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether an IPv4 address, or the name localhost, is reached from this machine only."""
+    """Return whether an IP address, or the name localhost, is reached from this machine only."""
     try:
-        return IPv4Address(host).is_loopback
+        return ip_address(unmapped(host)).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def unmapped(host: str) -> str:
+    """Return an IPv4 address that a dual-stack socket reports as ::ffff:A.B.C.D in its own form."""
+    return host.removeprefix("::ffff:") if "." in host else host
 
 
 class Answer(Enum):
@@ -170,10 +207,12 @@ async def what_answers(address: str, seconds: float) -> Answer:
     ZeroMQ greets first, from its own thread, however busy the program is. A server that waits for a
     request (HTTP, TLS) or greets otherwise (SSH) is another server.
     """
+    if is_key_address(address):
+        return Answer.NOTHING
     try:
         host, port = parse_address(address)
         async with asyncio.timeout(seconds):
-            reader, writer = await asyncio.open_connection(host, port, family=socket.AF_INET)
+            reader, writer = await asyncio.open_connection(await _ip_of(host), port)
     except ConnectionRefusedError:
         return Answer.REFUSED
     except (UserError, OSError):
@@ -190,16 +229,43 @@ async def what_answers(address: str, seconds: float) -> Answer:
 
 async def deserted(address: str, seconds: float) -> bool:
     """Return whether the host of `address` refuses connections; silence is no refusal."""
+    if is_key_address(address):
+        return False
     try:
         host, port = parse_address(address)
         async with asyncio.timeout(seconds):
-            _, writer = await asyncio.open_connection(host, port, family=socket.AF_INET)
+            _, writer = await asyncio.open_connection(await _ip_of(host), port)
     except ConnectionRefusedError:
         return True
     except (UserError, OSError):
         return False
     writer.close()
     return False
+
+
+def resolve(host: str) -> str:
+    """Return the address that ZeroMQ dials for a host: IPv4 if it has one, else IPv6. It blocks.
+
+    Raises OSError or UnicodeError.
+    """
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return str(min(found, key=lambda entry: entry[0] != socket.AF_INET)[4][0])
+
+
+def is_ip(host: str) -> bool:
+    """Tell whether a host is an IP address, and so needs no look-up."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+async def _ip_of(host: str) -> str:
+    try:
+        return host if is_ip(host) else await asyncio.to_thread(resolve, host)
+    except UnicodeError as error:
+        raise OSError(str(error)) from None
 
 
 def facing(address: str) -> str:
@@ -209,13 +275,19 @@ def facing(address: str) -> str:
     UserError when the name does not resolve or there is no route.
     """
     host, port = parse_address(address, default_port=BOOTSTRAP_PORT)
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect((host, port))
-        except OSError as error:
-            raise UserError(
-                f"cannot tell which interface faces {host}: {error.strerror or error}",
-                "give --advertise HOST",
-            ) from None
-        local: str = probe.getsockname()[0]
-    return local
+    try:
+        local = source_for(HostPort(resolve(host), port))
+    except (OSError, UnicodeError) as error:
+        raise UserError(
+            f"cannot tell which interface faces {host}: {getattr(error, 'strerror', '') or error}",
+            "give --advertise HOST",
+        ) from None
+    return f"[{local}]" if ":" in local else local
+
+
+def source_for(target: HostPort) -> str:
+    """Return the IP address from which this machine reaches an IP address. Raises OSError."""
+    family = socket.AF_INET6 if ":" in target.host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect(target)
+        return str(probe.getsockname()[0])

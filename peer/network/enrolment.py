@@ -14,7 +14,14 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.network.address import Answer, dial_address, place, what_answers
+from peer.network.address import (
+    Answer,
+    dial_address,
+    is_key_address,
+    place,
+    shown_address,
+    what_answers,
+)
 from peer.network.messages import Enrol, Enrolled, Reason
 from peer.network.security.zap import UNLIKE
 from peer.network.transport import Transport
@@ -73,7 +80,7 @@ async def enrol(
                     not full or loop.time() - started > FULL_PATIENCE
                 ):
                     raise UserError(
-                        f"the bootstrap node {address} refuses: {refusal}",
+                        f"the bootstrap node {shown_address(address)} refuses: {refusal}",
                         "start no more peers than the n of its plan" if full else "",
                     ) from None
                 kind = refusal.reason  # the rest of it counts seconds
@@ -103,7 +110,7 @@ async def _why_silent(address: str, error: Exception, *, keyed: bool) -> str:
         if keyed:
             return f"{place(address)} does not encrypt, and this peer has a --federation file"
         return f"{place(address)} admits members only: give this peer the --federation file"
-    if isinstance(error, SilentError):
+    if isinstance(error, SilentError) and not is_key_address(address):
         match await what_answers(address, GREETING_PATIENCE):
             case Answer.REFUSED:
                 return f"nobody listens at {place(address)}"

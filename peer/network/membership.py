@@ -31,7 +31,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from peer.network.messages import PeerRecord, Reason, State, Status, Update
-from peer.plan import NetworkPlan, Plan
+from peer.plan import OPEN_PLACES, NetworkPlan, Plan
 
 if TYPE_CHECKING:
     import numpy as np
@@ -130,7 +130,7 @@ def suspicion_seconds(suspicion: float, n: int) -> float:
 def detection_seconds(plan: Plan) -> float:
     """Return how long after its death a peer is called dead, if the first probe finds it so."""
     network = plan.network
-    suspicion = suspicion_seconds(network.suspicion, plan.n)
+    suspicion = suspicion_seconds(network.suspicion, plan.n or plan.quorum)
     return network.probe_interval + network.probe_timeout + suspicion
 
 
@@ -141,7 +141,7 @@ class Membership:
     the index is ignored; a dead or departed holder is replaced. Ignored are also records of another
     model or schema, of rounds beyond the plan's `rounds`, and, in experiments, of peers outside
     `reach`. With `credentials` this peer signs its record, and ignores records without the
-    signature of the member that they describe.
+    signature of the member that they describe. An `n` of 0 is an open membership.
     """
 
     def __init__(
@@ -161,7 +161,7 @@ class Membership:
         self.version = 0
         """Grows with every change of what is believed of anyone."""
         self._settings = settings
-        self._n = n
+        self._is_open, self._n = not n, n or OPEN_PLACES
         self._rounds = rounds
         self._rng = rng
         self._reach = reach
@@ -521,7 +521,12 @@ class Membership:
     @property
     def suspicion(self) -> float:
         """Seconds that a suspect has to refute."""
-        return suspicion_seconds(self._settings.suspicion, self._n)
+        return suspicion_seconds(self._settings.suspicion, self._size)
+
+    @property
+    def _size(self) -> int:
+        """n; where the membership is open, the peers that are known."""
+        return len(self._members) + 1 if self._is_open else self._n
 
     def tick(self, now: float) -> list[PeerRecord]:
         """Declare dead who did not refute in time, and return whom to ping now."""
@@ -711,7 +716,7 @@ class Membership:
         if member is None or member.update.state is not State.ALIVE:
             return
         # Who is known to be unreachable, and speaks by turns with all, is not suspected each time.
-        turns = 2 * self._n * self._settings.probe_interval
+        turns = 2 * self._size * self._settings.probe_interval
         if not member.contact.unreachable or now > member.contact.spoke + self.suspicion + turns:
             self._put(member.update.model_copy(update={"state": State.SUSPECT}), now)
 

@@ -30,6 +30,7 @@ from pydantic import (
 from peer.errors import ProtocolError, UserError, VersionError
 from peer.headline import MAX_SCORE
 from peer.plan import MAX_PEERS, Plan
+from peer.verdict import Verdict
 
 PROTOCOL: Final = 2
 """Version of everything on this page; a message of another version is an error."""
@@ -52,9 +53,13 @@ MAX_SHARED = 16 * 1024 * 1024
 CHUNK = 1024 * 1024
 """Bytes of a chunk at most, so that no single frame is large."""
 
+DISPLACED = "another peer took its place"
+"""How a bootstrap node's refusal begins when it has given an absent peer's index away."""
+
 PeerId = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
 Digest = Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")]
-Address = Annotated[str, Field(pattern=r"^tcp://([0-9a-f]{64}@)?[A-Za-z0-9._-]{1,253}:[0-9]{1,5}$")]
+HOST_PORT: Final = r"([A-Za-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\]):[0-9]{1,5}"
+Address = Annotated[str, Field(pattern=rf"^tcp://([0-9a-f]{{64}}@)?{HOST_PORT}$")]
 Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
 Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)]
 Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
@@ -503,7 +508,7 @@ class Share(_Message):
 
 
 class Shared(_Message):
-    """Reply to `Share`: chunks that hold the JSON text."""
+    """Reply to `Share`, `Sync`, `ShowDevices` and `FetchStart`: chunks that hold the content."""
 
     kind: Literal["shared"] = "shared"
 
@@ -519,6 +524,43 @@ class ShownPlan(_Message):
 
     kind: Literal["shown-plan"] = "shown-plan"
     toml: Annotated[str, Field(max_length=MAX_PLAN)]
+
+
+class ShowDevices(_Message):
+    """An observer asks a bootstrap node for its `peer.devices.DeviceReport` of every device.
+
+    Like the three kinds below, it is only sent to nodes that know `Meet`.
+    """
+
+    kind: Literal["show-devices"] = "show-devices"
+
+
+class Conclusion(_Message):
+    """To the bootstrap node: my verdict after `round`, and whom I learned with."""
+
+    kind: Literal["conclusion"] = "conclusion"
+    round: Round
+    verdict: Verdict
+    partners: Indices = ()
+
+
+class Sync(_Message):
+    """Take my signed `routes`, and send what is newer than the member list of `serial` and the
+    `position` of your `epoch`; wait up to `wait` seconds for it. See `peer.network.reach.board`."""
+
+    kind: Literal["sync"] = "sync"
+    serial: Annotated[int, Field(ge=0, lt=2**63)]
+    epoch: Digest = ""
+    position: Annotated[int, Field(ge=0, lt=2**63)] = 0
+    routes: Annotated[str, Field(max_length=8192)] = ""
+    wait: Annotated[float, Field(ge=0, le=60)] = 0.0
+
+
+class FetchStart(_Message):
+    """To the bootstrap node: send up to `MAX_SHARED` bytes of the model that replaces w_0."""
+
+    kind: Literal["fetch-start"] = "fetch-start"
+    offset: Annotated[int, Field(ge=0, le=2**40)]
 
 
 class Observe(_Message):
@@ -541,7 +583,7 @@ class Observed(_Message):
 
 
 class Done(_Message):
-    """Reply to `Leave`: noted."""
+    """Reply to `Leave` and `Conclusion`: noted."""
 
     kind: Literal["done"] = "done"
 
@@ -572,6 +614,10 @@ Request = (
     | Meet
     | Share
     | ShowPlan
+    | ShowDevices
+    | Conclusion
+    | Sync
+    | FetchStart
     | Observe
 )
 Reply = (
@@ -613,6 +659,10 @@ REPLIES: Final[dict[type[Request], type[Reply]]] = {
     Meet: Met,
     Share: Shared,
     ShowPlan: ShownPlan,
+    ShowDevices: Shared,
+    Conclusion: Done,
+    Sync: Shared,
+    FetchStart: Shared,
     Observe: Observed,
 }
 """What answers what, beside a refusal."""

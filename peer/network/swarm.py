@@ -25,12 +25,13 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.network.address import Answer, deserted, dial_address, parse_address, place, what_answers
+from peer.network.address import Answer, deserted, dial_address, parse_address, place, shown_address
 from peer.network.counters import Fault
 from peer.network.description import describe, open_description, parting
 from peer.network.enrolment import GROWTH, NOT_ADMITTED, RENDEZVOUS_TIMEOUT
 from peer.network.membership import Change, Membership
 from peer.network.messages import (
+    DISPLACED,
     MAX_DESCRIPTION,
     Announce,
     Describe,
@@ -134,7 +135,7 @@ class Swarm:
         transport: of this peer; its messages are stamped with this peer's id and plan from now on.
         plan_digest: digest of the plan; messages of another are refused.
         own: this peer's record.
-        n: number of peers of the plan. rounds: of the plan. settings: its numbers for the network.
+        n: of the plan. rounds: its `horizon`. settings: its numbers for the network.
         bootstrap, peers: addresses as people write them. remembered: records of an earlier run.
         formerly: where this peer was in its last life, if it is elsewhere now.
         schema: what inputs and classes mean here, None where that is not known.
@@ -201,6 +202,7 @@ class Swarm:
         self._parted_since: float | None = None
         self._seen = self._membership.version
         self._changed = asyncio.Event()
+        self._is_back = asyncio.Event()
         transport.introduce(sender=own.peer, plan=plan_digest)
 
     # What the owner asks and tells.
@@ -535,7 +537,8 @@ class Swarm:
     async def _look(self, target: PeerRecord, address: str, contact: _Contact) -> None:
         """Find out whether a member that did not answer at an address exists there at all."""
         silent = contact is _Contact.SILENCE
-        answer = await what_answers(address, self._settings.probe_timeout) if silent else None
+        patience = self._settings.probe_timeout
+        answer = await self._transport.what_answers(address, patience) if silent else None
         if answer is Answer.ZEROMQ:
             self._membership.slow(target.peer, address)
         elif silent or contact is _Contact.ANOTHER:
@@ -613,9 +616,14 @@ class Swarm:
 
     # Rendezvous.
 
+    def announce_soon(self) -> None:
+        """Cut short the pause before the next announcement: a lost bootstrap node is back."""
+        self._is_back.set()
+
     async def _announce(self, address: str) -> None:
         """Announce this peer to a bootstrap node at intervals, and take in whom the node knows."""
         pause, present, lost, refused = QUICK, 0, False, False
+        node = f"bootstrap node {shown_address(address)}"
         while self.own.state is not State.LEFT:
             try:
                 known, _ = await self._transport.request(
@@ -625,14 +633,19 @@ class Swarm:
                 self._check_own_file()
                 # A node that was lost may refuse this peer once it is back: a person must act.
                 if not refused:
-                    log.error("bootstrap node %s lost (%s); retrying", address, error)
+                    log.error("%s lost (%s); retrying", node, error)
                 lost, refused, pause = True, True, min(SLOWEST, pause * GROWTH)
             except (UnreachableError, ProtocolError) as error:
                 if not lost:
-                    log.warning("bootstrap node %s lost (%s); retrying", address, error)
+                    log.warning("%s lost (%s); retrying", node, error)
                 lost, pause = True, min(SLOWEST, pause * GROWTH)
             except RefusedError as refusal:
-                await self._misfit(refusal, f"the bootstrap node {address}", address)
+                if refusal.reason == Reason.INDEX_CLASH and refusal.detail.startswith(DISPLACED):
+                    raise UserError(
+                        f"this peer is out of the federation: {refusal.detail}",
+                        "its model stays usable; a plan without n, or tickets, keep every place",
+                    ) from None
+                await self._misfit(refusal, f"the {node}", address)
                 pause = min(SLOWEST, pause * GROWTH)
             else:
                 if isinstance(known, Known):
@@ -640,11 +653,14 @@ class Swarm:
                     self._warn(known.unanswered, "the bootstrap node")
                     self.hear(known.updates, address, named=True)
                 if lost:
-                    log.info("bootstrap node %s found again", address)
+                    log.info("%s found again", node)
                 before, present = present, len(self._membership.living())
                 pause = STEADY if 0 < present == before else QUICK
                 lost = refused = False
-            await self._sleep(pause)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._jittered(pause)):
+                    await self._is_back.wait()
+            self._is_back.clear()
 
     async def _seek(self) -> None:
         """Exchange the membership with live peers, and look for those named, remembered or lost."""
@@ -666,7 +682,7 @@ class Swarm:
                 pause, told = STEADY, False
             else:
                 pause = QUICK if self._membership.living() else min(SLOWEST, pause * GROWTH)
-            await self._sleep(pause)
+            await asyncio.sleep(self._jittered(pause))
 
     async def _exchange_views(self, address: str) -> bool:
         """Exchange the whole membership with another peer.
@@ -822,12 +838,12 @@ class Swarm:
                 where = " and ".join(map(place, self._membership.unanswered(record.peer)))
                 self._transport.blame(
                     Fault.UNREACHABLE, ("unreachable", record.peer),
-                    f"peer {record.index} is alive, but nobody answers at {where}: check its "
+                    f"{self._title(record)} is alive, but nobody answers at {where}: check its "
                     "--advertise",
                 )  # fmt: skip
             else:
                 level = _LEVELS.get(change, logging.INFO)
-                members_log.log(level, "peer %d %s", record.index, change)
+                members_log.log(level, "%s %s", self._title(record), change)
             # Whoever waits for an answer from there waits in vain.
             if change in _BREAKS:
                 self._break(record)
@@ -847,6 +863,10 @@ class Swarm:
         chosen = self._rng.permutation(len(addresses))[:size]
         return [addresses[int(i)] for i in chosen]
 
-    async def _sleep(self, pause: float) -> None:
-        """Sleep about `pause` seconds, with jitter so that peers do not synchronise."""
-        await asyncio.sleep(pause * float(self._rng.uniform(0.5, 1.5)))
+    def _jittered(self, pause: float) -> float:
+        """Return about `pause` seconds, so that peers do not synchronise."""
+        return pause * float(self._rng.uniform(0.5, 1.5))
+
+    def _title(self, record: PeerRecord) -> str:
+        name = "" if self._credentials is None else self._credentials.name_of(record.peer)
+        return name or f"peer {record.index}"

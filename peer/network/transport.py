@@ -29,13 +29,11 @@ import itertools
 import logging
 import math
 import os
-import socket as sockets
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -52,7 +50,23 @@ from peer.errors import (
     UserError,
     VersionError,
 )
-from peer.network.address import HostPort, check_ports, is_loopback, key_of, parse_address, with_key
+from peer.network.address import (
+    CONTROL,
+    DATA,
+    Answer,
+    HostPort,
+    check_ports,
+    is_ip,
+    is_key_address,
+    is_loopback,
+    key_address,
+    key_of,
+    parse_address,
+    resolve,
+    shown_address,
+    what_answers,
+    with_key,
+)
 from peer.network.counters import Counters, Fault
 from peer.network.emulation import Shaper
 from peer.network.messages import (
@@ -65,6 +79,7 @@ from peer.network.messages import (
     Refused,
     Reply,
     Request,
+    ShowDevices,
     ShowPlan,
     decode,
     encode,
@@ -82,6 +97,7 @@ from peer.network.security.zap import (
 from peer.network.versions import VersionWatch
 
 if TYPE_CHECKING:
+    from peer.network.reach.dialer import Dialer, Tunnel
     from peer.network.security.membership_file import Credentials
 
 log = logging.getLogger(__name__)
@@ -122,6 +138,8 @@ MISTAKES: Final = frozenset(
 """Refusals that tell of a sender at fault, not of a moment."""
 
 _FRAME_MARGIN: Final = 1024
+_HANDSHAKE: Final = 3.0
+"""Seconds that ZeroMQ's handshake may take."""
 
 
 @dataclass
@@ -144,6 +162,7 @@ class _Link:
     monitor: zmq.asyncio.Socket | None = None
     heard: float = -math.inf
     pending: dict[int, _Pending] = field(default_factory=dict)
+    tunnel: Tunnel | None = None
 
     def most_frames(self) -> int:
         """Return how many frames a reply can have, given what was asked for."""
@@ -175,6 +194,7 @@ class Transport:
         observable: whether a transport without credentials answers observers on other machines.
         data: whether to bind a data socket; without one `data` equals `control`.
         shaper: a network that an experiment puts between this peer and the others.
+        dialer: opens the ways to key addresses; this transport's own are key addresses then.
 
     Attributes:
         control, data: the advertised addresses, tcp://HOST:PORT or tcp://KEY@HOST:PORT, once
@@ -204,7 +224,10 @@ class Transport:
         credentials: Credentials | None = None,
         insecure: bool = False,
         observable: bool = False,
+        dialer: Dialer | None = None,
     ) -> None:
+        self._dialer = dialer
+        self._opening: dict[str, asyncio.Future[UnreachableError | None]] = {}
         self._listen = parse_address(listen, listening=True)
         self._advertise = (
             None if advertise is None else parse_address(advertise, default_port=0, listening=True)
@@ -234,6 +257,7 @@ class Transport:
         self._limiter = Limiter(Allowance())
         self.judge = None
         self._logged: set[object] = set()
+        self._is_closing = False
 
     def introduce(self, *, sender: str, plan: str) -> None:
         """Set the peer id and plan digest that go with every message from now on."""
@@ -279,6 +303,7 @@ class Transport:
     ) -> None:
         for link in [*self._links.values(), *self._retired]:
             link.fail(UnreachableError("the transport is closed"))
+        self._is_closing = True
         for task in self._running:
             task.cancel()
         try:
@@ -334,15 +359,16 @@ class Transport:
                 if self._shaper and not await self._shaper.arrive(address, payload):
                     raise TimeoutError
         except TimeoutError:
-            why = ""
+            why, silence = "", f"no answer from {shown_address(address)} within {timeout:.3g} s"
             if link is not None and link.heard < started:
                 why = self._complaint(link)
-                self._retire(link)
+                # On a long way through a relay, a ping ends before the handshake does.
+                if why or link.tunnel is None or loop.time() > link.tunnel.opened + _HANDSHAKE:
+                    self._retire(link)
             if link is not None and link.heard < started and not why:
-                raise SilentError(f"no answer from {address} within {timeout:.3g} s") from None
+                raise SilentError(silence) from None
             failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
-            told = f": {why}" if why else ""
-            raise failure(f"no answer from {address} within {timeout:.3g} s{told}") from None
+            raise failure(f"{silence}: {why}" if why else silence) from None
         finally:
             if link is not None:
                 link.pending.pop(number, None)
@@ -356,8 +382,14 @@ class Transport:
         """Close the connections to `address`; requests on them become unreachable."""
         for link in [*self._links.values(), *self._retired]:
             if link.address == address:
-                link.fail(UnreachableError(f"{address} was given up"))
+                link.fail(UnreachableError(f"{shown_address(address)} was given up"))
                 self._retire(link)
+
+    async def what_answers(self, address: str, seconds: float) -> Answer:
+        """Return `peer.network.address.what_answers`; of a key address, whether a way led there."""
+        if self._dialer is not None and is_key_address(address):
+            return Answer.ZEROMQ if self._dialer.has_reached(address) else Answer.NOTHING
+        return await what_answers(address, seconds)
 
     def blame(
         self, fault: Fault, culprit: object, detail: str, *, level: int = logging.WARNING
@@ -386,6 +418,7 @@ class Transport:
         routers = []
         for number in range(count):
             router = self._router(models=number > 0)
+            router.set(zmq.IPV6, ":" in host)
             self._take(router, host, wanted[number : number + 1], given=port)
             routers.append(router)
         self.ports = bound = tuple(
@@ -400,6 +433,10 @@ class Transport:
             shown = [HostPort(first.host, first.port + offset) for offset in range(len(bound))]
         key = None if self._credentials is None else self._credentials.key.curve.public
         self.control, self.data = (with_key(place.url, key) for place in (shown[0], shown[-1]))
+        if self._dialer is not None and key is not None:
+            name = self._dialer.attach(bound)
+            self.control = key_address(key, name, CONTROL)
+            self.data = key_address(key, name, DATA if self._with_data else CONTROL)
         return routers
 
     def _router(self, *, models: bool) -> zmq.asyncio.Socket:
@@ -420,6 +457,7 @@ class Transport:
     ) -> None:
         """Bind to a wanted port, else, if port 0 was given, to any. Raises UserError."""
         failure, hint = "", "give --listen another HOST:PORT; port 0 takes any free one"
+        host = f"[{host}]" if ":" in host else host
         for place in [*wanted, *([] if given else ["*"])]:
             try:
                 router.bind(f"tcp://{host}:{place}")
@@ -485,7 +523,7 @@ class Transport:
             return
         self.counters.received(request.kind, len(header), 0)
         asker = self._asker(routing_id, request)
-        if isinstance(request, Observe | ShowPlan) and not self._may_observe(host):
+        if isinstance(request, Observe | ShowPlan | ShowDevices) and not self._may_observe(host):
             hint = "observers must be on this machine; --observable admits others"
             refused = Refused(reason=Reason.NOT_ADMITTED, detail=hint)
             answer = self._reply(router, routing_id, request.id, refused, patience=0)
@@ -594,10 +632,14 @@ class Transport:
 
     async def _link(self, address: str) -> _Link:
         """Return the connection to `address`, made now if need be."""
-        if address not in self._links:
+        if self._dialer is not None and is_key_address(address):
+            await self._open_tunnel(self._dialer, address)
+        elif address not in self._links:
             keyless = key_of(address) is None
             if keyless is not (self._credentials is None):
                 raise UnreachableError(f"{address} {'has no key' if keyless else 'has a key'}")
+            if is_key_address(address):
+                raise UnreachableError(f"only invited devices find {shown_address(address)}")
             try:
                 target = parse_address(address)
                 host = await self._resolve(target.host, "dial")
@@ -605,13 +647,50 @@ class Transport:
                 raise UnreachableError(error.message) from None
             # While the name was looked up another request may have made the connection.
             if address not in self._links:
-                while len(self._links) >= MAX_LINKS:
-                    self._retire(next(iter(self._links.values())))
-                link = self._connect(address, HostPort(host, target.port).url)
-                self._links[address] = link
-                self._spawn(self._collect(link), f"collect-{address}")
+                self._add_link(address, HostPort(host, target.port).url)
         self._links.move_to_end(address)
         return self._links[address]
+
+    def _add_link(self, address: str, url: str) -> _Link:
+        while len(self._links) >= MAX_LINKS:
+            self._retire(next(iter(self._links.values())))
+        link = self._links[address] = self._connect(address, url)
+        self._spawn(self._collect(link), f"collect-{address}")
+        return link
+
+    async def _open_tunnel(self, dialer: Dialer, address: str) -> None:
+        """See to a link to a key address. The search for a way outlives a request that times out.
+
+        Raises UnreachableError.
+        """
+        if address in self._links:
+            return
+        if self._is_closing:
+            raise UnreachableError("the transport is closed")
+        if address not in self._opening:
+            self._opening[address] = asyncio.get_running_loop().create_future()
+            self._spawn(self._keep_tunnel(dialer, address), f"tunnel-{address}")
+        failure = await asyncio.shield(self._opening[address])
+        if failure is not None:
+            raise type(failure)(str(failure))
+        if address not in self._links:
+            raise UnreachableError(f"the way to {shown_address(address)} broke")
+
+    async def _keep_tunnel(self, dialer: Dialer, address: str) -> None:
+        failure: UnreachableError | None = None
+        try:
+            tunnel = await dialer.open(address)
+            link = self._add_link(address, tunnel.url)
+        except UnreachableError as error:
+            failure = error
+            return
+        finally:
+            self._opening.pop(address).set_result(failure)
+        link.tunnel = tunnel
+        await tunnel.ended.wait()
+        if tunnel.is_broken:
+            link.fail(UnreachableError(f"the way to {shown_address(address)} broke"))
+        self._retire(link)
 
     def _connect(self, address: str, url: str) -> _Link:
         """Return a new connection. Raises UnreachableError when too many files are open."""
@@ -620,6 +699,7 @@ class Transport:
                 dealer = self._socket(zmq.DEALER)
                 undone.callback(self._close, dealer)
                 dealer.set(zmq.IMMEDIATE, 1)
+                dealer.set(zmq.IPV6, "[" in url)
                 dealer.set(zmq.MAXMSGSIZE, CHUNK + _FRAME_MARGIN)
                 dealer.set(zmq.LINGER, 0)
                 dealer.set(zmq.SNDHWM, 64)
@@ -674,10 +754,9 @@ class Transport:
         self.counters.received(reply.kind, len(header), payload)
         if isinstance(reply, Refused) and reply.reason is Reason.NOT_ADMITTED:
             # Nothing that is asked on this connection is even read there.
-            self.blame(
-                Fault.HANDSHAKE, (link.address, NOT_ADMITTED), f"{link.address}: {NOT_ADMITTED}"
-            )
-            link.fail(NotAdmittedError(f"{link.address}: {NOT_ADMITTED}"))
+            told = f"{shown_address(link.address)}: {NOT_ADMITTED}"
+            self.blame(Fault.HANDSHAKE, (link.address, NOT_ADMITTED), told)
+            link.fail(NotAdmittedError(told))
             self._retire(link)
             return
         pending = link.pending.get(reply.id)
@@ -715,7 +794,7 @@ class Transport:
         """Return why nothing was heard on a connection, as far as its handshake tells."""
         why = complaint(link.monitor) if link.monitor is not None else ""
         if why:
-            culprit, detail = (link.address, why), f"{link.address}: {why}"
+            culprit, detail = (link.address, why), f"{shown_address(link.address)}: {why}"
             self.blame(Fault.HANDSHAKE, culprit, detail, level=level_of(why))
         return why
 
@@ -733,7 +812,7 @@ class Transport:
         created = self._context.socket(kind)
         self._open.add(created)
         created.set(zmq.RCVHWM, 4)
-        created.set(zmq.HANDSHAKE_IVL, 3_000)
+        created.set(zmq.HANDSHAKE_IVL, round(1000 * _HANDSHAKE))
         created.set(zmq.RECONNECT_IVL, 100)
         created.set(zmq.RECONNECT_IVL_MAX, 5_000)
         created.set(zmq.TCP_KEEPALIVE, 1)
@@ -742,7 +821,6 @@ class Transport:
         created.set(zmq.TCP_KEEPALIVE_CNT, 3)
         # Milliseconds for which sent bytes may go unacknowledged.
         created.set(zmq.TCP_MAXRT, 30_000)
-        created.set(zmq.IPV6, 0)
         return created
 
     def _close(self, socket: zmq.asyncio.Socket) -> None:
@@ -759,22 +837,16 @@ class Transport:
             self._context.term()
 
     async def _resolve(self, host: str, purpose: str) -> str:
-        """Return the IPv4 address of a host. Raises UserError when there is none."""
+        """Return the IP address of a host. Raises UserError when there is none."""
+        if is_ip(host):
+            return host
         try:
-            return str(IPv4Address(host))
-        except ValueError:
-            pass
-        loop = asyncio.get_running_loop()
-        try:
-            found = await loop.run_in_executor(
-                self._resolver, lambda: sockets.getaddrinfo(host, None, sockets.AF_INET)
-            )
+            return await asyncio.get_running_loop().run_in_executor(self._resolver, resolve, host)
         except (OSError, UnicodeError) as error:
             raise UserError(
-                f"cannot {purpose} {host}: no IPv4 address ({getattr(error, 'strerror', error)})",
+                f"cannot {purpose} {host}: no IP address ({getattr(error, 'strerror', error)})",
                 "check the host's name",
             ) from None
-        return str(found[0][4][0])
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         task = self._tasks.create_task(work, name=name)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
 from peer.network import swarm
-from peer.network.address import Answer, dial_address, place, what_answers
+from peer.network.address import Answer, dial_address, place, shown_address
 from peer.network.agreement.requests import PRESENT_FOR, Roster, introduction, knows_agreement
 from peer.network.counters import Fault
 from peer.network.enrolment import RENDEZVOUS_TIMEOUT
@@ -113,10 +113,10 @@ class Contacts:
         self.own = Update(record=record, state=State.ALIVE, status=Status())
         self.standing = Standing()
         self.changed = asyncio.Event()
-        self.roster = Roster(plan.n)
+        self.roster = Roster(plan.places)
         self.transport = transport
         self.plan = plan
-        self.limit = 4 * plan.n + 64
+        self.limit = 4 * plan.places + 64
         """Addresses that are kept at most."""
         # A leader's queue grows with n, and a false time-out makes its followers ask each other.
         self._slack = min(10.0, max(1.0, plan.n / 16))
@@ -206,8 +206,8 @@ class Contacts:
             self._new.put_nowait(contact)
 
     def _objection(self, record: PeerRecord) -> str:
-        if record.index >= self.plan.n:
-            return f"a record of peer {record.index}, and the plan has {self.plan.n} peers"
+        if record.index >= self.plan.places:
+            return f"a record of peer {record.index}, and the plan has {self.plan.places} peers"
         objection = "" if self._credentials is None else self._credentials.objection(record)
         return objection and f"record of peer {record.index}: {objection}"
 
@@ -226,7 +226,7 @@ class Contacts:
         if self.standing.joined:
             # Peers that start there later may be a quorum that knows no address of this one.
             sought = contact.named and not contact.is_bootstrap and contact.standing is None
-            return sought and stage is Stage.FIXED and self.plan.quorum < self.plan.n
+            return sought and stage is Stage.FIXED and self.plan.quorum < self.plan.places
         if contact.named or contact.record is None:
             return True
         if stage is Stage.NO_TABLE:
@@ -282,7 +282,7 @@ class Contacts:
             self.transport.blame(Fault.CONTENT, address, f"{place(address)}: {error}")
         except UnreachableError as error:
             if isinstance(error, SilentError) and self.standing.stage is Stage.WAITING:
-                if await what_answers(address, POLL * self._slack) is Answer.ZEROMQ:
+                if await self.transport.what_answers(address, POLL * self._slack) is Answer.ZEROMQ:
                     return None, True
                 self.transport.forget(address)  # ends a download from a killed peer
         return None, False
@@ -314,7 +314,8 @@ class Contacts:
         """Report a refusal of plan or index. Raises UserError where the swarm would."""
         if refusal.reason not in swarm.MISFITS or self.standing.stage is not Stage.WAITING:
             return
-        who = f"the {'bootstrap node' if contact.is_bootstrap else 'peer at'} {contact.address}"
+        address = shown_address(contact.address)
+        who = f"the {'bootstrap node' if contact.is_bootstrap else 'peer at'} {address}"
         complaint = f"{who} {swarm.MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
         fatal = contact.named and not any(c.standing for c in self.all() if c is not contact)
         if refusal.reason == Reason.INDEX_CLASH:

@@ -198,7 +198,7 @@ class Agreement:
         peers = self.contacts.answering().values()
         without = [c.standing for c in peers if c.standing and c.stage is Stage.NO_TABLE]
         count = 1 + followers + len(without)
-        if count >= self._plan.n:
+        if count >= self._plan.places:
             return True
         # Where members have no tables, no quorum helps: the swarm says how the schemas differ.
         if count < self._plan.quorum and not any(standing.binding for standing in without):

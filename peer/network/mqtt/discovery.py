@@ -327,7 +327,7 @@ class Discovery:
         self._plan = plan
         now = asyncio.get_running_loop().time
         claims = IndexElection(
-            self._key.peer, n=plan.n, wanted=wanted, strict=strict, settled=settled, now=now()
+            self._key.peer, n=plan.places, wanted=wanted, strict=strict, settled=settled, now=now()
         )
         self._claims = claims
         self._say_claim()
@@ -343,7 +343,7 @@ class Discovery:
             elif claims.tick(now()):
                 self._say_claim()
             elif claims.hopeless(now()):
-                what = f"index {wanted} is" if strict else f"all {plan.n} indices are"
+                what = f"index {wanted} is" if strict else f"all {plan.places} indices are"
                 raise UserError(
                     f"{what} held by others at {self._place}, federation {plan.name}",
                     "give this peer its own --state of before, or another federation",
@@ -525,7 +525,7 @@ class Discovery:
 
     def _note_stranger(self, peer: str, address: str) -> None:
         assert self._plan is not None
-        if len(self._strangers) < 4 * self._plan.n:
+        if len(self._strangers) < 4 * self._plan.places:
             self._strangers[peer] = address
 
     def _hear_presence(self, peer: str, message: bytes) -> None:
@@ -592,7 +592,7 @@ def open_metrics(message: bytes, peer: str, plan: Plan, context: bytes) -> Metri
     plan."""
     said, signer = unseal(message, SignedPurpose.METRICS, Measured, context)
     row = said.row
-    sane = row.index < plan.n and row.t <= plan.rounds and 0 <= (row.accuracy or 0.0) <= 1
+    sane = row.index < plan.places and row.t <= plan.horizon and 0 <= (row.accuracy or 0.0) <= 1
     if signer != peer or said.plan != plan.digest or not sane:
         raise ProtocolError("not of this peer and plan")
     return row

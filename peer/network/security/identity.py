@@ -64,6 +64,14 @@ class SignedPurpose(StrEnum):
     """The signer's sketch of a round, in the directory."""
     PLAN = "plan"
     """The plan of the federation whose root the signer is."""
+    MEMBERS = "members"
+    """The devices and the plan of the federation whose bootstrap node the signer is."""
+    ROUTES = "routes"
+    """Where the signer can be reached."""
+    CALL = "call"
+    """What the signer asks of a gateway."""
+    ANSWER = "answer"
+    """What the signer's gateway answers."""
 
 
 def peer_id(public_key: bytes) -> str:
@@ -163,6 +171,12 @@ class IdentityKey:
     def generate(cls) -> Self:
         """Return a new identity."""
         return cls(Ed25519PrivateKey.generate())
+
+    @classmethod
+    def derive(cls, secret: bytes, use: str) -> Self:
+        """Return the identity that follows from a secret, another for every use of it (HKDF)."""
+        hkdf = HKDF(SHA256(), _KEY_BYTES, salt=None, info=_DOMAIN + use.encode())
+        return cls(Ed25519PrivateKey.from_private_bytes(hkdf.derive(secret)))
 
     @classmethod
     def load(cls, path: Path) -> Self:

@@ -56,6 +56,10 @@ class TokenBucket:
         """Return how many tokens there are at the time `now`; a debt is negative."""
         return min(self._burst, self._tokens + self._rate * max(0.0, now - self._at))
 
+    def debt(self, now: float) -> float:
+        """Return the seconds until a debt is paid; 0 without one."""
+        return max(0.0, -self.tokens(now) / self._rate)
+
     def take(self, count: float, now: float) -> None:
         """Take tokens, of which there need not be so many."""
         self._tokens = self.tokens(now) - count

@@ -218,6 +218,7 @@ class Credentials:
             self._token = CurveKeys.derive(secret, "token")
             # A digest of the token by its public key: connections of an older one are told apart.
             self._users[self._token.public] = f"token {self._token.public.hex()}"
+        self._names = {card.peer: card.name for card in listed}
         self._senders: dict[tuple[str, str], str] = {}
         self._genuine: dict[PeerRecord, None] = {}
 
@@ -292,6 +293,10 @@ class Credentials:
     def is_member(self, peer: str) -> bool:
         """Return whether a peer, given its id, may be a member."""
         return not self._why_not(peer)
+
+    def name_of(self, peer: str) -> str:
+        """Return the name by which a peer is listed; "" without one."""
+        return self._names.get(peer, "")
 
     def _why_not(self, peer: str) -> str:
         """Return why a peer is no member, empty when it is one."""

@@ -1,0 +1,219 @@
+"""The board: the member list and every member's signed routes, as one node knows them.
+
+Nodes copy each other's boards by `Sync`. A signature makes an entry its author's, and a higher
+serial replaces a lower one, so anybody may pass entries on. A request names a position on the
+receiver's board, and gets only what has changed since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Annotated, Final, NamedTuple
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
+
+from peer.errors import ProtocolError, UserError
+from peer.network.address import HostPort, parse_address
+from peer.network.messages import HOST_PORT, Digest, PeerId, Sync
+from peer.network.security.identity import SignedPurpose
+from peer.network.security.member_list import ListedCredentials, Statement
+
+RESERVATIONS: Final = 2
+MAX_ROUTES: Final = 4096
+"""Bytes of one node's routes."""
+MAX_WAITERS: Final = 128
+"""Requests that wait for a change; further ones are answered at once."""
+LONGEST_WAIT: Final = 5.0
+
+Places = Annotated[tuple[Annotated[str, Field(pattern=f"^{HOST_PORT}$")], ...], Field(max_length=6)]
+
+
+class Routes(BaseModel):
+    """How a node is reached.
+
+    `life` names its process; a later process has a greater one. `direct`: addresses of its gateway
+    at which it was dialled, or that its owner gave. `nearby`: its address in its own network, for
+    those whom relays see at the same host as this node, `seen_at`. `relays`: where it has
+    reservations. `is_relay`: whether it carries others' bytes.
+    """
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    serial: Annotated[int, Field(ge=0, lt=2**63)] = 0
+    life: tuple[int, Digest] = (0, "")
+    direct: Places = ()
+    nearby: Places = ()
+    seen_at: Annotated[str, Field(pattern="^[0-9a-f:.]{0,45}$")] = ""
+    relays: Annotated[tuple[PeerId, ...], Field(max_length=RESERVATIONS)] = ()
+    is_relay: bool = False
+
+    @field_validator("direct", "nearby")
+    @classmethod
+    def _can_be_dialled(cls, places: tuple[str, ...]) -> tuple[str, ...]:
+        try:
+            return tuple(str(parse_address(place)) for place in places)
+        except UserError:
+            raise ValueError("no address") from None
+
+    def has_moved(self, before: Routes) -> bool:
+        """Tell whether the connections from `before` are dead."""
+        earlier = (before.life, before.seen_at, before.nearby)
+        return bool(before.seen_at) and earlier != (self.life, self.seen_at, self.nearby)
+
+
+class News(BaseModel):
+    """The reply to `Sync`: what has changed up to a position of the sender's board."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    epoch: Digest = ""
+    position: Annotated[int, Field(ge=0, lt=2**63)] = 0
+    members: Statement | None = None
+    routes: tuple[Statement, ...] = ()
+
+
+class _Entry(NamedTuple):
+    routes: Routes
+    statement: Statement
+    position: int
+
+
+class Board:
+    """One node's board. `node` are the addresses of the bootstrap node that this node was given.
+
+    `listeners` are called with a member's id, its former routes and its new ones. Entries that
+    others pass on in this node's own name go to `on_own` instead, unless it only observes.
+    """
+
+    def __init__(self, credentials: ListedCredentials, node: tuple[HostPort, ...]) -> None:
+        self.credentials = credentials
+        self.listeners: list[Callable[[str, Routes, Routes], None]] = []
+        self.on_own: Callable[[Routes], None] | None = None
+        self._node = node
+        self._epoch = secrets.token_hex(16)
+        self._position = 0
+        self._entries: dict[str, _Entry] = {}
+        self._changed = asyncio.Event()
+        self._waiters = 0
+
+    @property
+    def version(self) -> int:
+        """Grows with every change."""
+        return self._position + self.credentials.version
+
+    def routes_of(self, peer: str) -> Routes:
+        """Return a member's routes; empty ones if none are known."""
+        entry = self._entries.get(peer)
+        return Routes() if entry is None else entry.routes
+
+    def statement_of(self, peer: str) -> Statement | None:
+        """Return a member's routes as it has signed them."""
+        entry = self._entries.get(peer)
+        return None if entry is None else entry.statement
+
+    def members(self) -> dict[str, Routes]:
+        """Return the routes of the other devices, by id."""
+        skipped = (self.credentials.key.peer, self.credentials.node.peer)
+        return {peer: own.routes for peer, own in self._entries.items() if peer not in skipped}
+
+    def addresses_of(self, peer: str, seen_at: str = "") -> list[HostPort]:
+        """Return where a node that relays see at the host `seen_at` may dial a member's gateway."""
+        routes = self.routes_of(peer)
+        nearby = routes.nearby if seen_at and routes.seen_at == seen_at else ()
+        given = self._node if peer == self.credentials.node.peer else ()
+        return [*dict.fromkeys((*given, *map(parse_address, (*routes.direct, *nearby))))]
+
+    def publish(self, routes: Routes) -> None:
+        """Sign this node's routes, and put them on the board."""
+        key = self.credentials.key
+        self._put(key.peer, routes, Statement.of(routes, key, SignedPurpose.ROUTES))
+
+    def take_members(self, statement: Statement) -> None:
+        """Go by a member list if it is newer. Raises ProtocolError."""
+        if not self.credentials.take(statement):
+            return
+        for peer in [peer for peer in self._entries if not self.credentials.is_member(peer)]:
+            self._tell(peer, self._entries.pop(peer).routes, Routes())
+        self._notify()
+
+    def take_routes(self, statement: Statement) -> bool:
+        """Take in routes if they are newer; return whether a member has signed them.
+
+        Raises ProtocolError.
+        """
+        if len(statement.text) > MAX_ROUTES:
+            raise ProtocolError("routes that are too long")
+        peer = statement.signer(SignedPurpose.ROUTES)
+        if not self.credentials.is_member(peer):
+            return False
+        try:
+            routes = Routes.model_validate_json(statement.text)
+        except ValidationError:
+            raise ProtocolError("routes that cannot be read") from None
+        if routes.serial > self.routes_of(peer).serial:
+            if peer == self.credentials.key.peer and self.on_own is not None:
+                self.on_own(routes)
+            else:
+                self._put(peer, routes, statement)
+        return True
+
+    def take(self, news: News) -> None:
+        """Take in a reply. Raises ProtocolError."""
+        if news.members is not None:
+            self.take_members(news.members)
+        for statement in news.routes:
+            self.take_routes(statement)
+
+    def news(self, serial: int = 0, epoch: str = "", position: int = 0) -> News:
+        """Return what is newer than a member list's serial and a position on this board."""
+        is_newer = serial < self.credentials.members.serial
+        after = position if epoch == self._epoch else 0
+        return News(
+            epoch=self._epoch,
+            position=self._position,
+            members=self.credentials.statement if is_newer else None,
+            routes=tuple(own.statement for own in self._entries.values() if own.position > after),
+        )
+
+    async def answer(self, request: Sync) -> News:
+        """Answer a `Sync`, once there are news or its wait is over. Raises ProtocolError."""
+        known = self.statement_of(request.sender)
+        if request.routes and (known is None or request.routes != known.model_dump_json()):
+            try:
+                self.take_routes(Statement.model_validate_json(request.routes))
+            except ValidationError:
+                raise ProtocolError("routes that cannot be read") from None
+        asked = request.serial, request.epoch, request.position
+        news = self.news(*asked)
+        if news.members or news.routes or not request.wait or self._waiters >= MAX_WAITERS:
+            return news
+        self._waiters += 1
+        try:
+            await self.changed(min(request.wait, LONGEST_WAIT))
+        finally:
+            self._waiters -= 1
+        return self.news(*asked)
+
+    async def changed(self, seconds: float) -> None:
+        """Wait for a change, for at most `seconds`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._changed.wait()
+
+    def _put(self, peer: str, routes: Routes, statement: Statement) -> None:
+        before = self.routes_of(peer)
+        self._position += 1
+        self._entries[peer] = _Entry(routes, statement, self._position)
+        self._tell(peer, before, routes)
+        self._notify()
+
+    def _tell(self, peer: str, before: Routes, routes: Routes) -> None:
+        for listener in self.listeners:
+            listener(peer, before, routes)
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = asyncio.Event()

@@ -1,0 +1,256 @@
+"""One node of a federation with tickets: its gateway, dialer, relay and board, kept up to date."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Self
+
+from pydantic import ValidationError
+
+from peer.errors import ProtocolError, RefusedError, UnreachableError, first_failure
+from peer.network.address import HostPort, key_address
+from peer.network.agreement.requests import shared
+from peer.network.counters import Counters, Fault
+from peer.network.emulation import Shaper
+from peer.network.messages import MAX_SHARED, Reason, Reply, Request, Sync
+from peer.network.reach.beacon import Beacon
+from peer.network.reach.board import LONGEST_WAIT, Board, News, Routes
+from peer.network.reach.calls import PATIENCE
+from peer.network.reach.dialer import Dialer
+from peer.network.reach.gateway import Gateway
+from peer.network.reach.relay import Relay, RelayLimits
+from peer.network.security.member_list import ListedCredentials, revoked_error
+from peer.network.security.membership_file import Card
+from peer.network.transport import Buffer, Handler, Transport
+
+log = logging.getLogger(__name__)
+
+NODE: Final = "bootstrap"
+"""The name of a bootstrap node in its key address."""
+RETRY: Final = 1.0
+"""Seconds between two requests to a silent bootstrap node, and to members meanwhile."""
+
+
+@dataclass(frozen=True)
+class Listening:
+    """How a node can be reached.
+
+    `listen`: the address of its gateway; with port 0 it tries `port_before` first. `advertised`:
+    an address that its owner gave. `relay`: its limits as a relay, if it is one. `life`: its
+    incarnation.
+    """
+
+    listen: HostPort
+    advertised: HostPort | None = None
+    relay: RelayLimits | None = None
+    port_before: int = 0
+    life: int = 0
+
+
+def address_of(card: Card) -> str:
+    """Return the key address of a member's control socket."""
+    return key_address(bytes.fromhex(card.curve), card.name or NODE)
+
+
+class Overlay:
+    """A `transport` that dials members by their keys; an async context manager. Keep `run` running.
+
+    `node`: the addresses of the bootstrap node. Without a `listening` this node only observes, and
+    nobody can reach it. `handler`, `counters`, `data` and `shaper` are those of `Transport`.
+    `on_found` is called when a lost bootstrap node answers again. Entering raises UserError when
+    the gateway cannot listen.
+    """
+
+    def __init__(
+        self,
+        credentials: ListedCredentials,
+        node: Sequence[HostPort],
+        listening: Listening | None,
+        *,
+        handler: Handler,
+        counters: Counters,
+        data: bool = True,
+        shaper: Shaper | None = None,
+    ) -> None:
+        self.credentials, self._listening, self._handler = credentials, listening, handler
+        self.node_address = address_of(credentials.node)
+        self.on_found: Callable[[], None] = lambda: None
+        self.trouble = ""
+        """Why the bootstrap node does not answer; empty while it does."""
+        self.board = Board(credentials, tuple(node))
+        self.gateway = Gateway(credentials, self._blame)
+        self.relay = None
+        if listening is not None and listening.relay is not None:
+            self.relay = Relay(self.gateway, credentials, listening.relay, self._blame)
+        self.dialer = Dialer(self.board, self.gateway, self.relay)
+        self.transport = Transport(
+            listen="127.0.0.1:0",
+            handler=self._handle,
+            counters=counters,
+            data=data,
+            shaper=shaper,
+            credentials=credentials,
+            dialer=self.dialer,
+        )
+        self.beacon = None
+        self._is_node = listening is not None and credentials.key.peer == credentials.node.peer
+        if listening is not None and not self._is_node:
+            self.beacon = Beacon(
+                self.board,
+                self.gateway,
+                advertised=listening.advertised,
+                is_relay=listening.relay is not None,
+                life=listening.life,
+                on_move=self._cut,
+            )
+        self._positions: dict[str, tuple[str, int]] = {}
+        self._asked, self._own_changed = asyncio.Event(), asyncio.Event()
+        self.board.listeners.append(self._follow)
+
+    async def __aenter__(self) -> Self:
+        await self.transport.__aenter__()
+        try:
+            if self._listening is not None:
+                self.gateway.bind(self._listening.listen, self._listening.port_before)
+        except BaseException:
+            await self.transport.__aexit__(None, None, None)
+            raise
+        return self
+
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
+        try:
+            await self.gateway.close()
+            await self.dialer.close()
+            self._cut()
+        finally:
+            await self.transport.__aexit__(None if error is None else type(error), error, None)
+
+    async def run(self) -> None:
+        """Never returns. Raises UserError when this device is revoked, or runs twice."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.dialer.run(), name="retry-direct")
+                if self.beacon is not None:
+                    tasks.create_task(self.beacon.run(), name="beacon")
+                if not self._is_node:
+                    tasks.create_task(self._follow_node(), name="follow-node")
+                    tasks.create_task(self._follow_members(), name="follow-members")
+                await self._expel_the_revoked()
+        except BaseExceptionGroup as failures:
+            raise first_failure(failures) from None
+
+    async def asked(self) -> bool:
+        """Wait for the first request to the bootstrap node to end; return whether it answered."""
+        await self._asked.wait()
+        return not self.trouble
+
+    def _blame(
+        self, fault: Fault, culprit: object, detail: str, /, *, level: int = logging.WARNING
+    ) -> None:
+        self.transport.blame(fault, culprit, detail, level=level)
+
+    def _cut(self, peer: str | None = None) -> None:
+        """End the connections with a member; all without one."""
+        self.dialer.cut(peer)
+        self.gateway.cut(peer)
+        if self.relay is not None:
+            self.relay.cut(peer)
+
+    def _follow(self, peer: str, before: Routes, routes: Routes) -> None:
+        if peer == self.credentials.key.peer:
+            self._own_changed.set()
+        elif routes.life == before.life and routes.has_moved(before):
+            log.info("%s has moved to %s", self.credentials.name_of(peer), routes.seen_at)
+
+    async def _expel_the_revoked(self) -> None:
+        members: dict[str, str] = {}
+        while True:
+            self.credentials.check()
+            if self.dialer.is_revoked:
+                raise revoked_error(self.credentials.name)
+            before, members = members, {c.peer: c.name for c in self.credentials.federation.member}
+            for peer in before.keys() - members.keys() - {self.credentials.key.peer}:
+                log.info("%s is revoked", before[peer])
+                self._cut(peer)
+                if self.relay is not None:
+                    self.relay.expel(peer)
+            await self.board.changed(RETRY / 2)
+
+    async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
+        if not isinstance(request, Sync):
+            return await self._handler(request)
+        try:
+            news = await self.board.answer(request)
+        except ProtocolError as error:
+            raise RefusedError(Reason.BAD_REQUEST, str(error)) from None
+        return shared(news.model_dump_json().encode())
+
+    async def _sync(self, card: Card, wait: float) -> bool:
+        """Exchange news with a node; return whether it had any. Raises as `Transport.request`."""
+        own = (
+            None if self._listening is None else self.board.statement_of(self.credentials.key.peer)
+        )
+        epoch, position = self._positions.get(card.peer, ("", 0))
+        request = Sync(
+            serial=self.credentials.members.serial,
+            epoch=epoch,
+            position=position,
+            routes="" if own is None else own.model_dump_json(),
+            wait=wait,
+        )
+        _, chunks = await self.transport.request(
+            address_of(card), request, timeout=wait + 2 * PATIENCE, max_payload=MAX_SHARED
+        )
+        try:
+            news = News.model_validate_json(b"".join(chunks))
+        except ValidationError:
+            raise ProtocolError("news that cannot be read") from None
+        self.board.take(news)
+        self._positions[card.peer] = news.epoch, news.position
+        return bool(news.members or news.routes)
+
+    async def _follow_node(self) -> None:
+        """Keep a request waiting at the bootstrap node; a change of own routes replaces it."""
+        loop = asyncio.get_running_loop()
+        while True:
+            began = loop.time()
+            self._own_changed.clear()
+            wait = LONGEST_WAIT if self._asked.is_set() and not self.trouble else 0.0
+            syncing = asyncio.create_task(self._sync(self.credentials.node, wait))
+            changing = asyncio.create_task(self._own_changed.wait())
+            try:
+                await asyncio.wait(
+                    [syncing, changing][: 2 if wait else 1], return_when="FIRST_COMPLETED"
+                )
+                if not syncing.done():
+                    continue
+                had_news = syncing.result()
+                if self.trouble:
+                    self.on_found()
+                self.trouble = ""
+            except (UnreachableError, RefusedError, ProtocolError) as error:
+                had_news, self.trouble = False, str(error)
+            finally:
+                syncing.cancel()
+                changing.cancel()
+                await asyncio.gather(syncing, changing, return_exceptions=True)
+            self._asked.set()
+            await asyncio.sleep(0.05 if had_news else began + RETRY - loop.time())
+
+    async def _follow_members(self) -> None:
+        """While the bootstrap node is silent, exchange news with a random member."""
+        while True:
+            await asyncio.sleep(RETRY)
+            known = self.board.members()
+            # All members hold reservations at relays, so news meet there soonest.
+            hubs = [peer for peer, routes in known.items() if routes.is_relay and routes.direct]
+            for peers in (hubs, [*known]) if self.trouble else ():
+                device = self.credentials.device(random.choice(peers)) if peers else None
+                if device is not None:
+                    with suppress(UnreachableError, RefusedError, ProtocolError):
+                        await self._sync(device.card, 0.0)
