@@ -2,28 +2,34 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
+from collections.abc import Callable
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from bootstrap.server import BootstrapNode
+from bootstrap.serving import Page, serve, serve_directory
+from bootstrap.ticket_cli import Advertise, addresses, init, invite, revoke, tell_of_founding
 from bootstrap.tree_cli import theory, tree
-from bootstrap.view import live_table, print_results
+from bootstrap.view import print_results
 from peer.cli.process import VERSION_HELP, Commands, end_on_signal, run_command
-from peer.errors import UserError, first_failure
+from peer.errors import UserError
+from peer.formatting import rounds_of
 from peer.learning.local_import import import_module
 from peer.logs import configure_logging
-from peer.network.address import BOOTSTRAP_PORT, HostPort, parse_address
+from peer.network.address import BOOTSTRAP_PORT
 from peer.network.messages import plan_text
 from peer.plan import Plan
 from peer.plan_check import check_plan, warn_of_choice
+from peer.storage.run_directory import INVITATIONS
 
 if TYPE_CHECKING:
     from bootstrap.results import Results
+    from bootstrap.tickets.directory import Addresses, FederationDirectory
     from peer.network.security.membership_file import Credentials
 
 logger = logging.getLogger(__name__)
@@ -48,27 +54,40 @@ def bootstrap(
     context: typer.Context,
     *,
     plan: Annotated[
-        Path | None, typer.Option(help="Plan file to serve.", envvar="PANMESH_BOOTSTRAP_PLAN")
+        Path | None,
+        typer.Option(help="Plan file to serve without tickets.", envvar="PANMESH_BOOTSTRAP_PLAN"),
     ] = None,
     listen: Annotated[
-        str,
+        str | None,
         typer.Option(
-            help="Address to listen on; 0.0.0.0 for all interfaces.",
+            help=f"Address to listen on. With tickets port {BOOTSTRAP_PORT} of every address, "
+            f"else 127.0.0.1:{BOOTSTRAP_PORT}.",
             metavar="HOST:PORT",
             envvar="PANMESH_BOOTSTRAP_LISTEN",
         ),
-    ] = f"127.0.0.1:{BOOTSTRAP_PORT}",
+    ] = None,
+    advertise: Advertise = None,
+    relay_limit: Annotated[
+        float,
+        typer.Option(
+            help="Megabytes per second that the node relays at most.",
+            min=0.01,
+            envvar="PANMESH_BOOTSTRAP_RELAY_LIMIT",
+        ),
+    ] = 100.0,
     state: Annotated[
         Path | None,
         typer.Option(
-            help="Directory that keeps indices, and what a coordinator knows, across restarts.",
+            help="Directory of the federation; a new one is founded unless --plan is given. "
+            "It keeps indices, and what a coordinator knows, across restarts.",
             envvar="PANMESH_BOOTSTRAP_STATE",
         ),
     ] = None,
     reclaim_after: Annotated[
         float,
         typer.Option(
-            help="Seconds unseen after which a peer's index can go to another, if none is free.",
+            help="Without tickets: seconds unseen after which a peer's index can go to another, "
+            "if none is free.",
             min=0,
             envvar="PANMESH_BOOTSTRAP_RECLAIM_AFTER",
         ),
@@ -140,31 +159,93 @@ def bootstrap(
         LogForm, typer.Option(help="Form of the log lines.", envvar="PANMESH_BOOTSTRAP_LOG")
     ] = LogForm.TEXT,
 ) -> None:
-    """Serve a plan to those who join, and tell them of each other; coordinate central methods."""
+    """Serve a federation: admit devices, tell them of each other, relay for those behind routers,
+    and coordinate central methods.
+
+    Example: bootstrap --state clinics, then bootstrap invite NAME for each device.
+    """
     for module in ",".join(imports or []).split(","):
         if module.strip():
             import_module(module.strip(), "--import")
     if context.invoked_subcommand is not None:
+        context.obj = state
         return
-    if plan is None:
-        raise UserError("there is no plan to serve", "give --plan FILE, see docs/plans.md")
     configure_logging("json" if log is LogForm.JSON else "text")
-    served = Plan.load(plan)
-    check_plan(served, central=True)
-    warn_of_choice(served)
-    node = BootstrapNode(
-        served,
-        listen=listen,
-        state=state,
+    page = None if web is None else Page(web, web_token, federation)
+    make = partial(
+        BootstrapNode,
+        listen=listen or f"127.0.0.1:{BOOTSTRAP_PORT}",
         reclaim_after=reclaim_after,
         exit_when_done=exit_when_done,
         on_results=_log_results if log is LogForm.JSON else print_results,
-        credentials=_credentials(federation, key),
-        insecure=insecure,
-        observable=observable,
     )
-    page = None if web is None else (web, web_token)
-    end_on_signal(_serve(node, page, federation))
+    if state is not None and (plan is None or (state / INVITATIONS).exists()):
+        if federation or key or insecure:
+            raise UserError(
+                f"{state} has tickets and its own key" if plan else "there is no plan to serve",
+                "leave out --federation, --key and --insecure"
+                + ("" if plan else ", or give --plan"),
+            )
+        directory, own = _directory(state, listen, advertise)
+        nodes = partial(_node_with_tickets, make, directory, own, relay_limit)
+        end_on_signal(serve_directory(directory, plan, nodes, page))
+        return
+    if plan is None:
+        raise UserError(
+            "there is no plan to serve",
+            "give --state DIR to found or serve a federation, or --plan FILE",
+        )
+    if advertise:
+        raise UserError("--advertise is the address in tickets", "leave it out with --plan")
+    served = Plan.load(plan)
+    check_plan(served, central=True)
+    warn_of_choice(served)
+    credentials = _credentials(federation, key)
+    node = make(
+        served, state=state, credentials=credentials, insecure=insecure, observable=observable
+    )
+    end_on_signal(serve(node, page))
+
+
+def _directory(
+    state: Path, listen: str | None, advertise: list[str] | None
+) -> tuple[FederationDirectory, Addresses]:
+    """Return the federation in `state`, founded now if need be, and its addresses by the flags."""
+    from bootstrap.tickets.directory import Addresses, FederationDirectory
+    from bootstrap.tickets.first_plan import Wishes, plan_text
+
+    if not FederationDirectory.is_at(state):
+        if any(state.glob("*.json")):
+            raise UserError(
+                f"there is no plan to serve: {state} holds a run without tickets",
+                "give its --plan FILE, or another --state",
+            )
+        text, own = (
+            plan_text(Wishes(state.resolve().name)),
+            addresses(Addresses(), listen, advertise),
+        )
+        tell_of_founding(FederationDirectory.found(state, text, own))
+    directory = FederationDirectory(state)
+    return directory, addresses(directory.addresses(), listen, advertise)
+
+
+def _node_with_tickets(
+    make: Callable[..., BootstrapNode],
+    directory: FederationDirectory,
+    own: Addresses,
+    relay_limit: float,
+    plan: Plan,
+) -> BootstrapNode:
+    from bootstrap.tickets.admissions import Admissions
+    from peer.network.reach.relay import RelayLimits
+
+    admissions = Admissions(directory, own, RelayLimits(rate=1e6 * relay_limit))
+    return make(plan, state=directory.run, admissions=admissions)
+
+
+app.command()(init)
+app.command()(invite)
+app.command()(revoke)
 
 
 @app.command()
@@ -174,9 +255,9 @@ def check(plan: Annotated[Path, typer.Argument(help="Plan file.")]) -> None:
     check_plan(checked, central=True)
     plan_text(checked)
     warn_of_choice(checked)
+    peers = f"{checked.n} peers" if checked.n else "open membership"
     print(
-        f"{plan}: {checked.name} ({checked.method}, {checked.data}), {checked.n} peers, "
-        f"{checked.rounds} rounds"
+        f"{plan}: {checked.name} ({checked.method}, {checked.data}), {peers}, {rounds_of(checked)}"
     )
 
 
@@ -205,36 +286,3 @@ def _credentials(federation: Path | None, key: Path | None) -> Credentials | Non
     if credentials.key.peer != credentials.federation.bootstrap.peer:
         raise UserError(f"{key} is not the key of the bootstrap node that {federation} names")
     return credentials
-
-
-async def _serve(
-    node: BootstrapNode, page: tuple[str, Path | None] | None, federation: Path | None
-) -> None:
-    """Serve, and show the page beside it."""
-    async with node:
-        with live_table(node):
-            if page is None:
-                await node.serve()
-                return
-            try:
-                async with asyncio.TaskGroup() as group:
-                    shown = group.create_task(_show(node, *page, federation), name="page")
-                    await node.serve()
-                    shown.cancel()
-            except BaseExceptionGroup as failures:
-                raise first_failure(failures) from None
-
-
-async def _show(
-    node: BootstrapNode, address: str, token_file: Path | None, federation: Path | None
-) -> None:
-    """Show the page of this node's federation, as an observer on this machine."""
-    from peer.cli.observe import show_page
-    from peer.network.security.identity import IdentityKey
-    from peer.network.security.membership_file import Credentials
-    from peer.observing.members import FederationObserver
-
-    own = None if federation is None else Credentials(IdentityKey.generate(), federation)
-    here = HostPort("127.0.0.1", parse_address(node.address).port)
-    observer = FederationObserver([f"{here.host}:{here.port}"], credentials=own)
-    await show_page([observer], address, token_file)

@@ -12,9 +12,10 @@ from pathlib import Path
 
 from peer.errors import RefusedError, StateError
 from peer.files.checksummed import Checksummed
-from peer.network.messages import Digest, Index, PeerId, PeerRecord, Reason
+from peer.network.messages import DISPLACED, Digest, Index, PeerId, PeerRecord, Reason
 
 FILE = "registry.json"
+_RAISE = "of a plan only the rounds can be raised; for other changes give another --state"
 
 
 class _Saved(Checksummed):
@@ -56,6 +57,16 @@ class Registry:
         """Digest of the schema by the first announcer that knew it; "" until then."""
         self._reclaim_after = reclaim_after
         self._holders: dict[str, _Holder] = {}
+        self._displaced: dict[int, str] = {}
+
+    def holders(self) -> dict[str, int]:
+        """Return the indices by peer."""
+        return {peer: holder.index for peer, holder in self._holders.items()}
+
+    def release(self, peer: str) -> None:
+        """Free the index of a peer that is no longer a member."""
+        del self._holders[peer]
+        self.changed = True
 
     def index_of(self, peer: str) -> int | None:
         """Return the index that a peer holds."""
@@ -107,7 +118,11 @@ class Registry:
                 raise RefusedError(Reason.INDEX_CLASH, f"the plan has {self._n} peers")
             for peer, other in list(self._holders.items()):
                 if other.index == record.index:
-                    if now - other.seen < self._reclaim_after:
+                    is_held = now - other.seen < self._reclaim_after
+                    if is_held and self._displaced.get(record.index) == record.peer:
+                        absence = f"it was absent for over {self._reclaim_after:g} s"
+                        raise RefusedError(Reason.INDEX_CLASH, f"{DISPLACED}: {absence}")
+                    if is_held:
                         raise RefusedError(Reason.INDEX_CLASH, f"index {record.index} is {peer}'s")
                     del self._holders[peer]
             self._assign(record.peer, record.index, now)
@@ -143,7 +158,9 @@ class Registry:
             raise RefusedError(
                 Reason.FULL, f"all {self._n} places are taken; one may be free in {wait} s"
             )
-        return self._holders.pop(peer).index
+        index = self._holders.pop(peer).index
+        self._displaced[index] = peer
+        return index
 
     def _assign(self, peer: str, index: int, now: float) -> None:
         self._holders[peer] = _Holder(index, now)
@@ -151,9 +168,8 @@ class Registry:
 
     def save(self, directory: Path) -> None:
         """Write the registry to a state directory, atomically. Raises OSError."""
-        holders = {peer: holder.index for peer, holder in self._holders.items()}
         _Saved(
-            plan=self._plan, model=self._model, schema_digest=self.schema, holders=holders
+            plan=self._plan, model=self._model, schema_digest=self.schema, holders=self.holders()
         ).write(directory / FILE)
         self.changed = False
 
@@ -177,7 +193,7 @@ class Registry:
                 ) from None
             return
         if saved.plan not in (self._plan, *former):
-            raise StateError(f"{path} belongs to a federation of another plan")
+            raise StateError(f"{path} belongs to a federation of another plan", _RAISE)
         self._holders = {
             peer: _Holder(index, now, announced=True) for peer, index in saved.holders.items()
         }

@@ -6,6 +6,7 @@ Pure: the time is passed in. Each peer reports the figures of its own model on i
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from statistics import fmean
 from typing import Any
@@ -16,6 +17,7 @@ from peer.errors import StateError
 from peer.files.checksummed import Checksummed
 from peer.headline import headline_of
 from peer.network.messages import Digest, Index, PeerId, Round, Status
+from peer.periods import continued
 from peer.plan import Plan
 
 RESULTS = "results.json"
@@ -23,11 +25,11 @@ RESULTS = "results.json"
 
 
 class _WithScores(BaseModel):
-    """Omits the headline's keys while they are empty, as release 5db6c07 wrote the file."""
+    """Omits the later keys while they are empty, as release 5db6c07 wrote the file."""
 
     @model_serializer(mode="wrap")
     def _without_empty(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        later = ("score", "metric", "direction", "score_mean", "score_worst")
+        later = ("score", "metric", "direction", "score_mean", "score_worst", "until", "rolling")
         fields: dict[str, Any] = serialise(self)
         return {k: value for k, value in fields.items() if value is not None or k not in later}
 
@@ -65,7 +67,36 @@ class _Saved(Checksummed, _WithScores):
     direction: str | None = None
     score_mean: float | None = None
     score_worst: float | None = None
+    until: int | str | None = None
+    rolling: bool | None = None
     peers: dict[Index, PeerResult]
+
+    @property
+    def front(self) -> int:
+        return max((result.round for result in self.peers.values()), default=0)
+
+
+def _saved_in(state: Path | None) -> _Saved | None:
+    """`Results.load` reports a damaged file."""
+    with suppress(FileNotFoundError, StateError):
+        return None if state is None else _Saved.load(state / RESULTS)
+    return None
+
+
+def front_in(state: Path) -> int:
+    """Return the latest round that a peer has reported to the node of a state directory."""
+    saved = _saved_in(state)
+    return 0 if saved is None else saved.front
+
+
+def plan_in(state: Path | None, plan: Plan) -> Plan:
+    """Return the plan by which the node of a state directory goes on: see `peer.periods`."""
+    if (saved := _saved_in(state)) is None:
+        return plan
+    before = plan.model_copy(update=saved.model_dump(include={"rounds", "until", "rolling"}))
+    # A coordinator may be two rounds ahead of what was saved, and all must end in the same round.
+    t = saved.front + 2 * plan.traits.is_central
+    return continued(plan, before, t) if before.digest == saved.plan else plan
 
 
 class Results:
@@ -115,7 +146,21 @@ class Results:
     @property
     def missing(self) -> list[int]:
         """The sorted indices of those that have not finished."""
-        return [i for i in range(self.plan.n) if not self.has_finished(i)]
+        return [i for i in self.indices if not self.has_finished(i)]
+
+    @property
+    def indices(self) -> list[int]:
+        """Those of all n peers; where the membership is open, of the peers that have come."""
+        return [*range(self.plan.n)] or sorted(self.peers)
+
+    @property
+    def are_complete(self) -> bool:
+        """Whether there are peers, and all have finished."""
+        return bool(self.peers) and not self.missing
+
+    def forget(self, index: int) -> None:
+        """Drop the result of a revoked peer."""
+        self.changed |= self.peers.pop(index, None) is not None
 
     def has_finished(self, index: int) -> bool:
         """Return whether the peer of an index has, at any time."""
@@ -126,7 +171,7 @@ class Results:
         if not all(map(self.has_finished, present)):
             self._awaited = now
         finished = len(self.finished)
-        return finished >= self.plan.n or (finished > 0 and now - self._awaited >= self._patience)
+        return self.are_complete or (finished > 0 and now - self._awaited >= self._patience)
 
     @property
     def accuracies(self) -> list[float]:
@@ -153,8 +198,8 @@ class Results:
             "name": self.plan.name,
             "method": self.plan.method,
             "dataset": self.plan.data,
-            "n": self.plan.n,
-            "rounds": self.plan.rounds,
+            "n": len(self.indices),
+            "rounds": self.plan.rounds if self.plan.until == "open" else self.plan.last,
             "finished": len(self.finished),
             "accuracy_mean": fmean(accuracies) if accuracies else None,
             "accuracy_worst": min(accuracies, default=None),
@@ -165,7 +210,8 @@ class Results:
     def save(self, directory: Path) -> None:
         """Write the results to a state directory, atomically. Raises OSError."""
         peers = dict(sorted(self.peers.items()))
-        saved = _Saved(plan=self.plan.digest, **self.summary(), peers=peers)
+        founded = self.plan.model_dump(include={"rounds", "until", "rolling"})
+        saved = _Saved(plan=self.plan.digest, **(self.summary() | founded), peers=peers)
         saved.write(directory / RESULTS)
         self.changed = False
 
@@ -181,4 +227,10 @@ class Results:
             return
         if saved.plan != self.plan.digest:
             raise StateError(f"{path} belongs to a federation of another plan")
-        self.peers = dict(saved.peers)
+        self.peers = {
+            index: own
+            if own.round >= self.plan.last
+            else own.model_copy(update={"finished": False})
+            for index, own in saved.peers.items()
+        }
+        self.changed = (saved.until, saved.rolling) != (self.plan.until, self.plan.rolling)

@@ -21,29 +21,34 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import zmq.asyncio
 
+from bootstrap.device_log import DeviceLog
 from bootstrap.encoding_store import EncodingStore
 from bootstrap.index_registry import FILE as REGISTRY
 from bootstrap.index_registry import Registry
 from bootstrap.reachability import Reachability
-from bootstrap.results import Results
+from bootstrap.results import Results, plan_in
 from peer.compat.digests import former_digests
 from peer.compat.formats import STATE
 from peer.compat.originals import keep_original
+from peer.devices import REPORTS, DeviceReport
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
 from peer.files.atomic import hold_directory
+from peer.formatting import round_of
 from peer.headline import mean_reported
-from peer.network.agreement.requests import Roster, introduction, is_greeting
+from peer.network.agreement.requests import Roster, introduction, is_greeting, shared
 from peer.network.counters import Counters
 from peer.network.messages import (
     CHUNK,
     MAX_DESCRIPTION,
     Announce,
+    Conclusion,
     Describe,
     Description,
     Done,
     Enrol,
     Enrolled,
     Fetch,
+    FetchStart,
     Known,
     Leave,
     Meet,
@@ -55,6 +60,7 @@ from peer.network.messages import (
     Report,
     Request,
     Share,
+    ShowDevices,
     ShownPlan,
     ShowPlan,
     Stage,
@@ -69,6 +75,7 @@ from peer.storage.run_directory import HEALTH, write_json
 
 if TYPE_CHECKING:
     from bootstrap.coordinator.service import Coordinator
+    from bootstrap.tickets.admissions import Admissions
     from peer.network.security.membership_file import Credentials
 
 log = logging.getLogger(__name__)
@@ -124,7 +131,7 @@ class BootstrapNode:
             await node.serve()
 
     Args:
-        plan: what the federation runs.
+        plan: what the federation runs. With more rounds than the state's plan, it goes on.
         listen: HOST:PORT; port 0 takes any free one. A coordinator takes the next port, too.
         state: directory that keeps the registry and the coordinator's state across restarts; None
             keeps nothing.
@@ -137,6 +144,8 @@ class BootstrapNode:
         credentials: in a federation with keys, the bootstrap node's.
         insecure: whether it may listen beyond loopback without credentials.
         observable: whether it answers observers on other machines without credentials.
+        admissions: of a federation with tickets. They replace `listen` and `credentials`, and no
+            index is ever reclaimed.
 
     Entering raises UserError when the address cannot be bound or the state directory cannot be
     written, StateError when the directory is another process's or its content is damaged.
@@ -156,8 +165,11 @@ class BootstrapNode:
         insecure: bool = False,
         observable: bool = False,
         clock: Callable[[], float] = time.monotonic,
+        admissions: Admissions | None = None,
     ) -> None:
-        self.plan = plan
+        self.plan = plan = plan_in(state, plan)
+        self._admissions = admissions
+        self._devices = DeviceLog(plan, state)
         self.registered: dict[int, RegisteredPeer] = {}
         self.counters = Counters()
         self._toml = plan_text(plan)
@@ -172,21 +184,29 @@ class BootstrapNode:
         self._concluded = False
         self._return_until = self._turned_away = -math.inf
         self._noted, self._noted_round = now, 0
+        self._started = now
         self._registry = Registry(
-            n=plan.n, plan=self._digest, model=plan.model_digest, reclaim_after=reclaim_after
+            n=plan.places,
+            plan=self._digest,
+            model=plan.model_digest,
+            reclaim_after=reclaim_after if admissions is None else math.inf,
         )
-        self._transport = Transport(
-            listen=listen,
-            handler=self._handle,
-            counters=self.counters,
-            context=context,
-            data=plan.traits.is_central,
-            credentials=credentials,
-            insecure=insecure,
-            observable=observable,
-        )
+        if admissions is None:
+            self._transport = Transport(
+                listen=listen,
+                handler=self._handle,
+                counters=self.counters,
+                context=context,
+                data=plan.traits.is_central,
+                credentials=credentials,
+                insecure=insecure,
+                observable=observable,
+            )
+        else:
+            overlay = admissions.open(self._handle, self.counters, data=plan.traits.is_central)
+            self._transport, credentials = overlay.transport, overlay.credentials
         self._reachability = Reachability(self._transport, clock)
-        self._roster = Roster(plan.n, clock)
+        self._roster = Roster(plan.places, clock)
         self._encoding = EncodingStore(self._transport, state)
         self._credentials = credentials
         self._description: _Description | None = None
@@ -201,13 +221,22 @@ class BootstrapNode:
             Members: self._members,
             Ping: self._ping,
             Leave: self._leave,
+            Conclusion: self._take_conclusion,
             ShowPlan: lambda _: ShownPlan(toml=self._toml),
         }
 
     @property
     def address(self) -> str:
         """Where it listens, tcp://HOST:PORT, once entered."""
+        if self._admissions is not None:
+            return self._admissions.addresses.listening.url
         return self._transport.control
+
+    def reports(self) -> list[DeviceReport]:
+        """Return the state, last round and verdict of every device, by index."""
+        if self._admissions is None:
+            return self._devices.reports()
+        return self._devices.reports(self._admissions.saved.invitations, self._admissions.path_of)
 
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as entered:
@@ -218,27 +247,36 @@ class BootstrapNode:
                     keep_original(self._state / REGISTRY)
                     self._registry.save(self._state)
                     self.results.load(self._state)
+                    self._devices.load()
+                    entered.callback(self._keep_results, at_once=True)
                 except OSError as error:
                     raise UserError(f"cannot write to {self._state}: {error.strerror}") from None
             if self.plan.traits.is_central:
                 self._coordinator = self._coordinate()
+            if self.plan.traits.is_central or self._keeps_encoding:
                 self._encoding.load()
-            await entered.enter_async_context(self._transport)
+            if self._admissions is None:
+                await entered.enter_async_context(self._transport)
+            else:
+                await entered.enter_async_context(self._admissions.overlay)
+                self._admissions.serve_plan(self._toml)
             self._entered = entered.pop_all()
         own = "" if self._credentials is None else self._credentials.key.peer
         self._transport.introduce(sender=own, plan=self._digest)
         log.info(
-            "federation %s (%s, %d peers) meets at %s",
+            "federation %s (%s, %s) meets at %s",
             self.plan.name,
             self.plan.method,
-            self.plan.n,
-            self.address,
+            f"{self.plan.n} peers" if self.plan.n else "open membership",
+            self.address
+            if self._admissions is None
+            else " and ".join(map(str, self._admissions.addresses.advertised())),
         )
-        if not self.results.missing:
+        if self.results.are_complete:
             self._return_until = self._clock() + RETURN
             log.info(
-                "the federation %s has finished before; to begin anew, give every node another "
-                "--state (containers: docker compose down --volumes)",
+                "the federation %s has finished before; raise its rounds to go on; to begin anew, "
+                "give every node another --state (containers: docker compose down --volumes)",
                 self.plan.name,
             )
         return self
@@ -250,6 +288,11 @@ class BootstrapNode:
         traceback: TracebackType | None,
     ) -> None:
         await self._entered.__aexit__(kind, error, traceback)
+
+    @property
+    def _keeps_encoding(self) -> bool:
+        """Whether newcomers may find no member present, and must not agree on another encoding."""
+        return not self.plan.n or self.plan.until is not None
 
     def _coordinate(self) -> Coordinator:
         # Not otherwise: a node that is only met at needs neither numpy nor scipy.
@@ -277,6 +320,8 @@ class BootstrapNode:
                 if self._coordinator is not None:
                     coordinating = self._coordinator.run()
                     beside.append(group.create_task(coordinating, name="coordinate"))
+                if self._admissions is not None:
+                    beside.append(group.create_task(self._admissions.run(), name="admissions"))
                 trying = self._try_addresses()
                 beside.append(group.create_task(trying, name="try-addresses"))
                 while not (self._exit_when_done and self._concluded):
@@ -291,7 +336,7 @@ class BootstrapNode:
     def done(self) -> bool:
         """Whether all n peers have finished their last round, and a coordinator has summed up."""
         summed_up = self._coordinator is None or self._coordinator.summed_up
-        return summed_up and not self.results.missing
+        return summed_up and self.results.are_complete
 
     @property
     def ending(self) -> bool:
@@ -315,8 +360,22 @@ class BootstrapNode:
         for index, entry in self.registered.items():
             if entry.present and (entry.seen < oldest or self._forgery(entry.update)):
                 self._lose(index)
+        self._release_the_revoked()
+        if oldest > self._started:  # those who were there before a restart have had their time
+            waiting = [update.record.index for update in self._roster.present()]
+            self._devices.lose_all_but({*self._here(), *waiting})
 
-    def _keep_results(self) -> None:
+    def _release_the_revoked(self) -> None:
+        if self._admissions is None:
+            return
+        for peer, index in self._registry.holders().items():
+            if self._admissions.index_of(peer) is None:
+                self._registry.release(peer)
+                self.results.forget(index)
+                self.registered.pop(index, None)
+
+    def _keep_results(self, *, at_once: bool = False) -> None:
+        self._devices.save(at_once=at_once)
         if self.results.changed and self._state is not None:
             try:
                 self.results.save(self._state)
@@ -326,7 +385,7 @@ class BootstrapNode:
     def _note_progress(self) -> None:
         """Say now and then who is waited for, or how far those are who are present."""
         now, here = self._clock(), self._here()
-        if self._concluded or not self.results.missing:
+        if self._concluded or self.results.are_complete:
             return
         waited = [i for i in here if not self.results.has_finished(i)]
         running = [self.registered[i].update.status for i in waited]
@@ -339,14 +398,11 @@ class BootstrapNode:
                 log.info("waiting for peers: %d of %d are here", len(here), self.plan.quorum)
         elif reached > self._noted_round and now >= self._noted + PROGRESS:
             self._noted, self._noted_round = now, reached
-            log.info(
-                "round %d of %d: %d of %d present, %s",
-                reached,
-                self.plan.rounds,
-                len(here),
-                self.plan.n,
-                mean_reported(self.plan, running),
-            )
+            scores = mean_reported(self.plan, running)
+            log.info("round %s: %s, %s", round_of(self.plan, reached), self._presence(), scores)
+
+    def _presence(self) -> str:
+        return f"{len(self._here())} of {self.plan.n or len(self._registry.holders())} present"
 
     def _conclude(self) -> None:
         """Hand over the results once it is over, and those who have finished have left."""
@@ -365,7 +421,7 @@ class BootstrapNode:
             log.warning(
                 "%d of %d peers have not finished, and are gone: %s",
                 len(missing),
-                self.plan.n,
+                len(self.results.indices),
                 ", ".join(map(str, missing)),
             )
         if self._on_results is not None:
@@ -373,7 +429,7 @@ class BootstrapNode:
 
     def _sought(self, here: Sequence[int], now: float) -> bool:
         """Return whether anybody is here, or may still come."""
-        returning = now < self._return_until and len(self.registered) < self.plan.n
+        returning = now < self._return_until and len(self.registered) < len(self.results.indices)
         return bool(here) or returning or now < self._turned_away + FAREWELL
 
     async def _report_health(self, state: Path) -> None:
@@ -397,6 +453,9 @@ class BootstrapNode:
             )
             async with self._describing:
                 await self._keep_description()
+            for entry in registered if self._keeps_encoding else ():
+                if entry.present and entry.update.status.finished:
+                    await self._encoding.learn(entry.update.record)
 
     async def _keep_description(self) -> None:
         """Fetch the federation's schema from a peer that has it, to tell it to refused peers."""
@@ -448,18 +507,17 @@ class BootstrapNode:
         entry = self.registered[index]
         if entry.present:
             entry.update = entry.update.model_copy(update={"state": State.DEAD})
-            self._tell("lost", index)
+            if not self._forgery(entry.update):  # a revocation has its own line
+                self._tell("lost", index)
 
     async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
         """Answer one request. Raises RefusedError."""
         if request.plan != self._digest and not isinstance(request, Enrol | ShowPlan):
             raise RefusedError(Reason.PLAN_MISMATCH, f"the plan here is {self._digest}")
-        if isinstance(request, Describe):
-            return await self._describe()
+        if isinstance(request, Describe | Share | ShowDevices | FetchStart):
+            return await self._show(request)
         if is_greeting(request):
             return Pong(updates=()), ()
-        if isinstance(request, Share):
-            return self._encoding.share(request)
         if self._coordinator is not None and isinstance(request, Fetch):
             return await self._coordinator.fetch(request)
         if self._coordinator is not None and isinstance(request, Report):
@@ -475,6 +533,19 @@ class BootstrapNode:
         self._save()
         return reply, ()
 
+    async def _show(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
+        """Answer a request for content. Raises RefusedError."""
+        match request:
+            case Describe():
+                return await self._describe()
+            case Share():
+                return self._encoding.share(request)
+            case ShowDevices():
+                return shared(REPORTS.dump_json(self.reports()))
+            case FetchStart() if self._admissions is not None:
+                return await self._admissions.start(request)
+        raise RefusedError(Reason.BAD_REQUEST, f"no {request.kind} here")
+
     def _save(self) -> None:
         """Put on the disk what was promised. Raises RefusedError BUSY where that fails for now."""
         if self._registry.changed and self._state is not None:
@@ -489,7 +560,10 @@ class BootstrapNode:
             raise RefusedError(Reason.BAD_REQUEST, "a peer must say its id")
         try:
             self._refuse_the_late(request.sender)
-            index = self._registry.enrol(request.sender, request.index, self._clock())
+            self._release_the_revoked()
+            listed = self._admissions.index_of(request.sender) if self._admissions else None
+            wanted = request.index if listed is None else listed
+            index = self._registry.enrol(request.sender, wanted, self._clock())
         except RefusedError:
             self._turned_away = self._clock()
             raise
@@ -505,10 +579,11 @@ class BootstrapNode:
             return
         if self.ending and self._exit_when_done:
             raise RefusedError(Reason.GONE, "the federation has finished; this node ends")
-        if self._coordinator is None and not self.results.missing:
+        if self._coordinator is None and self.results.are_complete:
             raise RefusedError(
                 Reason.GONE,
-                "the federation has finished; to begin anew, give every node another --state",
+                "the federation has finished; raise its rounds to go on, or give every node "
+                "another --state to begin anew",
             )
 
     def _announce(self, request: Announce) -> Reply:
@@ -539,6 +614,7 @@ class BootstrapNode:
         index = update.record.index
         before = self.results.has_finished(index)
         self.results.note(index, update.record.peer, update.status)
+        self._devices.note(update)
         if self.results.has_finished(index) and not before:
             self._tell("finished", index)
 
@@ -551,11 +627,19 @@ class BootstrapNode:
             self._check_own(request.sender, request.update)
             self._registry.hold(record, self._clock())
             self._roster.note(request.update)
+            self._devices.note(request.update, is_joining=True)
             if request.standing.stage is Stage.WAITING:
                 self._registry.withdraw(record.peer)
                 if record.index in self.registered:
                     self._lose(record.index)
         return introduction(request, self._encoding.standing, others)
+
+    def _take_conclusion(self, request: Conclusion) -> Reply:
+        index = self._registry.index_of(request.sender)
+        if index is None or request.round > self.plan.horizon:
+            raise RefusedError(Reason.BAD_REQUEST, "no verdict of a peer's round")
+        self._devices.conclude(index, request)
+        return Done()
 
     def _members(self, request: Members) -> Reply:
         return self._known(to=request.sender)
@@ -580,7 +664,9 @@ class BootstrapNode:
             raise RefusedError(Reason.BAD_REQUEST, "the update must be the sender's own")
         if forgery := self._forgery(update):
             raise RefusedError(Reason.BAD_REQUEST, forgery)
-        if update.status.reached > self.plan.rounds:
+        if self._admissions and self._admissions.index_of(sender) != update.record.index:
+            raise RefusedError(Reason.BAD_REQUEST, "the index must be that of the ticket")
+        if update.status.reached > self.plan.horizon:
             raise RefusedError(Reason.BAD_REQUEST, f"the plan has {self.plan.rounds} rounds")
 
     def _known(self, *, to: str, first: Update | None = None) -> Known:
@@ -607,12 +693,6 @@ class BootstrapNode:
         if self._told[index] == MAX_TOLD:
             what += " (the last line about it)"
         status = self.registered[index].update.status
-        present = sum(entry.present for entry in self.registered.values())
-        log.info(
-            "peer %d %s in round %d: %d of %d present",
-            index,
-            what,
-            status.finished,
-            present,
-            self.plan.n,
-        )
+        peer = self.registered[index].update.record.peer
+        name = (self._credentials and self._credentials.name_of(peer)) or f"peer {index}"
+        log.info("%s %s in round %d: %s", name, what, status.finished, self._presence())

@@ -31,7 +31,7 @@ def tree(
     plan = Plan.load(run / PLAN)
     known = None
     if plan.partition.kind != "none":
-        known = [plan.cluster_of(i) for i in range(plan.n)]
+        known = [plan.cluster_of(i) for i in range(plan.places)]
     target = out or run / "tree.png"
     figure = tree_figure(index, known)
     picture = io.BytesIO()

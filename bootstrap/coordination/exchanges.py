@@ -177,7 +177,7 @@ class ClusterRounds:
     """CFL: clusters that are split where their members' updates disagree, and the tree of them."""
 
     def __init__(self, plan: Plan, tree: ParameterTree, version: int = 0) -> None:
-        clusters = [plan.cluster_of(i) for i in range(plan.n)]
+        clusters = [plan.cluster_of(i) for i in range(plan.places)]
         self.server = ClusteredServer(plan.cfl, tree, clusters, defence=plan.defence)
         self.version, self.draw = version, 0
 

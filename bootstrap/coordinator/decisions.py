@@ -208,7 +208,7 @@ class Decisions:
     ) -> RoundResult:
         """Return what peers are told of the round that the method has just finished."""
         assert self.method is not None
-        method, last = self.method, self.plan.rounds
+        method, last = self.method, self.plan.last
         members = frozenset(
             i
             for i in assignment.places
@@ -257,7 +257,7 @@ class Decisions:
         """Return the exchanges that find out which models are those of newcomers."""
         assert self.method is not None
         self._own(new)
-        return self.method.settle(self.plan.rounds, new)
+        return self.method.settle(self.plan.last, new)
 
     def received(self, new: Sequence[int]) -> Outcome:
         """Return the last round's outcome after newcomers were received."""

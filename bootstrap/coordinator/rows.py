@@ -30,7 +30,7 @@ class RoundRows:
         self._plan = plan
         self._headline = headline_of(plan)
         self._writer = RunWriter(path, plan)
-        self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
+        self._clusters = TrueClusters(map(plan.cluster_of, range(plan.places)))
         self._started = time.monotonic()
         self._t = 0
         self._assignment = ClusterAssignment({})

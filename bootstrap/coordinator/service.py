@@ -39,6 +39,7 @@ from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
 from bootstrap.coordinator.summaries import Summaries
 from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.formatting import round_of
 from peer.learning.final.weights import from_wire, to_wire
 from peer.learning.learner import Vector
 from peer.network.address import deserted
@@ -62,6 +63,7 @@ from peer.network.vectors import WIDTH, decode_vector, encode_vector, split
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.exchange import PULLS_AT_ONCE
+from peer.rounds.pace import Pace
 from peer.rounds.snapshots import PATIENCE
 
 log = logging.getLogger(__name__)
@@ -156,7 +158,7 @@ class Coordinator:
         self._publish()
         if self._rows is not None:
             self._rows.resume(self.finished, saved.assignment)
-        log.info("resuming after round %d of %d", self.finished, self.plan.rounds)
+        log.info("resuming after round %s", round_of(self.plan, self.finished))
 
     # What peers ask.
 
@@ -329,7 +331,10 @@ class Coordinator:
         async with asyncio.TaskGroup() as self._collectors:
             self._collectors.create_task(self._look_after(), name="look-after")
             await self._begin()
-            while self.finished < self.plan.rounds:
+            pace = Pace(self.plan)
+            pace.hurry(1)
+            while self.finished < self.plan.last:
+                await pace.rest(self.finished + 1)
                 await self._round()
             await self._closed_by_all()
             while True:
@@ -425,7 +430,7 @@ class Coordinator:
 
     def _tell(self, closing: RoundResult) -> None:
         self._decisions.tell(closing)
-        self._assignment = closing.assignment.encode(self.plan.n)
+        self._assignment = closing.assignment.encode(self.plan.places)
 
     async def _closed_by_all(self) -> None:
         """Wait until those who are there have closed the last round, and sum up."""

@@ -11,7 +11,7 @@ class Summaries:
     """Each peer's last summary. They are not stored: after a restart peers report them again."""
 
     def __init__(self, plan: Plan) -> None:
-        self._rounds = plan.rounds
+        self._periods = plan.periods
         self._given: dict[int, Vector] = {}
         self._pooled: Vector | None = None
 
@@ -20,11 +20,12 @@ class Summaries:
 
         One that comes after a peer's last round would reach only those who are slower.
         """
-        if summary is not None and finished < self._rounds:
+        if summary is not None and finished < self._periods.last:
             self._given[index], self._pooled = summary, None
 
     def pooled(self, t: int) -> Vector | None:
         """Return what goes with the task to close round t."""
-        if t == self._rounds and self._pooled is None:
+        ends = self._periods.ends(t)
+        if ends and self._pooled is None:
             self._pooled = pool(self._given[index] for index in sorted(self._given))
-        return self._pooled if t == self._rounds else None
+        return self._pooled if ends else None

@@ -8,7 +8,7 @@ import logging
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -20,6 +20,7 @@ from peer.errors import UserError
 from peer.files.environment import CONFIG
 from peer.files.spreadsheet import csv_text
 from peer.files.user_files import write_output
+from peer.formatting import round_of
 from peer.headline import score_fields
 from peer.learning.local_import import import_module
 from peer.logs import configure_logging
@@ -44,7 +45,9 @@ logger = logging.getLogger(__name__)
 app = Commands(
     pretty_exceptions_enable=False,
     epilog=VERSION_HELP,
-    help="A peer that finds the peers worth learning with.",
+    help="A peer that finds the peers worth learning with.\n\n"
+    "Example: peer --bootstrap TICKET --data mine.csv\n\n"
+    "Every option can also be a variable (PANMESH_BOOTSTRAP, ...) or a key of the --config file.",
 )
 config_app = Commands(no_args_is_help=True, help="What this peer would run with.")
 app.add_typer(config_app, name="config")
@@ -74,9 +77,17 @@ BrokerPassword = Annotated[
         "--mqtt-password-file", "--mqtt-password", help="File with the broker's password."
     ),
 ]
-ConfigFile = Annotated[
-    Path | None, typer.Option("--config", help="TOML file with settings.", envvar=CONFIG)
-]
+USUAL, NETWORK, LEARNING = "Usual options", "Network", "Learning"
+BY_HAND, PROCESS = "Without a ticket", "Logs and process"
+"""The groups of `peer --help`."""
+
+
+def _option(group: str, text: str, metavar: str | None = None, *names: str) -> Any:
+    return typer.Option(*names, help=text, metavar=metavar, rich_help_panel=group)
+
+
+def _switch(group: str, name: str, text: str) -> Any:
+    return typer.Option(name, help=text, rich_help_panel=group)
 
 
 def main() -> None:
@@ -89,100 +100,105 @@ def run(
     context: typer.Context,
     *,
     bootstrap: Annotated[
-        Strings, typer.Option(help="Bootstrap node; repeatable.", metavar="HOST:PORT")
+        Strings,
+        _option(USUAL, "The ticket, or its file; or a bootstrap node's HOST:PORT.", "TICKET"),
     ] = None,
-    plan: Annotated[
-        Path | None, typer.Option(help="Plan file, to run without a bootstrap node.")
+    data: Annotated[str | None, _option(USUAL, "This peer's own data: a file.", "SPEC")] = None,
+    state: Annotated[
+        Path | None, _option(USUAL, "Directory of this peer's state; peer-state if not given.")
     ] = None,
-    index: Annotated[int | None, typer.Option(help="This peer's index, with --plan.")] = None,
-    peer: Annotated[
-        Strings, typer.Option(help="Another peer to dial; repeatable.", metavar="HOST:PORT")
+    listen: Annotated[str | None, _option(NETWORK, "Address to listen on.", "HOST:PORT")] = None,
+    advertise: Annotated[
+        str | None, _option(NETWORK, "What others dial; auto finds it.", "HOST[:PORT]")
     ] = None,
-    mqtt: BrokerOption = None,
-    mqtt_ca: BrokerCa = None,
-    mqtt_password_file: BrokerPassword = None,
-    state: StateOption = None,
-    data: Annotated[str | None, typer.Option(help="This peer's own data.", metavar="SPEC")] = None,
-    dealt: Annotated[
-        bool | None,
-        typer.Option(
-            "--dealt", help="All peers have this data: take the share that the plan deals."
-        ),
+    relay: Annotated[
+        bool | None, _switch(NETWORK, "--relay", "Carry the bytes of devices behind routers.")
+    ] = None,
+    relay_limit: Annotated[
+        float | None, _option(NETWORK, "Megabytes per second that it carries at most.")
     ] = None,
     model: Annotated[
-        str | None, typer.Option(help="Factory of the model.", metavar="MODULE:FUNCTION")
+        str | None, _option(LEARNING, "Factory of the model.", "MODULE:FUNCTION")
     ] = None,
     task: Annotated[
-        str | None, typer.Option(help="Loss and metrics of a custom task.", metavar="MODULE:NAME")
+        str | None, _option(LEARNING, "Loss and metrics of a custom task.", "MODULE:NAME")
     ] = None,
     imports: Annotated[
         Strings,
-        typer.Option(
-            "--import",
-            help="Module with methods or metrics of your own; repeatable.",
-            metavar="MODULE",
+        _option(LEARNING, "Module with methods or metrics; repeatable.", "MODULE", "--import"),
+    ] = None,
+    device: Annotated[str | None, _option(LEARNING, "cpu or cuda.")] = None,
+    threads: Annotated[int | None, _option(LEARNING, "Threads of one training step.")] = None,
+    secret_file: Annotated[
+        Path | None,
+        _option(
+            LEARNING,
+            "File with the secret that permutes updates.",
+            None,
+            "--secret-file",
+            "--secret",
         ),
     ] = None,
-    listen: Annotated[
-        str | None, typer.Option(help="Address to listen on.", metavar="HOST:PORT")
+    share_frozen: Annotated[
+        bool | None,
+        _switch(LEARNING, "--share-frozen", "Send frozen parameters, as earlier releases do."),
     ] = None,
-    advertise: Annotated[
-        str | None, typer.Option(help="What others dial; auto finds it.", metavar="HOST[:PORT]")
+    plan: Annotated[
+        Path | None, _option(BY_HAND, "Plan file, to run without a bootstrap node.")
+    ] = None,
+    index: Annotated[int | None, _option(BY_HAND, "This peer's index, with --plan.")] = None,
+    peer: Annotated[
+        Strings, _option(BY_HAND, "Another peer to dial; repeatable.", "HOST:PORT")
     ] = None,
     federation: Annotated[
-        Path | None,
-        typer.Option(help="Federation file: who is admitted. Connections are then encrypted."),
+        Path | None, _option(BY_HAND, "Federation file: admits peers, and encrypts.")
     ] = None,
     insecure: Annotated[
-        bool | None, typer.Option("--insecure", help="Listen beyond loopback without keys.")
+        bool | None, _switch(BY_HAND, "--insecure", "Listen beyond loopback without keys.")
+    ] = None,
+    observable: Annotated[
+        bool | None, _switch(BY_HAND, "--observable", "Answer remote observers without keys.")
+    ] = None,
+    mqtt: Annotated[
+        str | None, _option(BY_HAND, "Broker to meet at: mqtts://USER@HOST/FEDERATION.", "URL")
+    ] = None,
+    mqtt_ca: Annotated[Path | None, _option(BY_HAND, "File with the broker's CA.")] = None,
+    mqtt_password_file: Annotated[
+        Path | None,
+        _option(
+            BY_HAND,
+            "File with the broker's password.",
+            None,
+            "--mqtt-password-file",
+            "--mqtt-password",
+        ),
+    ] = None,
+    replicas: Annotated[int | None, _option(BY_HAND, "Peers in this process.")] = None,
+    dealt: Annotated[
+        bool | None, _switch(BY_HAND, "--dealt", "All peers have this data: take one share.")
+    ] = None,
+    log: Annotated[str | None, _option(PROCESS, "text or json.")] = None,
+    quiet: Annotated[
+        bool | None, _switch(PROCESS, "--quiet", "Log only the last round, and not who comes.")
     ] = None,
     track: Annotated[
         Strings,
-        typer.Option(
-            help="Tracker: tensorboard:DIR, mlflow:URI or wandb:PROJECT; repeatable.",
-            metavar="KIND:PLACE",
-        ),
-    ] = None,
-    observable: Annotated[
-        bool | None,
-        typer.Option("--observable", help="Answer observers on other machines without keys."),
-    ] = None,
-    secret_file: Annotated[
-        Path | None,
-        typer.Option(
-            "--secret-file", "--secret", help="File with the secret by which updates are permuted."
-        ),
-    ] = None,
-    replicas: Annotated[int | None, typer.Option(help="Peers in this process.")] = None,
-    device: Annotated[str | None, typer.Option(help="cpu or cuda.")] = None,
-    threads: Annotated[int | None, typer.Option(help="Threads of one training step.")] = None,
-    share_frozen: Annotated[
-        bool | None,
-        typer.Option(
-            "--share-frozen",
-            help="Send frozen parameters too, in a federation that an earlier release began.",
-        ),
+        _option(PROCESS, "tensorboard:DIR, mlflow:URI or wandb:PROJECT; repeatable.", "KIND:PLACE"),
     ] = None,
     metrics: Annotated[
-        str | None,
-        typer.Option(help="Where Prometheus finds this process's metrics.", metavar="HOST:PORT"),
-    ] = None,
-    log: Annotated[str | None, typer.Option(help="text or json.")] = None,
-    quiet: Annotated[
-        bool | None,
-        typer.Option(
-            "--quiet", help="Log no round but the last, and nothing of who comes and goes."
-        ),
+        str | None, _option(PROCESS, "Where Prometheus finds the metrics.", "HOST:PORT")
     ] = None,
     stay: Annotated[
-        bool | None,
+        bool | None, _switch(PROCESS, "--stay", "When finished, wait for SIGTERM.")
+    ] = None,
+    config: Annotated[
+        Path | None,
         typer.Option(
-            "--stay", help="When finished, wait for SIGTERM: for what restarts a process that ends."
+            "--config", help="TOML file with settings.", envvar=CONFIG, rich_help_panel=PROCESS
         ),
     ] = None,
-    config: ConfigFile = None,
 ) -> None:
-    """Join a federation and run it to its last round.
+    """Join a federation and learn with it.
 
     Every setting can also come from the environment (PANMESH_BOOTSTRAP, PANMESH_STATE, ...) or from
     the --config file.
@@ -242,7 +258,7 @@ def _last(tell: OnRound) -> OnRound:
     """Return what tells of a peer's last round alone."""
 
     def update(plan: Plan, row: MetricRow) -> None:
-        if row.t >= plan.rounds:
+        if row.t >= plan.last:
             tell(plan, row)
 
     return update
@@ -252,9 +268,7 @@ def _log_round(plan: Plan, row: MetricRow) -> None:
     """Log a finished round for programs, which have no live view to look at."""
     facts = row.model_dump(include={"t", "index", "accuracy", "precision", "bag_size"})
     traffic = row.model_dump(include={"wire_sent", "wire_received"})
-    logger.info(
-        "round %d of %d", row.t, plan.rounds, extra=facts | score_fields(plan, row) | traffic
-    )
+    logger.info("round %s", round_of(plan, row.t), extra=facts | score_fields(plan, row) | traffic)
 
 
 @app.command()
@@ -296,6 +310,35 @@ def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
     if healthy and ready:
         healthy, word = found, "ready" if found else "alive, but it has found no other peer"
     return healthy or (finished and done), f"{word}: heard of {age:.0f} s ago, after round {last}"
+
+
+@app.command()
+def doctor(
+    context: typer.Context,
+    *,
+    bootstrap: Annotated[
+        Strings, typer.Option(help="The ticket, its file, or HOST:PORT.", metavar="TICKET")
+    ] = None,
+    data: Annotated[str | None, typer.Option(help="This peer's own data.", metavar="SPEC")] = None,
+    state: StateOption = None,
+    listen: Annotated[
+        str | None, typer.Option(help="Address that the peer listens on.", metavar="HOST:PORT")
+    ] = None,
+    federation: WatchedFederation = None,
+) -> None:
+    """Check data, keys, version, reachability and disk, and say what to do; exit with 1 if one
+    fails. A ticket stays unused."""
+    from peer.cli.doctor import doctor as examine
+
+    given = {
+        "bootstrap": bootstrap, "data": data, "state": state, "listen": listen,
+        "federation": federation,
+    }  # fmt: skip
+    settings = _observing(context, given)
+    for module in settings.imports:
+        import_module(module, "--import")
+    if not examine(settings):
+        raise typer.Exit(1)
 
 
 @app.command()

@@ -53,7 +53,7 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 5)
+STATE = Format("state", 6)
 CARD = Format("model card", 3)
 RUN = Format("run directory", 3)
 TREE = Format("parameter tree", 1, key="version")

@@ -19,7 +19,8 @@ BOOTSTRAP: Final = tuple(
     f"PANMESH_BOOTSTRAP_{name}"
     for name in (
         "PLAN", "LISTEN", "STATE", "RECLAIM_AFTER", "EXIT_WHEN_DONE", "FEDERATION", "KEY",
-        "INSECURE", "OBSERVABLE", "WEB", "WEB_TOKEN_FILE", "IMPORTS", "LOG",
+        "INSECURE", "OBSERVABLE", "WEB", "WEB_TOKEN_FILE", "IMPORTS", "LOG", "ADVERTISE",
+        "RELAY_LIMIT",
     )
 )  # fmt: skip
 """Options of the command `bootstrap`."""

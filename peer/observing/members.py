@@ -6,6 +6,8 @@ import asyncio
 import logging
 import random
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
@@ -30,6 +32,7 @@ from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
 
 if TYPE_CHECKING:
+    from peer.network.reach.overlay import Overlay
     from peer.network.security.membership_file import Credentials
 
 log = logging.getLogger(__name__)
@@ -68,24 +71,43 @@ class FederationObserver:
             data=False,
             credentials=credentials,
         )
+        self._overlay: Overlay | None = None
         self._records: dict[int, PeerRecord] = {}
         self._heard: dict[int, int] = {}
         self._silent: dict[int, int] = {}
         self._said: set[tuple[int, str]] = set()
 
+    @classmethod
+    def of_state(cls, state: Path) -> FederationObserver:
+        """Return an observer that has the key in the directory of an invited device, or of a
+        bootstrap node with tickets. Raises UserError or StateError."""
+        from peer.storage.admission import Admission, key_in
+
+        if (admission := Admission.of(state)) is None:
+            raise UserError(
+                f"the federation in {state} has not run yet", f"bootstrap --state {state}"
+            )
+        overlay = admission.overlay(
+            key_in(state), None, handler=_answer_nobody, counters=Counters(), data=False
+        )
+        observer = cls([overlay.node_address], credentials=overlay.credentials)
+        observer._overlay, observer._transport = overlay, overlay.transport
+        return observer
+
     async def __aenter__(self) -> FederationObserver:
-        await self._transport.__aenter__()
+        self._entered = AsyncExitStack()
+        await self._entered.enter_async_context(self._overlay or self._transport)
         try:
             plan = await self._find_plan()
             self.log = FederationLog(plan)
             self._transport.introduce(sender=self._sender, plan=plan.digest)
         except BaseException:
-            await self._transport.__aexit__(None, None, None)
+            await self._entered.aclose()
             raise
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        await self._transport.__aexit__(None, None, None)
+        await self._entered.aclose()
 
     async def _find_plan(self) -> Plan:
         self._transport.introduce(sender=self._sender, plan="")
@@ -112,9 +134,12 @@ class FederationObserver:
 
     async def run(self) -> None:
         """Follow the federation until cancelled."""
-        while True:
-            await self.look()
-            await asyncio.sleep(INTERVAL)
+        async with asyncio.TaskGroup() as tasks:
+            if self._overlay is not None:
+                tasks.create_task(self._overlay.run(), name="overlay")
+            while True:
+                await self.look()
+                await asyncio.sleep(INTERVAL)
 
     async def look(self) -> None:
         """Ask for the membership once, and every peer for its new rows."""

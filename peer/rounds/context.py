@@ -23,7 +23,8 @@ class PeerContext:
     """One peer in its federation.
 
     `in_worker` runs a function with its arguments off the event loop, and is awaited; `budget` is
-    what may be spent of the samples' privacy; `credentials` are None without keys.
+    what may be spent of the samples' privacy; `credentials` are None without keys. `newer_learner`
+    returns a learner of the peer's data if they have changed, in the state of the given one.
     """
 
     plan: Plan
@@ -36,3 +37,11 @@ class PeerContext:
     in_worker: Callable[..., Any]
     budget: Budget | None
     credentials: Credentials | None = None
+    newer_learner: Callable[[Learner], Learner | None] | None = None
+
+    async def refreshed(self, learner: Learner) -> Learner:
+        """Return the learner for the next round."""
+        if self.newer_learner is None:
+            return learner
+        newer: Learner | None = await self.in_worker(self.newer_learner, learner)
+        return newer or learner

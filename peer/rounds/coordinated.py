@@ -26,10 +26,10 @@ from peer.errors import (
     UserError,
 )
 from peer.headline import headline_of
-from peer.learning.final.access import as_finished_by, summary_of
+from peer.learning.final.access import as_finished_by, reopen, summary_of
 from peer.learning.final.weights import from_wire, to_wire
 from peer.learning.learner import UNTESTED, Scores, Vector, local_state, restore
-from peer.network.address import HostPort, key_of, parse_address, with_key
+from peer.network.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.counters import Fault
 from peer.network.messages import (
     Assignment,
@@ -54,7 +54,7 @@ from peer.rounds.final_step import final_model
 from peer.rounds.ifca_init import best_model, initial_model
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
-from peer.rounds.rules import has_diverged
+from peer.rounds.rules import faded, has_diverged
 from peer.rounds.snapshots import PATIENCE
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.peer_state import PeerState
@@ -106,6 +106,7 @@ class Coordinated:
         self._recorder = context.recorder
         self._transport = context.transport
         self._in_worker = context.in_worker
+        self._refreshed = context.refreshed
         self._budget = context.budget
         self._coordinator = coordinator
         self._coordinator_peer = coordinator_peer
@@ -151,11 +152,11 @@ class Coordinated:
     async def run(self) -> Result:
         """Do the coordinator's tasks until the plan's last round is closed."""
         patience = self.plan.network.linger
-        if self.status.finished >= self.plan.rounds:
+        if self.status.finished >= self.plan.last:
             self._scores = await self._in_worker(self.learner.evaluate, self._model)
             self._advance(self.status.finished, self._scores)
             patience = min(patience, self.plan.network.request_timeout)
-        while self.status.finished < self.plan.rounds:
+        while self.status.finished < self.plan.last:
             task = await self._next_task()
             if task is None:
                 continue
@@ -186,7 +187,7 @@ class Coordinated:
         assignment = checkpoint.matcher.get("standing")
         try:
             content = bytes.fromhex(assignment if isinstance(assignment, str) else "")
-            self._assignment = ClusterAssignment.decode([content], self.plan.n)
+            self._assignment = ClusterAssignment.decode([content], self.plan.places)
             restore(self.learner, checkpoint.local)
         except (ValueError, ProtocolError):
             raise StateError(f"the checkpoint in {self.state.path} is of no use") from None
@@ -200,7 +201,8 @@ class Coordinated:
         self._recorder.resume(checkpoint)
         self._model = checkpoint.model
         self._advance(checkpoint.t, None)
-        if checkpoint.t < self.plan.rounds:
+        if checkpoint.t < self.plan.last:
+            reopen(self.learner)
             log.info("resuming after round %d", checkpoint.t)
 
     def _advance(self, t: int, scores: Scores | None) -> None:
@@ -228,7 +230,7 @@ class Coordinated:
             await self._refused(refusal)
             return None
         if self._lost:
-            log.info("the coordinator %s is back", self._coordinator)
+            log.info("the coordinator %s is back", shown_address(self._coordinator))
         self._accepted, self._lost, self._pause = True, False, QUICK
         if task is None or (self._deed is not None and task == self._deed.task):
             if loop.time() < asked + IDLE:
@@ -254,7 +256,7 @@ class Coordinated:
                 summary=to_wire(summary_of(self.learner)),
             ),
             timeout=self.plan.network.request_timeout,
-            max_payload=8 * self.plan.n,
+            max_payload=8 * self.plan.places,
         )
         if not isinstance(reply, Assignment):
             raise ProtocolError("not an assignment")
@@ -264,7 +266,7 @@ class Coordinated:
         if reply.task is not None:
             self._check(reply.task)
             if reply.task.work is Work.CLOSE:
-                assignment = ClusterAssignment.decode(chunks, self.plan.n)
+                assignment = ClusterAssignment.decode(chunks, self.plan.places)
                 if assignment.places.get(self.index) != reply.task.model:
                     raise ProtocolError("an assignment that contradicts the task")
                 self._assignment, self._pooled = assignment, from_wire(reply.summary)
@@ -274,7 +276,7 @@ class Coordinated:
         """Raise ProtocolError for a task that no honest coordinator gives."""
         models = 2 * MAX_PEERS if self.plan.traits.sends_updates else self._c
         choosing = task.work in (Work.DRAW, Work.CHOOSE)
-        if not self.status.finished < task.round <= self.plan.rounds or task.version > task.round:
+        if not self.status.finished < task.round <= self.plan.last or task.version > task.round:
             raise ProtocolError(f"a task of round {task.round} and version {task.version}")
         if choosing != (task.model is None) or (choosing and self._c == 1):
             raise ProtocolError(f"a task to {task.work} that names model {task.model}")
@@ -288,7 +290,8 @@ class Coordinated:
     async def _miss(self, error: UnreachableError) -> None:
         if not self._lost:
             level = logging.ERROR if isinstance(error, NotAdmittedError) else logging.WARNING
-            log.log(level, "the coordinator %s is lost (%s); waiting", self._coordinator, error)
+            where = shown_address(self._coordinator)
+            log.log(level, "the coordinator %s is lost (%s); waiting", where, error)
         self._lost = True
         await self._rest()
 
@@ -352,7 +355,9 @@ class Coordinated:
     async def _train(self, task: Task) -> memoryview | None:
         """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
         before = await self._model_of(task, task.model)
-        trained: Vector = await self._in_worker(self.learner.fit, before, task.round)
+        self.learner = await self._refreshed(self.learner)
+        start = faded(self.plan, task.round, before, self._initial, self.learner.manifest.trainable)
+        trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
         self._clock.lap("train")
         await self._in_worker(self._recorder.keep_spent)
         if self._budget is not None and self._budget.exhausted:
@@ -395,11 +400,14 @@ class Coordinated:
             diverged=self._diverged_in == t,
             notes=assignment.notes(self.index, self.plan),
         )
-        kept = {"standing": assignment.encode(self.plan.n).hex()}
+        kept = {"standing": assignment.encode(self.plan.places).hex()}
         if self._p_is_former:
             kept[_FORMER_P] = "f270cb2"
         state = PeerState(t, self._model, self._model, kept, local=local_state(self.learner))
         await self._in_worker(self._recorder.save, state)
+        if self.plan.periods.ends(t) and t < self.plan.last:
+            await self._in_worker(self._recorder.write_model, self.learner, self._model)
+            reopen(self.learner)
         self._advance(t, self._scores)
         self._clock = Stopwatch()
 

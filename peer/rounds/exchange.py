@@ -131,7 +131,7 @@ class SnapshotExchange:
         self._snapshots = snapshots
         self._size = initial.size
         self._trainable = trainable
-        self._samples = samples
+        self.samples = samples
         self._folder = folder
         self._credentials = credentials
         self._buckets = plan.sketch_buckets(trainable)
@@ -213,7 +213,7 @@ class SnapshotExchange:
                     round=snapshot.t,
                     model_bytes=sizes[0],
                     gradient_bytes=sum(sizes[1:]),
-                    samples=self._samples,
+                    samples=self.samples,
                 )
                 return model, [chunk for part in parts for chunk in _chunks(part)]
             case Consult():
@@ -405,7 +405,7 @@ class SnapshotExchange:
         [choice] When more than half have answered in the time of four pings, the rest is given up:
         one of them may be dead and not noticed yet.
         """
-        asked = self._swarm.trusted(self._plan.rounds)
+        asked = self._swarm.trusted(self._plan.horizon)
         heard: list[Status] = []
 
         async def ask(index: int) -> None:
@@ -430,8 +430,8 @@ class SnapshotExchange:
             reply, _ = await self._ask(index, "control", Await(round=round_, wait=wait), 0)
             if not isinstance(reply, Reached):
                 raise ProtocolError("not how far it is")
-            if reply.status.reached > self._plan.rounds:
-                raise ProtocolError(f"beyond round {self._plan.rounds}")
+            if reply.status.reached > self._plan.horizon:
+                raise ProtocolError(f"beyond round {self._plan.horizon}")
         except ProtocolError as error:
             self._swarm.misbehaved(index, str(error), Offence.MALFORMED)
             raise
@@ -549,8 +549,8 @@ class SnapshotExchange:
     def _check_round(self, got: int, wanted: int, *, newest: bool = False) -> None:
         """Raise ProtocolError for a snapshot of an impossible round, or, unless the `newest` was
         asked for, of one that the plan's staleness excludes."""
-        if got > self._plan.rounds:
-            raise ProtocolError(f"a snapshot of round {got} of {self._plan.rounds}")
+        if got > self._plan.horizon:
+            raise ProtocolError(f"a snapshot of round {got} of {self._plan.horizon}")
         if self._staleness is not None and not newest:
             latest = wanted if self._staleness == 0 else got
             if not wanted - self._staleness <= got <= latest:

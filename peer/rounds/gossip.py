@@ -1,7 +1,8 @@
 """The live driver of `peer.rounds.program`: it answers the requests over the network.
 
 Rounds begin when the quorum is present, or with catching up with a federation that has begun. After
-the last round the peer serves the others until they have finished, too.
+the last round the peer serves the others until they have finished, too. Between two rounds it keeps
+the plan's pace, and takes up changed data.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ from peer.rounds.context import PeerContext
 from peer.rounds.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.hooks import Hooks
 from peer.rounds.local_work import LocalWork
+from peer.rounds.pace import Pace
 from peer.rounds.result import Result
 from peer.rounds.snapshots import Snapshot, SnapshotStore
 from peer.storage.checkpoint import Checkpoint
@@ -67,6 +69,8 @@ class GossipRounds:
         self.state = context.state
         self.swarm = context.swarm
         self._recorder = context.recorder
+        self._refreshed = context.refreshed
+        self._pace = Pace(plan)
         self._in_worker = context.in_worker
         settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
         self._matcher = create_matcher(plan.method, settings)
@@ -102,6 +106,8 @@ class GossipRounds:
         if isinstance(request, Probe | Lookup | Pull | Consult | Await):
             if request.plan != self.plan.digest:
                 raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
+            if not isinstance(request, Await):
+                self._pace.asked_for(request.round)
             return await self.exchange.serve(request)
         return await self.swarm.handle(request)
 
@@ -112,16 +118,26 @@ class GossipRounds:
             self._work.restore(checkpoint)
         except ValueError as error:
             raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
-        if checkpoint.t < self.plan.rounds:
+        if self.plan.rounds <= checkpoint.t < self.plan.last:
+            self._work.reopen()
+        if checkpoint.t < self.plan.last:
             log.info("resuming after round %d", checkpoint.t)
 
     async def run(self) -> Result:
         """Run from the first or next round to the plan's last, then serve the others."""
         t = await self._begin()
-        while t <= self.plan.rounds:
+        if not self.state.has_usable:
+            self._pace.hurry(t)
+        await self._pace.rest(t)
+        while t <= self.plan.last:
+            self.learner = self._work.learner = await self._refreshed(self.learner)
+            self.exchange.samples = self.learner.samples
             await self._round(t)
-            # Asynchronous peers may be any number of rounds apart.
-            t = t + 1 if self.plan.network.staleness == "async" else await self._keep_up(t + 1)
+            t += 1
+            if t <= self.plan.last:
+                await self._pace.rest(t, partial(self._is_begun, t))
+            if self.plan.network.staleness != "async":  # those may be any number of rounds apart
+                t = await self._keep_up(t)
         await self._finish()
         return Result(
             index=self.index,
@@ -141,7 +157,7 @@ class GossipRounds:
         if restarted:
             self.snapshots.first = finished + 1
             await self._advance(Status(finished=finished))
-        if finished >= self.plan.rounds:
+        if finished >= self.plan.last:
             self._scores = await self._in_worker(self.learner.evaluate, self._exported)
             return finished + 1
         await self._gather_quorum(restarted=restarted)
@@ -149,7 +165,12 @@ class GossipRounds:
 
     def _living(self) -> list[Status]:
         """Return the status of every live peer."""
-        return self._statuses(self.swarm.known(self.plan.rounds))
+        return self._statuses(self.swarm.known(self.plan.horizon))
+
+    def _is_begun(self, t: int) -> bool:
+        """Tell whether another peer has begun round t, and needs this one for it."""
+        waits = self.plan.network.staleness != "async"
+        return waits and any(status.published >= t for status in self._living())
 
     def _statuses(self, indices: Iterable[int]) -> list[Status]:
         members = map(self.swarm.member, indices)
@@ -171,13 +192,15 @@ class GossipRounds:
         begun = math.inf
         while True:
             living, now = self._living(), loop.time()
-            met = self._statuses(self.swarm.met(self.plan.rounds))
-            if len(met) + 1 >= self._quorum:
+            met = self._statuses(self.swarm.met(self.plan.horizon))
+            # Without n, the first to answer may be newcomers, too, while others have long begun.
+            knows_all = self.plan.n or len(met) >= len(living) or now >= started + ACQUAINTANCE
+            if len(met) + 1 >= self._quorum and knows_all:
                 return
             if any(status.published or status.done for status in met):
                 begun = min(begun, now)
             if now >= begun + ACQUAINTANCE or (
-                now >= begun and len(self.swarm.members()) + 1 >= self._quorum
+                now >= begun and len(self.swarm.members()) + 1 >= self._quorum and knows_all
             ):
                 return
             over = not living and any(member.status.done for member in self.swarm.members())
@@ -186,7 +209,7 @@ class GossipRounds:
             if over and not restarted:
                 raise UserError(
                     f"the federation {self.plan.name} has finished: its peers are done and gone",
-                    "start it anew, every node with a new --state",
+                    'raise its rounds, or set them to "open", and start the others again',
                 )
             if restarted and now >= started + 3 * self.plan.network.request_timeout:
                 log.warning("no other peer of this federation found; continuing alone")
@@ -205,7 +228,7 @@ class GossipRounds:
             match await self._in_worker(self._work.advance, steps, answer):
                 case program.AskProgress():
                     reached = await self._reached()
-                    answer = self.swarm.trusted(self.plan.rounds), reached
+                    answer = self.swarm.trusted(self.plan.horizon), reached
                 case program.PullNewest(front, sources):
                     await self._skip_to(front + 1)
                     async with asyncio.TaskGroup() as group:
@@ -321,6 +344,9 @@ class GossipRounds:
         )
         self._notes, state = {}, self._work.state
         await self._in_worker(lambda: self._recorder.save(self._work.saved()))
+        if self.plan.periods.ends(end.t) and end.t < self.plan.last:
+            await self._in_worker(self._recorder.write_model, self.learner, self._exported)
+            self._work.reopen()
         state.own = await self._in_worker(self._set_aside, state.own)
         await self._advance(self._recorder.status(end.t, self._scores))
 
@@ -378,13 +404,11 @@ class GossipRounds:
 
     async def _finish(self) -> None:
         """Write the final model and summary, and serve until the others have finished."""
-        published = self.snapshots.status.published
-        await self._advance(
-            self._recorder.status(self.plan.rounds, self._scores, published=published)
-        )
+        published, last = self.snapshots.status.published, self.plan.last
+        await self._advance(self._recorder.status(last, self._scores, published=published))
         await self._in_worker(self._recorder.write_model, self.learner, self._exported)
         self._recorder.write_account()
         linger = self.plan.network.linger
-        if not await self.exchange.wait_for_all(self.plan.rounds, linger):
+        if not await self.exchange.wait_for_all(last, linger):
             log.info("other peers have not finished after %g s; leaving", linger)
         self._recorder.write_account()

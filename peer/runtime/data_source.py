@@ -38,9 +38,19 @@ def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
 
 
 class DataSource:
-    """Call `read`, then `encode` if there is a summary, then `take`. All raise UserError."""
+    """Call `read`, then `encode` if there is a summary, then `take`. All raise UserError.
 
-    def __init__(self, plan: Plan, settings: PeerSettings, state: StateDirectory) -> None:
+    `start` is the card of the model that the federation starts from.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        settings: PeerSettings,
+        state: StateDirectory,
+        start: ModelCard | None = None,
+    ) -> None:
+        self._start = start
         self.is_own = settings.data is not None and not settings.dealt
         self.dataset: Dataset | None = None
         self._plan, self._settings, self._state = plan, settings, state
@@ -61,6 +71,7 @@ class DataSource:
         check_model(plan, settings.model)
         targets = task_for(plan, settings.task).targets
         card = self._card_of_version_1() if checkpoint is None else self._stored_card(checkpoint)
+        card = card or self._start
         spec = settings.data or plan.data
         bound = card and (
             card.encoding or card.schema.standardised or card.schema.features or card.data_version
@@ -86,6 +97,23 @@ class DataSource:
                 f"restore {MODEL_CARD}, or copy it from another peer of this federation",
             )
         return summary
+
+    def read_again(self, index: int, card: ModelCard) -> tuple[Dataset, Sides | None]:
+        """Return what `take` does, of the peer's own data as they are now and a model's card.
+
+        Raises UserError, or StateError when they no longer fit that model.
+        """
+        from peer.learning.datasets.loading import read_data
+        from peer.learning.training.tasks import task_for
+
+        plan, settings = self._plan, self._settings
+        assert settings.data is not None
+        targets = task_for(plan, settings.task).targets
+        dataset = read_data(settings.data, plan, targets, index=index, card=card).dataset(
+            quiet=True
+        )
+        check_schema(card.schema, dataset.schema, self._state.path)
+        return keep_sides(dataset, self._state.sides())
 
     def encode(self, encoding: Encoding | None) -> None:
         """Encode the data; None reads them as earlier releases do."""

@@ -2,7 +2,8 @@
 
 A peer opens its sockets, gets a plan and an index, agrees with the others on the encoding of
 their tables, builds its learner, joins the swarm, and runs the rounds of the plan.
-After every round its model is on disk.
+After every round its model is on disk. When its plan gets another end or pace, it starts again
+from there, as after a restart.
 """
 
 from __future__ import annotations
@@ -14,33 +15,25 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import zmq.asyncio
 
 from peer.compat.checkpoints import completed
-from peer.compat.digests import former_digests, is_digest_of
+from peer.compat.digests import former_digests
 from peer.compat.frozen import HINT as FROZEN_HINT
 from peer.compat.frozen import follow_layout
 from peer.data_plan import Encoding
-from peer.errors import (
-    ModelMismatchError,
-    PanmeshError,
-    RefusedError,
-    StateError,
-    UserError,
-    first_failure,
-)
+from peer.errors import ModelMismatchError, PanmeshError, RefusedError, UserError, first_failure
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import FINAL, MAKING, Learner, ModelCard, digest, local_state
+from peer.learning.learner import Learner, ModelCard, digest, local_state, restore
 from peer.learning.personal import PartlyPersonal, with_personal
 from peer.learning.schema import Schema
 from peer.learning.trial import other_model, try_learner
 from peer.metrics import MetricRow
 from peer.network.address import (
-    EVERYWHERE,
+    WILDCARDS,
     HostPort,
     dial_address,
     facing,
@@ -54,6 +47,7 @@ from peer.network.counters import Counters, Fault
 from peer.network.enrolment import enrol
 from peer.network.messages import (
     MAX_UPDATES,
+    Conclusion,
     Observe,
     Observed,
     PeerRecord,
@@ -66,8 +60,9 @@ from peer.network.messages import (
 )
 from peer.network.swarm import Swarm
 from peer.network.transport import Buffer, Transport
+from peer.periods import continued
 from peer.plan import Plan
-from peer.plan_check import check_clusters, check_own_learner, check_privacy
+from peer.plan_check import check_own_learner
 from peer.rng import Purpose, generator
 from peer.rounds.context import PeerContext
 from peer.rounds.coordinated import Coordinated
@@ -75,20 +70,25 @@ from peer.rounds.gossip import GossipRounds
 from peer.rounds.hooks import Hooks
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
-from peer.runtime.data_source import AS_BEFORE, DataSource, check_schema
-from peer.runtime.file_limit import warn_of_few_files
+from peer.runtime.data_source import DataSource
+from peer.runtime.errands import Conclusions, PlanChanged, fetch_start, served_plan
 from peer.runtime.health import Health, report_health, stored_status
+from peer.runtime.new_data import DataWatch, NewData, prior_of
 from peer.runtime.settings import PeerSettings
+from peer.runtime.start_checks import check_learner, check_start
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.journal import Journal
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import PLAN
 from peer.storage.state import Identity, StateDirectory
+from peer.verdict_figures import verdict_in
 
 if TYPE_CHECKING:
     from peer.network.mqtt.discovery import Discovery
     from peer.network.security.identity import IdentityKey
     from peer.network.security.membership_file import Credentials
+    from peer.runtime.invited import Invited
+    from peer.storage.start import Start as StartModel
 
 log = logging.getLogger(__name__)
 
@@ -100,6 +100,17 @@ REMEMBER_INTERVAL = 0.5
 LearnerFactory = Callable[[Plan, int], Learner]
 Start = Callable[[Coroutine[Any, Any, None], str], None]
 Item = TypeVar("Item")
+
+
+class _Opened(NamedTuple):
+    """What a peer has once it listens."""
+
+    state: StateDirectory
+    identity: Identity
+    credentials: Credentials | None
+    transport: Transport
+    discovery: Discovery | None
+    start: Start
 
 
 class Peer:
@@ -136,7 +147,15 @@ class Peer:
         self._context = context
         self._hooks = hooks
         self._shaper = None if hooks is None else hooks.shaper
+        self._served: Plan | None = None
+        self._forget()
+
+    def _forget(self) -> None:
+        """Drop all that belongs to one start."""
         self._counters = Counters()
+        self._invited: Invited | None = None
+        self._start: StartModel | None = None
+        self._newer_learner: Callable[[Learner], Learner | None] | None = None
         self._rounds: GossipRounds | Coordinated | None = None
         self._agreement: Agreement | None = None
         self._row: MetricRow | None = None
@@ -149,110 +168,179 @@ class Peer:
         Raises UserError or StateError when a person must act: an address that cannot be bound, a
         plan or model that does not fit, a state directory that cannot be trusted.
         """
-        self._settings.check_addresses()
-        with StateDirectory(self._settings.state) as state:
-            credentials = self._prove(state)
-            settings = self._settings
-            key = credentials.key if credentials is not None else None
-            if key is None and settings.mqtt is not None:
-                key = state.key()
-            identity = state.identity(None if key is None else key.peer)
-            checkpoint = state.newest()
-            before_start = stored_status(state, checkpoint)
-            transport = Transport(
-                listen=settings.listen,
-                advertise=self._advertised(),
+        settings = self._settings
+        settings.check_addresses()
+        with StateDirectory(settings.state) as state:
+            while True:
+                try:
+                    return await self._run(state)
+                except PlanChanged:
+                    log.info("the federation's plan has changed; going on by the new one")
+                await self._in_worker(lambda: None)  # a step of the old plan may still write
+                self._settings, self._on_listening = settings, None
+                self._forget()
+
+    async def _run(self, state: StateDirectory) -> Result:
+        if self._settings.is_invited:
+            from peer.runtime.invited import Invited
+
+            self._invited = await Invited.join(self._settings, state)
+        invited = self._invited
+        credentials = None if invited else self._prove(state)
+        key = credentials.key if credentials is not None else None
+        if key is None and (invited or self._settings.mqtt is not None):
+            key = state.key()
+        identity = state.identity(None if key is None else key.peer)
+        checkpoint = state.newest()
+        before_start = stored_status(state, checkpoint)
+        transport = self._transport(identity, credentials)
+        credentials = invited.overlay.credentials if invited else credentials
+        # Whoever asks before there is a plan must know who refuses.
+        transport.introduce(sender=identity.peer, plan="")
+        async with (
+            invited.overlay if invited else transport,
+            self._discovery(key, credentials, identity, transport) as discovery,
+            _background() as start,
+        ):
+            start(transport.versions.run(), "versions")
+            if invited:
+                start(invited.overlay.run(), "overlay")
+                start(invited.run(), "follow-member-list")
+            # From the start: probes must not kill a peer that waits for a node, or reads data.
+            start(report_health(state, partial(self._health_so_far, before_start)), "health")
+            if self._on_listening is not None:
+                self._on_listening(transport.control)
+            plan, index = await self._enrol(transport, discovery, identity, checkpoint)
+            check_start(plan, index, self._settings, checkpoint)
+            held = [checkpoint]
+            del checkpoint  # its model is large, and will soon be an old one
+            opened = _Opened(state, identity, credentials, transport, discovery, start)
+            return await self._join(opened, plan, index, held.pop())
+
+    async def _join(
+        self, opened: _Opened, plan: Plan, index: int, checkpoint: Checkpoint | None
+    ) -> Result:
+        """Prepare the learner, join the swarm, and run the rounds."""
+        state, identity, credentials, transport, discovery, start = opened
+        settings, invited = self._settings, self._invited
+        if plan.start is not None:
+            transport.introduce(sender=identity.peer, plan=plan.digest)
+            self._start = await fetch_start(transport, settings.bootstrap, state.path, plan.start)
+        self._conclusions = Conclusions(transport, settings.bootstrap)
+        transport.versions.plans = (plan.digest, *former_digests(plan))
+        budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None
+        before = identity
+        identity = identity.model_copy(update={"index": index, "ports": transport.ports})
+        record = PeerRecord(
+            peer=identity.peer,
+            index=index,
+            control=transport.control,
+            data=transport.data,
+            incarnation=identity.incarnation,
+            first_round=0,
+            model="",
+        )
+        contacts = Contacts(
+            transport,
+            plan,
+            record,
+            bootstrap=settings.bootstrap,
+            peers=settings.peer,
+            credentials=credentials,
+        )
+        if checkpoint is None:  # a restart while it waits keeps index and ports
+            state.keep_identity(identity)
+        learner, card = await self._prepare(
+            contacts, state, checkpoint, budget=budget, discovery=discovery, start=start
+        )
+        schema = None if card is None else card.schema
+        common = _in_common(schema, learner)
+        state.keep_identity(identity)
+        record = record.model_copy(
+            update={
+                "first_round": 1,
+                "model": await self._in_worker(_model_digest, learner, plan),
+                "schema_digest": "" if common is None else common.digest,
+            }
+        )
+        former = None if invited else self._former(before, transport)
+        swarm = self._swarm(
+            transport, plan, record, state, credentials, schema=common, formerly=former,
+            met=contacts.roster.present(),
+        )  # fmt: skip
+        if discovery is not None:
+            discovery.join(swarm)
+        if invited:
+            invited.overlay.on_found = swarm.announce_soon
+        rounds = await self._in_worker(
+            partial(
+                self._make_rounds,
+                plan=plan,
+                index=index,
+                learner=learner,
+                budget=budget,
+                schema=schema,
+                state=state,
+                swarm=swarm,
+                transport=transport,
+                discovery=discovery,
+                credentials=credentials,
+            )
+        )
+        if checkpoint is not None:
+            prior = prior_of(learner)
+            rounds.restore(completed(checkpoint, learner))
+            if plan.rounds <= checkpoint.t < plan.last:
+                restore(learner, local_state(learner) | prior)
+            del checkpoint  # its model is large, and will soon be an old one
+        self._rounds = rounds
+        contacts.join(swarm)
+        try:
+            result = await self._live(swarm, rounds, state)
+            if await self._is_raised(transport, plan, index):
+                raise PlanChanged
+            return result
+        finally:
+            if swarm.is_double:  # the copy tells where the peer is that it is a copy of
+                state.keep_identity(before)
+
+    def _transport(self, identity: Identity, credentials: Credentials | None) -> Transport:
+        """Return this peer's transport. An invited device's bootstrap node gets its key address."""
+        settings = self._settings
+        if self._invited is not None:
+            overlay = self._invited.open(
+                identity.incarnation,
                 handler=self._handle,
                 counters=self._counters,
-                ports=identity.ports,
-                context=self._context,
                 shaper=self._shaper,
-                credentials=credentials,
-                insecure=settings.insecure,
-                observable=settings.observable,
             )
-            # Whoever asks before there is a plan must know who refuses.
-            transport.introduce(sender=identity.peer, plan="")
-            async with (
-                transport,
-                self._discovery(key, credentials, identity, transport) as discovery,
-                _background() as start,
-            ):
-                start(transport.versions.run(), "versions")
-                # From the start: probes must not kill a peer that waits for a node, or reads data.
-                start(report_health(state, partial(self._health_so_far, before_start)), "health")
-                if self._on_listening is not None:
-                    self._on_listening(transport.control)
-                plan, index = await self._enrol(transport, discovery, identity, checkpoint)
-                self._check(plan, index, checkpoint)
-                transport.versions.plans = (plan.digest, *former_digests(plan))
-                budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None
-                before = identity
-                identity = identity.model_copy(update={"index": index, "ports": transport.ports})
-                record = PeerRecord(
-                    peer=identity.peer,
-                    index=index,
-                    control=transport.control,
-                    data=transport.data,
-                    incarnation=identity.incarnation,
-                    first_round=0,
-                    model="",
-                )
-                contacts = Contacts(
-                    transport,
-                    plan,
-                    record,
-                    bootstrap=settings.bootstrap,
-                    peers=settings.peer,
-                    credentials=credentials,
-                )
-                if checkpoint is None:  # a restart while it waits keeps index and ports
-                    state.keep_identity(identity)
-                learner, card = await self._prepare(
-                    contacts, state, checkpoint, budget=budget, discovery=discovery, start=start
-                )
-                schema = None if card is None else card.schema
-                common = _in_common(schema, learner)
-                state.keep_identity(identity)
-                record = record.model_copy(
-                    update={
-                        "first_round": 1,
-                        "model": await self._in_worker(_model_digest, learner, plan),
-                        "schema_digest": "" if common is None else common.digest,
-                    }
-                )
-                former = self._former(before, transport)
-                swarm = self._swarm(
-                    transport, plan, record, state, credentials, schema=common, formerly=former,
-                    met=contacts.roster.present(),
-                )  # fmt: skip
-                if discovery is not None:
-                    discovery.join(swarm)
-                rounds = await self._in_worker(
-                    partial(
-                        self._make_rounds,
-                        plan=plan,
-                        index=index,
-                        learner=learner,
-                        budget=budget,
-                        schema=schema,
-                        state=state,
-                        swarm=swarm,
-                        transport=transport,
-                        discovery=discovery,
-                        credentials=credentials,
-                    )
-                )
-                if checkpoint is not None:
-                    rounds.restore(completed(checkpoint, learner))
-                    del checkpoint  # its model is large, and will soon be an old one
-                self._rounds = rounds
-                contacts.join(swarm)
-                try:
-                    return await self._live(swarm, rounds, state)
-                finally:
-                    if swarm.is_double:  # the copy tells where the peer is that it is a copy of
-                        state.keep_identity(before)
+            self._settings = settings.model_copy(update={"bootstrap": [overlay.node_address]})
+            return overlay.transport
+        return Transport(
+            listen=settings.listen,
+            advertise=self._advertised(),
+            handler=self._handle,
+            counters=self._counters,
+            ports=identity.ports,
+            context=self._context,
+            shaper=self._shaper,
+            credentials=credentials,
+            insecure=settings.insecure,
+            observable=settings.observable,
+        )
+
+    async def _is_raised(self, transport: Transport, plan: Plan, index: int) -> bool:
+        """Ask the bootstrap node whether a finished plan has more rounds by now, and note it.
+
+        An invited device need not ask: the member list tells it.
+        """
+        if self._invited is not None:
+            return False
+        served = await served_plan(transport, self._settings.bootstrap, index)
+        if served is None or served.digest != plan.digest or served.last <= plan.last:
+            return False
+        self._served = served
+        return True
 
     async def _prepare(
         self,
@@ -266,8 +354,8 @@ class Peer:
     ) -> tuple[Learner, ModelCard | None]:
         """Read the data, agree on their encoding, and return the learner and its stored card."""
         plan, index = contacts.plan, contacts.own.record.index
-        source = DataSource(plan, self._settings, state)
-        summary = None
+        source = DataSource(plan, self._settings, state, self._start and self._start.card)
+        summary, watch = None, await self._in_worker(self._watch, plan)
         if self._make_learner is None:
             summary = await self._in_worker(source.read, index, checkpoint)
         agreement = Agreement(contacts)
@@ -275,7 +363,7 @@ class Peer:
             agreement.offer(summary)
         elif source.dataset is not None and checkpoint is not None:
             agreement.fix(source.dataset.encoding)
-        planned = plan.privacy.enabled or plan.encoding != Encoding()
+        planned = plan.privacy.enabled or plan.encoding != Encoding() or plan.start is not None
         meets = source.is_own and self._make_learner is None and not planned
         if meets:
             self._meet(agreement, state, discovery, start)
@@ -289,7 +377,7 @@ class Peer:
         await self._in_worker(follow, learner, checkpoint)
         if checkpoint is not None:
             schema = card.schema if card else None
-            _check_learner(completed(checkpoint, learner), learner, schema, state.path)
+            check_learner(completed(checkpoint, learner), learner, schema, state.path)
         if card is not None:
             state.keep_card(card)
         if sides is not None:
@@ -300,7 +388,17 @@ class Peer:
             elif meets:
                 await agreement.give_way()
         self._agreement = agreement
+        if watch is not None and card is not None:
+            make = partial(self._learner, plan, index, budget)
+            self._newer_learner = NewData(watch, source, index, card, make, state).learner_after
         return learner, card
+
+    def _watch(self, plan: Plan) -> DataWatch | None:
+        """Return a watch on this peer's own files, where the plan takes up changes of them."""
+        data, goes_on = self._settings.data, plan.until is not None or plan.pace
+        if not goes_on or plan.privacy.enabled or self._settings.dealt or self._make_learner:
+            return None
+        return None if data is None else DataWatch(data)
 
     def _meet(
         self, agreement: Agreement, state: StateDirectory, discovery: Discovery | None, start: Start
@@ -340,7 +438,7 @@ class Peer:
         row = self._row
         return Health(
             index=rounds.index,
-            known=rounds.swarm.known(rounds.plan.rounds),
+            known=rounds.swarm.known(rounds.plan.horizon),
             left_out=rounds.swarm.left_out(),
             status=rounds.status,
             row=row.impersonal() if row is not None and rounds.plan.privacy.enabled else row,
@@ -392,6 +490,14 @@ class Peer:
 
         def on_round(plan: Plan, row: MetricRow) -> None:
             self._row = row
+            if self._invited is not None:
+                recorder.rename(self._invited.names)
+                plan = recorder.plan
+            if recorder.last and (told := verdict_in(plan, *recorder.last)) is not None:
+                partners = (told.partners or ())[:MAX_UPDATES]
+                self._conclusions.add(
+                    Conclusion(round=row.t, verdict=told.verdict, partners=partners)
+                )
             if self._on_round is not None:
                 self._on_round(plan, row)
             if discovery is not None:
@@ -410,7 +516,7 @@ class Peer:
         self._journal = recorder.journal
         context = PeerContext(
             plan, index, learner, state, swarm, transport, recorder, self._in_worker, budget,
-            credentials,
+            credentials, self._newer_learner,
         )  # fmt: skip
         if not plan.traits.is_central:
             return GossipRounds(context, self._hooks)
@@ -448,7 +554,7 @@ class Peer:
             plan_digest=plan.digest,
             own=own,
             n=plan.n,
-            rounds=plan.rounds,
+            rounds=plan.horizon,
             settings=plan.network,
             bootstrap=self._settings.bootstrap,
             peers=self._settings.peer,
@@ -468,33 +574,8 @@ class Peer:
         if not before.ports or before.ports == transport.ports:
             return None
         host = parse_address(self._settings.listen, listening=True).host
-        address = HostPort("127.0.0.1" if host == EVERYWHERE else host, before.ports[0])
+        address = HostPort("127.0.0.1" if host in WILDCARDS else host, before.ports[0])
         return with_key(address.url, key_of(transport.control))
-
-    def _check(self, plan: Plan, index: int, checkpoint: Checkpoint | None) -> None:
-        """Raise UserError or StateError when the plan, whoever sent it, is not for this peer."""
-        warn_of_few_files(plan.n)
-        self._check_central(plan)
-        check_clusters(plan, data=self._settings.data)
-        if plan.privacy.enabled:
-            check_privacy(plan)
-        if checkpoint is not None:
-            _check_checkpoint(checkpoint, plan, index, self._settings.state)
-            if checkpoint.t >= plan.rounds:
-                log.info("already finished: round %d of %d", checkpoint.t, plan.rounds)
-
-    def _check_central(self, plan: Plan) -> None:
-        """Raise UserError when a central method lacks its coordinator or its secret here."""
-        if plan.traits.is_central and len(self._settings.bootstrap) != 1:
-            raise UserError(
-                f"the method {plan.method} has one coordinator",
-                "start bootstrap --plan FILE, and every peer with its --bootstrap HOST:PORT alone",
-            )
-        if plan.permutes and self._settings.shared_secret() is None:
-            raise UserError(
-                "the plan permutes updates by a secret, which this peer has not been given",
-                "give every peer, and never the coordinator, the same --secret FILE",
-            )
 
     async def _live(
         self, swarm: Swarm, rounds: GossipRounds | Coordinated, state: StateDirectory
@@ -503,8 +584,10 @@ class Peer:
         async with _hint_at_roles(rounds.learner), _background() as start:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
+            start(self._conclusions.run(), "conclusions")
             try:
                 result = await rounds.run()
+                await self._conclusions.tell()
                 if self._observed and result.scores.verdict is not None:
                     await asyncio.sleep(LAST_LOOK)
                 return result
@@ -567,22 +650,34 @@ class Peer:
         """Return the plan and this peer's index: from files, the bootstrap node, or the broker."""
         settings = self._settings
         index = settings.index
-        plan = self._plan
+        plan = self._served or self._plan
         if plan is None and settings.plan is not None:
             plan = Plan.load(settings.plan)
-        if plan is not None and index is not None:
-            if index >= plan.n:
-                raise UserError(f"--index {index} is not in 0..{plan.n - 1}")
+        joined = settings.state / PLAN
+        remembered = Plan.load(joined) if joined.exists() else None
+        if self._invited is not None:
+            plan, index = await self._invited.place()
+            if checkpoint is None:  # the node says so if it is too late
+                await enrol(transport, settings.bootstrap, index=index, peer_id=identity.peer)
+        elif plan is not None and index is not None:
+            if index >= plan.places:
+                raise UserError(f"--index {index} is not in 0..{plan.places - 1}")
+        elif checkpoint is not None and remembered is not None:
+            # It knows all that others could tell, and they may wait for it.
+            index = checkpoint.index
+            if checkpoint.t >= remembered.last or remembered.until is not None:
+                self._served = (
+                    await served_plan(transport, settings.bootstrap, index) or self._served
+                )
+            plan = self._served or plan or remembered
+            if continued(plan, remembered, checkpoint.t).digest != remembered.digest:
+                plan = remembered
+        elif settings.bootstrap or discovery is None:
+            plan, index = await self._enrol_at_bootstrap(transport, identity, remembered)
         else:
-            joined = settings.state / PLAN
-            remembered = Plan.load(joined) if joined.exists() else None
-            if checkpoint is not None and remembered is not None:
-                # It knows all that others could tell, and they may wait for it.
-                plan, index = remembered, checkpoint.index
-            elif settings.bootstrap or discovery is None:
-                plan, index = await self._enrol_at_bootstrap(transport, identity, remembered)
-            else:
-                plan = plan or remembered or await discovery.plan()
+            plan = plan or remembered or await discovery.plan()
+        if checkpoint is not None and remembered is not None:
+            plan = continued(plan, remembered, checkpoint.t)
         if discovery is None:
             assert index is not None
             return plan, index
@@ -641,6 +736,7 @@ class Peer:
             dataset=dataset,
             budget=budget,
             verdict=settings.data is not None and not settings.dealt,
+            start=self._start and self._start.tensors,
         )
 
     async def _in_worker(self, work: Callable[..., Item], *arguments: Any) -> Item:
@@ -707,30 +803,6 @@ def _in_common(schema: Schema | None, learner: Learner) -> Schema | None:
     return schema
 
 
-def _check_learner(
-    checkpoint: Checkpoint, learner: Learner, schema: Schema | None, path: Path
-) -> None:
-    """Raise StateError when the checkpoint's model is not one for these data, or this model."""
-    if checkpoint.schema is not None and schema is not None:
-        check_schema(checkpoint.schema, schema, path)
-    if checkpoint.model.size != learner.manifest.size:
-        raise StateError(
-            f"the model in {path} has {checkpoint.model.size} values, the model now "
-            f"{learner.manifest.size}",
-            AS_BEFORE,
-        )
-    checkpoint.check_frozen(learner.manifest, path)
-    layouts = [
-        {n: (v.shape, v.dtype) for n, v in state.items() if not n.startswith((FINAL, MAKING))}
-        for state in (checkpoint.local, local_state(learner))
-    ]
-    if layouts[0] != layouts[1]:
-        raise StateError(
-            f"the model in {path} has other integers, buffers or personal tensors than now",
-            AS_BEFORE,
-        )
-
-
 async def _remember(state: StateDirectory, swarm: Swarm) -> None:
     """Keep a file of the other peers' records, for the search after a restart."""
     written = {record.index: record for record in state.remembered()}
@@ -742,13 +814,3 @@ async def _remember(state: StateDirectory, swarm: Swarm) -> None:
             written = records
         await swarm.changed(60.0)
         await asyncio.sleep(REMEMBER_INTERVAL)
-
-
-def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path) -> None:
-    if not is_digest_of(checkpoint.plan, plan):
-        raise StateError(
-            f"{path} belongs to a run of another plan ({checkpoint.plan})",
-            "give another --state, or remove this one",
-        )
-    if checkpoint.index != index:
-        raise StateError(f"{path} belongs to peer {checkpoint.index}, this is {index}")

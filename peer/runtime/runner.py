@@ -134,6 +134,8 @@ def run(
         settings["state"] = scratch.path
     try:
         if plan is not None and not settings.keys() & {"bootstrap", "index", "peer", "replicas"}:
+            if not plan.n:
+                raise UserError("the plan has no n", "give it one, or join it: bootstrap=[TICKET]")
             settings |= {"index": 0, "replicas": plan.n}
         gathered = PeerSettings.gather(config=None, **settings)
         if plan is None:

@@ -32,14 +32,16 @@ from peer.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREFIX
 from peer.files.secrets import read_secret
 from peer.files.user_files import UserPath, decode_text, parse_toml, text_of, user_text
 from peer.network.address import (
-    EVERYWHERE,
+    WILDCARDS,
+    HostPort,
     check_ports,
     dial_address,
     parse_address,
     without_password,
 )
+from peer.network.ticket import MAX_TICKET_FILE, Ticket, is_ticket
 from peer.plan import MAX_PEERS, describe
-from peer.storage.run_directory import REPLICA
+from peer.storage.run_directory import ADMISSION, REPLICA
 
 if TYPE_CHECKING:
     from peer.network.mqtt.client import Login
@@ -53,7 +55,16 @@ class PeerSettings(BaseSettings):
     )
 
     bootstrap: Annotated[list[str], NoDecode] = Field(
-        default=[], description="bootstrap nodes, HOST:PORT; several separated by commas"
+        default=[],
+        description="a ticket, or its file; or bootstrap nodes, HOST:PORT, separated by commas",
+    )
+    ticket: SecretStr | None = Field(default=None, description="the ticket of bootstrap invite")
+    ticket_file: UserPath | None = Field(default=None, description="file with the ticket")
+    relay: bool = Field(
+        default=False, description="whether to carry the bytes of devices that cannot be dialled"
+    )
+    relay_limit: float = Field(
+        default=100.0, ge=0.01, le=1e6, description="megabytes per second that it carries at most"
     )
     plan: UserPath | None = Field(
         default=None, description="a plan file, to run without a bootstrap node"
@@ -98,7 +109,8 @@ class PeerSettings(BaseSettings):
         default=[], description="modules with methods or metrics of your own; separated by commas"
     )
     listen: str = Field(
-        default="127.0.0.1:0", description="HOST:PORT to listen on; port 0: any free"
+        default="127.0.0.1:0",
+        description="HOST:PORT to listen on; port 0: any free. With a ticket: every address",
     )
     advertise: str | None = Field(
         default=None,
@@ -143,6 +155,24 @@ class PeerSettings(BaseSettings):
         default=False,
         description="whether the finished process waits for SIGTERM, for what restarts ended ones",
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _hide_ticket(cls, given: Any) -> Any:
+        """Take a ticket, or its file, out of `bootstrap`: addresses are shown, a ticket never."""
+        named = given.get("bootstrap") if isinstance(given, dict) else None
+        values = [named] if isinstance(named, str) else named
+        if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
+            return given
+        found: dict[str, Any] = {"bootstrap": []}
+        for value in values:
+            if _holds_ticket(value):
+                found |= {"ticket": None, "ticket_file": value}
+            elif is_ticket(value):
+                found |= {"ticket": value, "ticket_file": None}
+            else:
+                found["bootstrap"].append(value)
+        return given | found
 
     @field_validator("bootstrap", "peer", "imports", "track", mode="before")
     @classmethod
@@ -204,6 +234,20 @@ class PeerSettings(BaseSettings):
             return read_secret(self.secret_file)
         return None if secret is None else secret.get_secret_value().encode()
 
+    def given_ticket(self) -> Ticket | None:
+        """Return the ticket, None without one. Raises UserError."""
+        ticket = _itself(self.ticket, self.ticket_file, "ticket")
+        if self.ticket_file is not None:
+            if is_ticket(self.ticket_file.name):  # a message about the file would show it
+                return Ticket.parse(self.ticket_file.name)
+            return Ticket.parse(text_of(self.ticket_file, "the ticket", limit=MAX_TICKET_FILE))
+        return None if ticket is None else Ticket.parse(ticket.get_secret_value())
+
+    @property
+    def is_invited(self) -> bool:
+        """Whether this peer has a ticket, or has redeemed one with its state."""
+        return bool(self.ticket or self.ticket_file) or (self.state / ADMISSION).exists()
+
     def broker(self) -> Login | None:
         """Return how to log in to the broker, None without one. Raises UserError."""
         if self.mqtt is None:
@@ -231,11 +275,11 @@ class PeerSettings(BaseSettings):
 
     def check(self) -> None:
         """Raise UserError when these settings do not name a federation to join, or no address."""
-        if not self.bootstrap and self.plan is None and self.mqtt is None:
+        if not (self.bootstrap or self.is_invited) and self.plan is None and self.mqtt is None:
             raise UserError(
                 "no federation to join",
-                "give --bootstrap HOST:PORT, or --mqtt mqtts://HOST, or --plan FILE --index I "
-                "--peer HOST:PORT",
+                "give --bootstrap TICKET or HOST:PORT, or --mqtt mqtts://HOST, or --plan FILE "
+                "--index I --peer HOST:PORT",
             )
         if (broker := self.broker()) is not None:
             broker.tls_context()
@@ -257,7 +301,11 @@ class PeerSettings(BaseSettings):
         """Raise UserError when an address cannot be listened on, told to others, or dialled."""
         listen = parse_address(self.listen, listening=True)
         check_ports("--listen", listen, replicas=self.replicas)
-        if self.advertise is None and listen.host == EVERYWHERE:
+        if self.is_invited:
+            self._check_invited()
+        elif self.relay:
+            raise UserError("--relay serves invited devices only", "join by a ticket")
+        elif self.advertise is None and listen.host in WILDCARDS:
             keyless = self.federation is None and not self.insecure
             raise UserError(
                 f"--listen {self.listen} listens at every address of this machine"
@@ -269,14 +317,37 @@ class PeerSettings(BaseSettings):
         if self.advertise not in (None, "auto"):
             advertised = parse_address(self.advertise, default_port=0, listening=True)
             check_ports("--advertise", advertised, replicas=self.replicas)
-            if advertised.host == EVERYWHERE:
+            if advertised.host in WILDCARDS:
                 raise UserError(
-                    f"--advertise {self.advertise}: {EVERYWHERE} is no address to dial",
+                    f"--advertise {self.advertise}: {advertised.host} is no address to dial",
                     "give --advertise HOST, or --advertise auto: the one that faces the bootstrap "
                     "node",
                 )
         for address in (*self.bootstrap, *self.peer):
             dial_address(address)
+
+    def _check_invited(self) -> None:
+        self.given_ticket()
+        for name in ("plan", "index", "peer", "mqtt", "federation", "replicas"):
+            if getattr(self, name) != PeerSettings.model_fields[name].default:
+                has = (
+                    "a ticket" if self.ticket or self.ticket_file else f"the ticket of {self.state}"
+                )
+                raise UserError(
+                    f"--{name} does not go with {has}, which admits one device to its federation",
+                    f"leave out --{name}, or join without a ticket and with another --state",
+                )
+
+
+def _holds_ticket(text: str) -> bool:
+    """Tell whether a value of `bootstrap` names the file of a ticket."""
+    try:
+        path = Path(user_text(text))
+        if text.endswith(".ticket") or not path.is_file():
+            return text.endswith(".ticket") or text.startswith("/dev/")
+        return is_ticket(text_of(path, "the ticket", limit=MAX_TICKET_FILE)) or "/" in text
+    except (OSError, ValueError, UserError):  # too long for a path, or no text
+        return False
 
 
 def _given(values: dict[str, Any]) -> dict[str, Any]:
@@ -330,7 +401,7 @@ def _shifted(address: str, number: int) -> str:
     host, port = parse_address(address, default_port=0, listening=True)
     if port == 0:
         return address
-    return f"{host}:{port + 2 * number}"
+    return str(HostPort(host, port + 2 * number))
 
 
 def settings_variables() -> tuple[str, ...]:

@@ -34,6 +34,8 @@ CHECKPOINTS = "checkpoint-*.safetensors"
 _MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
 """The tensors of a checkpoint, the last one a prefix."""
 GENERATIONS = 2
+USABLE = "usable.safetensors"
+"""While rounds go on after T: the checkpoint of the last period's end, with blend and verdict."""
 RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another --state"
 
 
@@ -119,6 +121,14 @@ def newest_checkpoint(path: Path) -> Checkpoint | None:
     if files:
         raise StateError(f"every checkpoint in {path} is damaged", RESTORE_OR_LEAVE)
     return None
+
+
+def usable_checkpoint(path: Path) -> Checkpoint | None:
+    """Return the checkpoint whose model a state directory offers for use: `USABLE`, else the
+    newest. Raises as `newest_checkpoint`."""
+    file = path / USABLE
+    usable = _read(file) if file.exists() and _claimed_round(file) > 0 else None
+    return usable or newest_checkpoint(path)
 
 
 def _claimed_round(path: Path) -> int:

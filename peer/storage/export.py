@@ -42,7 +42,7 @@ from peer.learning.personal import PartlyPersonal
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
-from peer.storage.checkpoint import Checkpoint, newest_checkpoint
+from peer.storage.checkpoint import Checkpoint, usable_checkpoint
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 from peer.task_check import TASK_METRICS
@@ -234,15 +234,16 @@ def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -
 def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
     """Return the model of a state directory's last finished round, or of a safetensors export.
 
-    An export's custom task is imported only if `task` names it.
-    Raises UserError when there is none, StateError when it is damaged.
+    Where rounds go on after T, it is the model of the last renewal. An export's custom task is
+    imported only if `task` names it. Raises UserError when there is none, StateError when it is
+    damaged.
     """
     from peer.learning.build import rebuild
 
     state = user_path(state)
     if state.is_file():
         return _load_export(state, task)
-    checkpoint = newest_checkpoint(state)
+    checkpoint = usable_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):
             raise UserError(

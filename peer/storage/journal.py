@@ -18,9 +18,11 @@ class Journal:
     """Rows by round; a round that is run again replaces its row.
 
     `impersonal`: leave out what tells of the peer's samples, as plans with privacy want it.
+    `kept`: how many rounds.
     """
 
-    def __init__(self, *, impersonal: bool = False) -> None:
+    def __init__(self, *, impersonal: bool = False, kept: int | None = None) -> None:
+        self._kept = kept
         self._lines: OrderedDict[int, bytes] = OrderedDict()
         self._impersonal = impersonal
 
@@ -29,7 +31,7 @@ class Journal:
         shown = metric.impersonal() if self._impersonal else metric
         line = f"{shown.model_dump_json()}\t{topology.model_dump_json()}\n"
         self._lines[metric.t] = line.encode()
-        while len(self._lines) > KEPT:
+        while len(self._lines) > (self._kept or KEPT):
             self._lines.popitem(last=False)
 
     def after(self, t: int) -> bytes:

@@ -27,7 +27,7 @@ from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.journal import Journal
 from peer.storage.peer_state import PeerState
-from peer.storage.run_directory import RunWriter, read_metrics, read_topology
+from peer.storage.run_directory import KEPT_ROUNDS, SUMMARY, RunWriter, read_metrics, read_topology
 from peer.storage.state import StateDirectory
 
 log = logging.getLogger(__name__)
@@ -71,7 +71,7 @@ class Recorder:
     ) -> None:
         self.plan = plan
         self.index = index
-        self.clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
+        self.clusters = TrueClusters(map(plan.cluster_of, range(plan.places)))
         self._manifest = manifest
         self._state = state
         self._counters = counters
@@ -79,24 +79,40 @@ class Recorder:
         self._on_round = on_round
         self._schema = schema
         self._writer = RunWriter(state.path, plan)
-        self.journal = Journal(impersonal=plan.privacy.enabled)
+        kept = None if plan.until is None else 2 * KEPT_ROUNDS
+        self.journal = Journal(impersonal=plan.privacy.enabled, kept=kept)
+        self._had_finished = False
         self._before: Mapping[str, int] = {}
         self._last: tuple[MetricRow, TopologyRow] | None = None
         self.precision: float | None = None
         """That of the last round's row."""
-        self._trainings: dict[int, tuple[bool, Mapping[str, Any]]] = {}
+        self.diverged = 0
+        """In how many rounds so far training diverged, those before a restart included."""
+        self._untrained: bool | None = None
         self._hinted = False
         self._started = time.monotonic()
 
     @property
-    def diverged(self) -> int:
-        """In how many rounds so far training diverged, those before a restart included."""
-        return sum(diverged for diverged, _ in self._trainings.values())
-
-    @property
     def untrained(self) -> bool:
         """Whether every training so far diverged, and none was made up for."""
-        return is_untrained(self._trainings.values())
+        return bool(self._untrained)
+
+    @property
+    def last(self) -> tuple[MetricRow, TopologyRow] | None:
+        """The rows of the last round since this peer started."""
+        return self._last
+
+    def rename(self, devices: tuple[str, ...]) -> None:
+        """Store the devices' names with the plan, if they have changed."""
+        if devices != self.plan.devices:
+            self._writer.rename(devices)
+            self.plan = self._writer.plan
+
+    def _count(self, row: MetricRow) -> None:
+        self.diverged += row.diverged
+        if row.notes.get("took_part", True):
+            failed = is_untrained([(row.diverged, row.notes)])
+            self._untrained = failed and self._untrained is not False
 
     def status(self, t: int, scores: Scores | None, *, published: int | None = None) -> Status:
         """Return the status after round t. It has no scores where the samples are private."""
@@ -107,7 +123,7 @@ class Recorder:
         return Status(
             published=t if published is None else published,
             finished=t,
-            done=t >= self.plan.rounds,
+            done=t >= self.plan.last,
             # A custom task may call any number its accuracy.
             accuracy=accuracy if accuracy is not None and 0 <= accuracy <= 1 else None,
             precision=self.precision,
@@ -128,7 +144,14 @@ class Recorder:
         for choice in read_topology(self._state.path):
             if (metric := rows.get(choice.t)) is not None:
                 self.journal.add(metric, choice)
-        self._trainings = {t: (row.diverged, row.notes) for t, row in rows.items()}
+        for row in rows.values():
+            self._count(row)
+        if checkpoint.t >= self.plan.last:
+            self._had_finished = (self._state.path / SUMMARY).exists()
+            self._state.keep_usable(None)
+        elif checkpoint.t >= self.plan.rounds and not self._state.has_usable:
+            self._state.keep_usable(checkpoint)  # the rounds were raised after it had finished
+            (self._state.path / SUMMARY).unlink(missing_ok=True)
         last = rows.get(checkpoint.t)
         self.precision = None if last is None else last.precision
 
@@ -143,8 +166,9 @@ class Recorder:
             self._state.keep_spent(self._budget.spent)
 
     def save(self, state: PeerState) -> None:
-        """Write the checkpoint of a state."""
-        if state.t == self.plan.rounds:
+        """Write the checkpoint of a state; at the end of a period, as the usable one, too."""
+        ends = self.plan.periods.ends(state.t)
+        if ends:
             self.keep_spent()  # by a final step
         checkpoint = Checkpoint(
             self.plan.digest,
@@ -154,7 +178,11 @@ class Recorder:
             schema=self._schema,
             frozen=self._manifest.frozen_digest,
         )
+        if ends and state.t < self.plan.last:
+            self._state.keep_usable(checkpoint)
         self._state.save(checkpoint)
+        if state.t >= self.plan.last:
+            self._state.keep_usable(None)
 
     def record(
         self,
@@ -191,7 +219,7 @@ class Recorder:
         self._writer.append(row, choice)
         self.journal.add(row, choice)
         self._last = row, choice
-        self._trainings[t] = diverged, notes
+        self._count(row)
         self.precision = row.precision
         if self._on_round is not None:
             self._on_round(self.plan, row)
@@ -201,7 +229,12 @@ class Recorder:
         self._writer.write_model(self.index, tensors_of(learner, model))
 
     def write_account(self) -> None:
-        """Write traffic and summary; what was sent since the last round's row belongs to it."""
+        """Write traffic and summary; what was sent since the last round's row belongs to it.
+
+        A peer that had finished before it started leaves its account as it is.
+        """
+        if self._had_finished:
+            return
         if self._last is not None:
             row, choice = self._last
             self._writer.append(row.model_copy(update=self._byte_counts()), choice)

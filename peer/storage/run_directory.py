@@ -5,15 +5,17 @@ averaged with whom) and `summary.json`; of live peers `traffic.json` (bytes by m
 all runs but those of a study `models/`, every peer's final model. A peer's state directory is the
 run directory of that one peer; `merge` makes a federation's of several.
 
-Rows are appended and flushed, never rewritten. A process killed while it writes leaves a torn last
-line: readers drop it and the next writer cuts it off. A round that is run again after a restart
-appends its row again: the last row of each (peer, round) counts.
+Rows are appended and flushed. Only a plan that goes on past round T drops old ones. A process
+killed while it writes leaves a torn last line: readers drop it and the next writer cuts it off. A
+round that is run again after a restart appends its row again: the last row of each (peer, round)
+counts.
 """
 
 from __future__ import annotations
 
 import json
 import math
+import os
 import platform
 import re
 import shutil
@@ -31,7 +33,8 @@ from peer.errors import StateError, UserError
 from peer.files.atomic import write_atomically
 from peer.headline import headline_of
 from peer.metrics import MetricRow, TopologyRow, clusters_found, is_untrained
-from peer.plan import Plan, describe
+from peer.periods import OPEN
+from peer.plan import ADJUSTABLE, Plan, describe
 from peer.verdict_figures import count_verdicts
 
 if TYPE_CHECKING:  # not otherwise: a bootstrap node needs no numpy
@@ -44,6 +47,16 @@ SUMMARY = "summary.json"
 TRAFFIC = "traffic.json"
 HEALTH = "health.json"
 COMPARISON = "comparison.json"
+ADMISSION = "admission.json"
+"""A `peer.storage.admission.Admission`."""
+INVITATIONS = "invitations.json"
+NODE_KEY = "bootstrap.pem"
+"""The devices and the secret key, in the directory of a bootstrap node with tickets."""
+START = "start.safetensors"
+"""A `peer.storage.start.Start`, of `MAX_START` bytes at most."""
+MAX_START = 2 << 30
+KEPT_ROUNDS = 500
+"""Rounds whose rows stay where a plan goes on; up to as many again gather between two cuts."""
 INTERRUPTED = "interrupted"
 """Key of a summary that says that the run was ended before its last round."""
 MODELS = "models"
@@ -78,6 +91,7 @@ class RunWriter:
     def __init__(self, path: Path, plan: Plan) -> None:
         self.path = path
         self.plan = plan
+        self._cut_at = 0
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._tally = None if holds_rows(path) else RunTally(plan)
@@ -86,27 +100,54 @@ class RunWriter:
                 _cut_torn_line(path / name)
                 if (path / name).exists():  # now, rather than when all is summed up
                     read(path)
-            self._metrics = (path / METRICS).open("a", encoding="utf-8")
-            self._topology = (path / TOPOLOGY).open("a", encoding="utf-8")
+            self._open()
         except OSError as error:
             raise StateError(f"cannot write the run directory {path}: {error}") from None
 
+    def _open(self) -> None:
+        self._metrics = (self.path / METRICS).open("a", encoding="utf-8")
+        self._topology = (self.path / TOPOLOGY).open("a", encoding="utf-8")
+
+    def _cut(self, t: int) -> None:
+        """Drop the rows that are `KEPT_ROUNDS` older than round t, but for the last verdict's."""
+        self.close()
+        metrics = read_metrics(self.path)
+        judged = max((row.t for row in metrics if row.verdict is not None), default=0)
+        for name, rows in ((METRICS, metrics), (TOPOLOGY, read_topology(self.path))):
+            kept = [row for row in rows if row.t > t - KEPT_ROUNDS or row.t == judged]
+            if len(kept) < len(rows):
+                write_atomically(self.path / name, "".join(map(_line, kept)))
+        self._cut_at = t + KEPT_ROUNDS
+        self._open()
+
+    def rename(self, devices: tuple[str, ...]) -> None:
+        """Write other names of devices into the directory's plan. Raises StateError."""
+        self.plan = self.plan.model_copy(update={"devices": devices})
+        try:
+            self._keep_plan()
+        except OSError as error:
+            raise StateError(f"cannot write to {self.path}: {error}") from None
+
     def _keep_plan(self) -> None:
         file = self.path / PLAN
-        if file.exists() and Plan.load(file).digest == self.plan.digest:
+        stored = Plan.load(file) if file.exists() else None
+        is_same = stored is not None and stored.digest == self.plan.digest
+        if is_same and all(getattr(stored, key) == getattr(self.plan, key) for key in ADJUSTABLE):
             return
         # A plan that was refused before its first round does not stand in another's way.
         rows = [path for name in (METRICS, TOPOLOGY) if (path := self.path / name).exists()]
-        if file.exists() and any(path.stat().st_size for path in rows):
+        if stored is not None and not is_same and any(path.stat().st_size for path in rows):
             raise StateError(f"{self.path} holds a run of another plan")
         write_atomically(file, _provenance() + RUN.comment + self.plan.to_toml())
 
     def append(self, metric: MetricRow, topology: TopologyRow) -> None:
         """Add a finished round of one peer. Raises StateError when the disk does not take it."""
         try:
+            if self.plan.until is not None and metric.t > max(self._cut_at, KEPT_ROUNDS):
+                self._cut(metric.t)
             # Topology first: a metrics row says that the round is complete.
             for file, row in ((self._topology, topology), (self._metrics, metric)):
-                file.write(f"{{{_MARK},{row.model_dump_json()[1:]}\n")
+                file.write(_line(row))
                 file.flush()
         except OSError as error:
             raise StateError(f"cannot write to {self.path}: {error}") from None
@@ -151,22 +192,29 @@ class RunWriter:
         self.close()
 
 
+def _line(row: MetricRow | TopologyRow) -> str:
+    return f"{{{_MARK},{row.model_dump_json()[1:]}\n"
+
+
 class RowReader(Generic[RowT]):
     """Follows a file of rows while it grows: every call of `poll` returns the new whole rows.
 
-    Lines that are no rows are left out, and counted as `damaged`.
+    Lines that are no rows are left out, and counted as `damaged`. A file that was cut is read
+    again from its start.
     """
 
     def __init__(self, path: Path, kind: type[RowT]) -> None:
         self.path = path
         self._kind: type[RowT] = kind
-        self._offset = 0
+        self._offset = self._inode = 0
         self.damaged = 0
 
     def poll(self) -> list[RowT]:
         """Return the rows since the last call; none while the file does not exist."""
         try:
             with self.path.open("rb") as file:
+                if self._inode != (inode := os.fstat(file.fileno()).st_ino):
+                    self._offset, self._inode = 0, inode
                 file.seek(self._offset)
                 block = file.read()
         except FileNotFoundError:
@@ -283,7 +331,7 @@ class RunTally:
             "partition": plan.partition.label,
             "n": plan.n,
             "seed": plan.seed,
-            "rounds": plan.rounds,
+            "rounds": plan.rounds if plan.until == OPEN else plan.last,
             "options": plan.options,
             "accuracy_mean": _mean(accuracies),
             "accuracy_worst": min(accuracies, default=None),
@@ -301,7 +349,7 @@ class RunTally:
             **count_verdicts(row.verdict for row in honest),
             "epsilon_most": max(_present(row.epsilon for row in honest), default=None),
             "peers": len(last),
-            "finished": sum(row.t >= plan.rounds for row in last),
+            "finished": sum(row.t >= plan.last for row in last),
             "late": self._late,
             "missing": self._missing,
             "diverged_rounds": self._diverged.total(),

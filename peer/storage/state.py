@@ -39,6 +39,7 @@ from peer.network.messages import Index, PeerId, PeerRecord
 from peer.storage.checkpoint import (
     CHECKPOINTS,
     RESTORE_OR_LEAVE,
+    USABLE,
     Checkpoint,
     checksum,
     newest_checkpoint,
@@ -166,6 +167,18 @@ class StateDirectory:
         self._write(checkpoint.file_name, checkpoint.encoded())
         if self._identity is not None and not self._identity.learned:
             self.keep_identity(self._identity.model_copy(update={"learned": True}))
+
+    @property
+    def has_usable(self) -> bool:
+        """Whether there is a `USABLE` checkpoint."""
+        return (self.path / USABLE).exists()
+
+    def keep_usable(self, checkpoint: Checkpoint | None) -> None:
+        """Replace the `USABLE` checkpoint; None removes it, so that the newest one is used."""
+        if checkpoint is not None:
+            self._write(USABLE, checkpoint.encoded())
+        elif self.has_usable:
+            (self.path / USABLE).unlink()
 
     def newest(self) -> Checkpoint | None:
         """Return the newest whole checkpoint; None where there has never been one."""

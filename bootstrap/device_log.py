@@ -1,0 +1,141 @@
+"""What a bootstrap node keeps of each device for operators: state, last round and verdict."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Collection, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from peer.devices import DeviceReport, DeviceState
+from peer.errors import NewerReleaseError, StateError
+from peer.files.checksummed import Checksummed
+from peer.headline import headline_of
+from peer.network.messages import Conclusion, Index, PeerId, State, Update
+from peer.plan import Plan
+
+if TYPE_CHECKING:
+    from bootstrap.tickets.invitations import Invitation
+
+log = logging.getLogger(__name__)
+
+FILE: Final = "devices.json"
+SAVE_INTERVAL: Final = 30.0
+"""Seconds between two files while only rounds and scores change."""
+
+
+class _Saved(Checksummed):
+    peers: dict[Index, PeerId]
+    heard: dict[Index, float]
+    devices: tuple[DeviceReport, ...]
+
+
+class DeviceLog:
+    """The reports of a plan's devices, kept in the directory `state` if there is one."""
+
+    def __init__(self, plan: Plan, state: Path | None) -> None:
+        self._plan, self._headline = plan, headline_of(plan)
+        self._path = None if state is None else state / FILE
+        self._reports: dict[int, DeviceReport] = {}
+        self._peers: dict[int, str] = {}
+        self._heard: dict[int, float] = {}
+        self._due: float | None = None
+
+    def load(self) -> None:
+        """Take over the stored reports. A damaged file is as good as none: devices report anew."""
+        if self._path is None or not self._path.exists():
+            return
+        try:
+            saved = _Saved.load(self._path)
+        except NewerReleaseError:
+            raise
+        except StateError as error:
+            log.warning("%s", error)
+            return
+        self._peers, self._heard = dict(saved.peers), dict(saved.heard)
+        self._reports = {report.index: report for report in saved.devices}
+        for index, report in self._reports.items():
+            if report.state is DeviceState.FINISHED and report.round < self._plan.last:
+                self._set(index, state=DeviceState.LEFT)  # the rounds were raised
+
+    def note(self, update: Update, *, is_joining: bool = False) -> None:
+        """Take in what a peer says of itself; `is_joining`: before it has a model."""
+        index, status, now = update.record.index, update.status, time.time()
+        if self._peers.get(index) != update.record.peer:
+            self._peers[index] = update.record.peer
+            self._reports[index] = DeviceReport(index=index, state=DeviceState.INVITED)
+        before, self._heard[index] = self._reports[index], now
+        state = DeviceState.LEFT if update.state is State.LEFT else DeviceState.ALIVE
+        if status.done or before.state is DeviceState.FINISHED:
+            state = DeviceState.FINISHED
+        elif is_joining:
+            state = DeviceState.JOINING if not before.round else DeviceState.ALIVE
+        score = self._headline.of_status(status)
+        self._set(
+            index,
+            state=state,
+            since=before.since if state is before.state else now,
+            round=max(before.round, status.finished),
+            score=before.score if score is None else score,
+        )
+
+    def conclude(self, index: int, conclusion: Conclusion) -> None:
+        """Take in a peer's verdict."""
+        if index in self._reports and conclusion.round >= self._reports[index].verdict_round:
+            partners = tuple(j for j in conclusion.partners if j < self._plan.places)
+            self._set(
+                index, verdict=conclusion.verdict, verdict_round=conclusion.round, partners=partners
+            )
+            self._due = 0.0
+
+    def lose_all_but(self, present: Collection[int]) -> None:
+        """Count those as dead that are neither `present` nor gone on purpose."""
+        for index, report in self._reports.items():
+            if index not in present and report.state in (DeviceState.ALIVE, DeviceState.JOINING):
+                self._set(index, state=DeviceState.DEAD, since=self._heard.get(index))
+
+    def reports(
+        self,
+        invitations: Iterable[Invitation] = (),
+        path_of: Callable[[Invitation], str] = lambda _: "",
+    ) -> list[DeviceReport]:
+        """Return a report of every device that was heard or invited, by index."""
+        reports = dict(self._reports)
+        for own in invitations:
+            told: dict[str, object] = {"name": own.name, "path": path_of(own)}
+            if own.card is None or self._peers.get(own.index) != own.card.peer:
+                state = DeviceState.INVITED if own.card is None else DeviceState.JOINING
+                is_late = own.is_spare(time.time())
+                reports[own.index] = DeviceReport(
+                    index=own.index,
+                    state=DeviceState.EXPIRED if is_late else state,
+                    since=own.expires if is_late else own.changed,
+                )
+            if own.revoked:
+                told |= {"state": DeviceState.REVOKED, "since": own.changed}
+            reports[own.index] = reports[own.index].model_copy(update=told)
+        return [reports[index] for index in sorted(reports)]
+
+    def save(self, *, at_once: bool = False) -> None:
+        """Write the file if that is due."""
+        if (
+            self._path is None
+            or self._due is None
+            or not (at_once or time.monotonic() >= self._due)
+        ):
+            return
+        self._due = None
+        devices = tuple(self._reports.values())
+        try:
+            _Saved(peers=self._peers, heard=self._heard, devices=devices).write(self._path)
+        except OSError as error:
+            log.error("cannot write %s: %s", self._path, error.strerror)
+
+    def _set(self, index: int, **fields: object) -> None:
+        before = self._reports[index]
+        self._reports[index] = before.model_copy(update=fields)
+        if self._reports[index].state is not before.state:
+            self._due = 0.0
+        elif self._due is None:
+            self._due = time.monotonic() + SAVE_INTERVAL

@@ -1,0 +1,175 @@
+"""A bootstrap node's part in a federation with tickets: it redeems them, signs the member list,
+serves the model to start from, and relays."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from bootstrap.tickets.directory import Addresses, FederationDirectory
+from bootstrap.tickets.invitations import Invitation
+from peer.errors import RefusedError, StateError, UserError
+from peer.network.agreement.requests import shared
+from peer.network.counters import Counters, Fault
+from peer.network.messages import MAX_SHARED, FetchStart, Reason, Reply
+from peer.network.reach.board import Routes
+from peer.network.reach.calls import Denial, DeniedError, Verb
+from peer.network.reach.gateway import Visit
+from peer.network.reach.overlay import Listening, Overlay
+from peer.network.reach.relay import RelayLimits
+from peer.network.security.identity import SignedPurpose
+from peer.network.security.member_list import Statement
+from peer.network.security.membership_file import Card
+from peer.network.transport import Buffer, Handler
+from peer.storage.admission import Admission
+from peer.storage.run_directory import START, panmesh_version
+
+log = logging.getLogger(__name__)
+
+LOOK: Final = 0.2
+"""Seconds between two looks whether a command has changed the invitations."""
+
+
+class Admissions:
+    """Call `open`, enter its overlay, call `serve_plan`, and keep `run` running.
+
+    `addresses` replace those of the directory. Raises UserError or StateError for a directory that
+    cannot be used.
+    """
+
+    overlay: Overlay
+
+    def __init__(
+        self,
+        directory: FederationDirectory,
+        addresses: Addresses | None = None,
+        limits: RelayLimits | None = None,
+    ) -> None:
+        self.directory = directory
+        self.addresses = addresses or directory.addresses()
+        self.saved = directory.invitations.read()
+        self._limits = limits or RelayLimits()
+        self._key = directory.key()
+        self._card = Card.of(self._key)
+        self._admission = Admission(node=self._card, addresses=(str(self.addresses.local()),))
+        self._stamp: tuple[int, int] | None = None
+
+    def open(self, handler: Handler, counters: Counters, *, data: bool) -> Overlay:
+        """Return the node's overlay, not entered yet; the arguments are those of `Transport`."""
+        listening = Listening(self.addresses.listening, relay=self._limits)
+        self.overlay = self._admission.overlay(
+            self._key, listening, handler=handler, counters=counters, data=data
+        )
+        self.overlay.gateway.guest_handlers |= {Verb.REDEEM: self._redeem, Verb.CHECK: self._check}
+        return self.overlay
+
+    def serve_plan(self, toml: str) -> None:
+        """Put a plan into the member list, and this node's addresses on the board."""
+        if self.addresses != self.directory.addresses():  # tickets must name where it listens
+            self.directory.keep(self.addresses)
+        self.directory.invitations.serve(toml)
+        self._follow()
+        direct = tuple(map(str, self.addresses.advertised()))
+        serial = time.time_ns() // 1_000_000
+        self.overlay.board.publish(Routes(serial=serial, direct=direct, is_relay=True))
+        self._stored().keep(self.directory.path)
+
+    def _stored(self) -> Admission:
+        return self._admission.model_copy(update={"board": self.overlay.board.news()})
+
+    async def run(self) -> None:
+        """Follow the invitations, and store the board for observers on this machine."""
+        board, stored = self.overlay.board, -1
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.overlay.run(), name="overlay")
+            while True:
+                try:
+                    self._follow()
+                    if stored != (stored := board.version):
+                        await asyncio.to_thread(self._stored().keep, self.directory.path)
+                except StateError as error:
+                    self.overlay.transport.blame(Fault.CONTENT, str(error), str(error))
+                await asyncio.sleep(LOOK)
+
+    def index_of(self, peer: str) -> int | None:
+        """Return the index of a member."""
+        device = self.overlay.credentials.device(peer)
+        return None if device is None or device.revoked else device.index
+
+    def path_of(self, invitation: Invitation) -> str:
+        """Return `DeviceReport.path` of a device."""
+        card = invitation.card
+        routes = Routes() if card is None else self.overlay.board.routes_of(card.peer)
+        return "direct" if routes.direct else "relayed" if routes.seen_at else ""
+
+    async def start(self, request: FetchStart) -> tuple[Reply, Sequence[Buffer]]:
+        """Answer a `FetchStart`. Raises RefusedError."""
+
+        def read() -> bytes:
+            with (self.directory.path / START).open("rb") as file:
+                file.seek(request.offset)
+                return file.read(MAX_SHARED)
+
+        try:
+            return shared(await asyncio.to_thread(read))
+        except OSError:
+            raise RefusedError(Reason.GONE, f"no {START} here") from None
+
+    def _follow(self) -> None:
+        """Sign and publish the member list if the invitations have changed. Raises StateError."""
+        stamp = None
+        with suppress(OSError):  # reading says what is wrong
+            status = self.directory.invitations.path.stat()
+            stamp = status.st_ino, status.st_mtime_ns
+        if stamp is not None and stamp == self._stamp:
+            return
+        self.saved = self.directory.invitations.read()
+        self._stamp = stamp
+        members = Statement.of(self.saved.member_list(), self._key, SignedPurpose.MEMBERS)
+        self.overlay.board.take_members(members)
+
+    def _decided(self, visit: Visit, decide: Callable[[], Invitation]) -> Invitation:
+        """Return what `decide` does about a ticket, and log a refusal. Raises DeniedError."""
+        try:
+            # Anybody can make up a ticket, which must cost no look at the disk.
+            self._follow()
+            if all(own.ticket != visit.call.caller for own in self.saved.invitations):
+                raise DeniedError(Denial.NO_TICKET)
+            invitation = decide()
+            self._follow()
+        except StateError as error:
+            log.error("%s", error)
+            raise DeniedError(Denial.BUSY) from None
+        except DeniedError as error:
+            named = f" ({error.detail})" if error.detail else ""
+            told = f"{visit.host}: {error.denial}{named}: refused"
+            self.overlay.transport.blame(Fault.UNLISTED, told, told)
+            raise
+        return invitation
+
+    async def _redeem(self, visit: Visit) -> None:
+        try:
+            card = Card.parse(*visit.arguments(1))
+        except UserError:
+            raise DeniedError(Denial.UNKNOWN) from None
+        invitations, ticket = self.directory.invitations, visit.call.caller
+        name = self._decided(visit, lambda: invitations.redeem(ticket, card, self._card)).name
+        log.info("%s has redeemed its ticket, from %s", name, visit.host)
+        await self.overlay.gateway.answer(visit, str(self._card), name)
+
+    async def _check(self, visit: Visit) -> None:
+        """Answer `peer doctor`, for a member or a valid ticket: with arguments, by a dial-back."""
+        credentials, caller = self.overlay.credentials, visit.call.caller
+        name = credentials.name_of(caller)
+        if name and not credentials.is_member(caller):
+            raise DeniedError(Denial.REVOKED, name)
+        if not name:
+            name = self._decided(visit, lambda: self.directory.invitations.check(caller)).name
+        if visit.call.arguments:
+            await self.overlay.gateway.dial_back(visit)
+        else:
+            await self.overlay.gateway.answer(visit, name, panmesh_version())

@@ -1,0 +1,178 @@
+"""The directory of a federation with tickets: plan, key, addresses, invitations, and the run."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+from dataclasses import dataclass
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final, Self
+
+import psutil
+import tomli_w
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from bootstrap.tickets.invitations import Invitations, Saved
+from peer.errors import UserError
+from peer.files.atomic import write_atomically
+from peer.files.user_files import parse_toml, text_of
+from peer.network.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
+from peer.network.messages import plan_text
+from peer.network.security.identity import IdentityKey
+from peer.network.ticket import MAX_ADDRESSES, Ticket
+from peer.plan import Plan, describe
+from peer.plan_check import check_plan
+from peer.storage.run_directory import INVITATIONS, NODE_KEY, PLAN, START
+
+NODE: Final = "node.toml"
+_VIRTUAL: Final = ("docker", "br-", "veth", "virbr", "cni", "flannel")
+"""How the interfaces begin that lead only to containers."""
+
+
+class Addresses(BaseModel):
+    """Where the node listens, and the addresses that tickets name; by default this machine's."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    listen: str = f"[::]:{BOOTSTRAP_PORT}"
+    advertise: tuple[str, ...] = ()
+
+    @property
+    def listening(self) -> HostPort:
+        """The address to bind. Raises UserError."""
+        address = parse_address(self.listen, default_port=BOOTSTRAP_PORT, listening=True)
+        if not address.port:
+            raise UserError("tickets need a fixed port, not 0", "give --listen HOST:7700")
+        return address
+
+    def advertised(self) -> tuple[HostPort, ...]:
+        """Return the addresses that devices dial. Raises UserError."""
+        host, port = self.listening
+        if len(self.advertise) > MAX_ADDRESSES:
+            raise UserError(f"a ticket names {MAX_ADDRESSES} addresses at most")
+        if self.advertise:
+            return tuple(parse_address(own, default_port=port) for own in self.advertise)
+        hosts = _own_hosts(ipv6=host == "::") if host in WILDCARDS else [host]
+        return tuple(HostPort(own, port) for own in hosts[:MAX_ADDRESSES])
+
+    def local(self) -> HostPort:
+        """Return the address at which this machine reaches the node."""
+        host, port = self.listening
+        return HostPort("127.0.0.1" if host in WILDCARDS else host, port)
+
+
+def _own_hosts(*, ipv6: bool) -> list[str]:
+    """Return an address of each family of each interface that is up; else that of loopback."""
+    families = (socket.AF_INET, socket.AF_INET6)[: 1 + ipv6]
+    up = {name for name, status in psutil.net_if_stats().items() if status.isup}
+    found: dict[tuple[str, int], str] = {}
+    for name, entries in psutil.net_if_addrs().items():
+        for entry in entries if name in up and not name.startswith(_VIRTUAL) else ():
+            own = ip_address(entry.address.partition("%")[0]) if entry.family in families else None
+            if own is not None and not (own.is_loopback or own.is_link_local):
+                found.setdefault((name, own.version), str(own))
+    return sorted(found.values(), key=lambda host: not ip_address(host).is_global) or ["127.0.0.1"]
+
+
+@dataclass(frozen=True)
+class FederationDirectory:
+    """A directory that `found` has made. Its methods raise UserError or StateError."""
+
+    path: Path
+
+    @staticmethod
+    def is_at(path: Path) -> bool:
+        """Tell whether a directory is a federation's."""
+        return (path / NODE).exists() or (path / INVITATIONS).exists()
+
+    @classmethod
+    def find(cls, state: Path | None) -> Self:
+        """Return the directory `state`; without one the current directory, or the only federation
+        directly below it."""
+        if state is not None and not cls.is_at(state):
+            raise UserError(f"{state} holds no federation with tickets", f"bootstrap init {state}")
+        if state is not None or cls.is_at(Path()):
+            return cls(state or Path())
+        below = sorted(file.parent for file in Path().glob(f"*/{INVITATIONS}"))
+        if len(below) != 1:
+            names = ", ".join(map(str, below))
+            raise UserError(
+                f"several federations are here: {names}" if below else "no federation is here",
+                "name its directory: --state DIR" + ("" if below else "; bootstrap init makes one"),
+            )
+        return cls(below[0])
+
+    @classmethod
+    def found(cls, path: Path, plan: str, addresses: Addresses, start: bytes | None = None) -> Self:
+        """Make the directory of a new federation with the TOML text of its `plan`.
+
+        A plan that is there already stays. `start`: the model that replaces w_0.
+        """
+        if cls.is_at(path) or any(path.glob("*.json")):
+            raise UserError(
+                f"{path} holds a federation already", "serve it, or name another directory"
+            )
+        _checked(Plan.load(path / PLAN) if (path / PLAN).exists() else Plan.from_toml(plan))
+        addresses.advertised()
+        if not (path / NODE_KEY).exists():
+            IdentityKey.generate().save(path / NODE_KEY)
+        if start is not None:
+            write_atomically(path / START, start)
+        if not (path / PLAN).exists():
+            write_atomically(path / PLAN, plan)
+        Saved().write(path / INVITATIONS)
+        made = cls(path)
+        made.keep(addresses)
+        return made
+
+    @property
+    def invitations(self) -> Invitations:
+        """Its invitations."""
+        return Invitations(self.path)
+
+    @property
+    def run(self) -> Path:
+        """The node's state, as `BootstrapNode` takes it."""
+        return self.path / "run"
+
+    def key(self) -> IdentityKey:
+        """Return the node's secret key."""
+        return IdentityKey.load(self.path / NODE_KEY)
+
+    def plan(self, file: Path | None = None) -> Plan:
+        """Return its plan, or that of another file."""
+        return _checked(Plan.load(file or self.path / PLAN))
+
+    def addresses(self) -> Addresses:
+        """Return the stored addresses."""
+        if not (file := self.path / NODE).exists():
+            return Addresses()
+        try:
+            return Addresses.model_validate(parse_toml(text_of(file, "the addresses in")))
+        except ValidationError as error:
+            raise UserError(f"{file}: {describe(error)}") from None
+        except ValueError as error:
+            raise UserError(f"{file} is not valid TOML: {error}") from None
+
+    def keep(self, addresses: Addresses) -> None:
+        """Store the addresses for later commands."""
+        comment = (
+            "# Where the node listens, and what tickets name; by default, its own addresses.\n"
+        )
+        write_atomically(self.path / NODE, comment + tomli_w.dumps(addresses.model_dump()))
+
+    def invite(self, name: str, seconds: float) -> Ticket:
+        """Return a ticket that admits one device by that name, for `seconds`."""
+        node, addresses = self.key().peer, self.addresses().advertised()
+        return Ticket(node, addresses, self.invitations.invite(name, self.plan(), seconds))
+
+    def forget_run(self) -> None:
+        """Remove a run in which no round was finished, so that another plan can be served."""
+        shutil.rmtree(self.run, ignore_errors=True)
+
+
+def _checked(plan: Plan) -> Plan:
+    check_plan(plan, central=True)
+    plan_text(plan)
+    return plan

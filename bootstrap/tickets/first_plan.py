@@ -1,0 +1,91 @@
+"""The commented plan that `bootstrap init` writes."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import tomli_w
+
+from peer.catalog import OWN
+from peer.data_plan import TablePlan
+from peer.methods import AUTO, TABLE_TRAINING
+from peer.periods import OPEN
+from peer.task_check import task_kind
+
+if TYPE_CHECKING:
+    from peer.learning.learner import ModelCard
+
+STEPS: Final = 20
+
+_TEXT: Final = """\
+# The plan of this federation. Devices get it from the bootstrap node, which follows this file.
+# rounds, pace and renew may change at any time; all else only until the first round has ended.
+# docs/reference/plan.md lists every key.
+
+{name}
+{method}  # each device learns with those whose models fit its data, and is told its gain
+{data}  # every device names its own: peer --data FILE
+{model}
+{start}
+# Devices join and leave at any time. n = 4 would fix their number, and wait for all four.
+{min_peers}  # learning begins when so many are present
+
+{rounds}  # a number ends the federation there, and can be raised later
+{pace}  # from round to round; with open rounds, a device's first 40 run at once
+# renew = 10  # open rounds between two usable models and verdicts
+
+# The first devices agree on columns and classes. List the classes if those devices may lack some:
+# class_names = ["ok", "worn", "broken"]
+
+[task]
+{kind}  # classification, or regression for a quantity
+
+[table]
+{roles}
+# omit = ["patient_id"]  # columns that are no features
+
+[training]
+{training}
+[network]
+# Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
+probe_timeout = 2.0
+suspicion = 6.0
+request_timeout = 30.0
+"""
+
+
+class Wishes(NamedTuple):
+    """What the operator has said of the plan. `start`: the card and the digest of a first model."""
+
+    name: str
+    roles: TablePlan = TablePlan()
+    task: str | None = None
+    rounds: int | str = OPEN
+    pace: str | None = None
+    min_peers: int = 2
+    start: tuple[ModelCard, str] | None = None
+
+
+def plan_text(wishes: Wishes) -> str:
+    """Return the plan as TOML with comments. It is not validated."""
+    card, digest = wishes.start or (None, None)
+    roles = wishes.roles.model_dump(mode="json", exclude_defaults=True)
+    if card is not None and card.labels and "label" not in roles:
+        roles["label"] = card.labels[0] if len(card.labels) == 1 else list(card.labels)
+    keys = {
+        "name": re.sub("[^a-z0-9_-]+", "-", wishes.name.lower()).strip("-_")[:64] or "panmesh",
+        "method": AUTO,
+        "data": OWN,
+        "model": "mlp" if card is None else card.model,
+        "min_peers": wishes.min_peers,
+        "rounds": wishes.rounds,
+        "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
+        "kind": task_kind(wishes.task or (card.task if card else "classification")),
+    }
+    return _TEXT.format(
+        **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
+        start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
+        roles=tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict',
+        training=tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
+    )

@@ -1,0 +1,207 @@
+"""The invitations of a federation: who was invited, who came, and who is revoked.
+
+The running node and the operator's commands share one file, and change it under a lock. The file
+holds no secret: of a ticket it has only the id of the key that follows from it.
+"""
+
+from __future__ import annotations
+
+import difflib
+import fcntl
+import secrets
+import time
+import unicodedata
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel, ConfigDict
+
+from peer.errors import StateError, UserError
+from peer.files.checksummed import Checksummed
+from peer.learning.schema import shown
+from peer.network.messages import Index, PeerId
+from peer.network.reach.calls import Denial, DeniedError
+from peer.network.security.member_list import Device, MemberList, ticket_key
+from peer.network.security.membership_file import Card
+from peer.network.ticket import SECRET_BYTES, is_ticket
+from peer.plan import Plan
+from peer.storage.run_directory import INVITATIONS
+
+MAX_NAME: Final = 40
+
+
+class Invitation(BaseModel):
+    """One place. Times are Unix seconds; `card` is that of the device that redeemed the ticket."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    index: Index
+    name: str
+    ticket: PeerId
+    expires: float
+    changed: float
+    card: Card | None = None
+    revoked: bool = False
+
+    def is_spare(self, now: float) -> bool:
+        """Tell whether its place can go to another device."""
+        return self.revoked or (self.card is None and now >= self.expires)
+
+
+class Saved(Checksummed):
+    """The file: the `plan` that is served, as TOML, and the member list's `serial`."""
+
+    serial: int = 0
+    plan: str = ""
+    invitations: tuple[Invitation, ...] = ()
+
+    def member_list(self) -> MemberList:
+        """Return what the members are told."""
+        devices = tuple(
+            Device(index=own.index, card=own.card, revoked=own.revoked)
+            for own in self.invitations
+            if own.card is not None
+        )
+        return MemberList(serial=self.serial, plan=self.plan, devices=devices)
+
+    def named(self, name: str) -> Invitation | None:
+        """Return the invitation of a name, in any case."""
+        return next((i for i in self.invitations if i.name.casefold() == name.casefold()), None)
+
+
+class Invitations:
+    """The invitations in a directory. Every method raises StateError for a damaged file."""
+
+    def __init__(self, directory: Path) -> None:
+        self.path = directory / INVITATIONS
+
+    def read(self) -> Saved:
+        """Return what the file says now."""
+        try:
+            return Saved.load(self.path)
+        except FileNotFoundError:
+            raise StateError(
+                f"{self.path} is gone: it lists the federation's devices",
+                "restore it from a copy, or found a new federation in another directory",
+            ) from None
+
+    def invite(self, name: str, plan: Plan, seconds: float) -> bytes:
+        """Give a name a place for `seconds`, and return the secret of its ticket.
+
+        An unused ticket of that name becomes invalid. Raises UserError.
+        """
+        name, secret, now = _checked(name), secrets.token_bytes(SECRET_BYTES), time.time()
+        with self._locked() as saved:
+            before = saved.named(name)
+            if before is not None and before.card is not None and not before.revoked:
+                raise UserError(
+                    f"{before.name} is a member already, and needs no ticket to start again",
+                    "if that device has lost its state, revoke it first: bootstrap revoke NAME",
+                )
+            index = _place_for(name, saved, plan, now) if before is None else before.index
+            ticket = ticket_key(secret).peer
+            self._put(
+                saved,
+                Invitation(
+                    index=index, name=name, ticket=ticket, expires=now + seconds, changed=now
+                ),
+            )
+        return secret
+
+    def revoke(self, name: str) -> Invitation:
+        """Refuse a device, or its unused ticket, from now on. Raises UserError for another name."""
+        with self._locked() as saved:
+            found = saved.named(unicodedata.normalize("NFC", name.strip()))
+            if found is None:
+                names = [own.name for own in saved.invitations if not own.revoked]
+                near = difflib.get_close_matches(name, names, 1)
+                hint = f"is it {near[0]}?" if near else f"there are {shown(names) or 'none'}"
+                raise UserError(f"no device is called {_checked(name)}", hint)
+            if not found.revoked:
+                self._put(saved, found.model_copy(update={"revoked": True, "changed": time.time()}))
+            return found
+
+    def check(self, ticket: str) -> Invitation:
+        """Return the invitation of the id of an unused, valid ticket. Raises DeniedError."""
+        return _valid(self.read(), ticket, None)
+
+    def redeem(self, ticket: str, card: Card, node: Card) -> Invitation:
+        """List a device's card by the id of its ticket, also a second time. Raises DeniedError."""
+        with self._locked() as saved:
+            found = _valid(saved, ticket, card)
+            if found.card is not None:
+                return found
+            # A second holder of a key could speak in the first one's name.
+            for other in (node, *(own.card for own in saved.invitations if own.card)):
+                if card.public == other.public or card.curve == other.curve:
+                    holder = saved.named(other.name)
+                    is_revoked = holder is not None and holder.revoked
+                    raise DeniedError(Denial.REVOKED if is_revoked else Denial.TAKEN, other.name)
+            named = card.model_copy(update={"name": found.name})
+            found = found.model_copy(update={"card": named, "changed": time.time()})
+            self._put(saved, found)
+            return found
+
+    def serve(self, plan: str) -> None:
+        """Note the TOML of the plan that is served."""
+        with self._locked() as saved:
+            if saved.plan != plan:
+                self._write(saved.model_copy(update={"plan": plan}))
+
+    @contextmanager
+    def _locked(self) -> Iterator[Saved]:
+        try:
+            with self.path.with_suffix(".lock").open("a", encoding="ascii") as lock:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+                yield self.read()
+        except OSError as error:
+            raise StateError(f"cannot write {self.path}: {error.strerror}") from None
+
+    def _put(self, saved: Saved, invitation: Invitation) -> None:
+        places = {own.index: own for own in (*saved.invitations, invitation)}
+        self._write(
+            saved.model_copy(update={"invitations": tuple(map(places.get, sorted(places)))})
+        )
+
+    def _write(self, saved: Saved) -> None:
+        # The clock keeps the serial rising after a restore from an older copy.
+        serial = max(saved.serial + 1, time.time_ns() // 1_000_000)
+        saved.model_copy(update={"serial": serial}).write(self.path)
+
+
+def _valid(saved: Saved, ticket: str, card: Card | None) -> Invitation:
+    found = next((own for own in saved.invitations if own.ticket == ticket), None)
+    if found is None:
+        raise DeniedError(Denial.NO_TICKET)
+    if found.revoked:
+        raise DeniedError(Denial.REVOKED, found.name)
+    if found.card is not None and str(found.card) != str(card):
+        raise DeniedError(Denial.USED, found.name)
+    if found.card is None and time.time() >= found.expires:
+        raise DeniedError(Denial.EXPIRED, found.name)
+    return found
+
+
+def _place_for(name: str, saved: Saved, plan: Plan, now: float) -> int:
+    """Return the index of the plan's site of that name, else an unused one, else a spare one."""
+    places = {own.index: own for own in saved.invitations}
+    sites = [site.casefold() for site in plan.partition.names or ()]
+    wanted = [sites.index(name.casefold())] if name.casefold() in sites else range(plan.places)
+    free = [index for index in wanted if index not in places or places[index].is_spare(now)]
+    if not free:
+        raise UserError(
+            f"no place is free for {name}: the plan has {plan.places}",
+            "revoke a device; a plan without n has room for all",
+        )
+    return min(free, key=lambda index: index in places)
+
+
+def _checked(name: str) -> str:
+    name = unicodedata.normalize("NFC", name.strip())
+    if not 0 < len(name) <= MAX_NAME or not name.isprintable() or is_ticket(name):
+        raise UserError(
+            f"a device's name has 1 to {MAX_NAME} printable characters", "for example: north-pump"
+        )
+    return name

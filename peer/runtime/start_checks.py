@@ -1,0 +1,82 @@
+"""What a starting peer checks: that plan, settings, checkpoint and learner fit each other."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from peer.compat.digests import is_digest_of
+from peer.errors import StateError, UserError
+from peer.learning.learner import FINAL, MAKING, Learner, local_state
+from peer.learning.schema import Schema
+from peer.plan import Plan
+from peer.plan_check import check_clusters, check_privacy
+from peer.runtime.data_source import AS_BEFORE, check_schema
+from peer.runtime.file_limit import warn_of_few_files
+from peer.runtime.settings import PeerSettings
+from peer.storage.checkpoint import Checkpoint
+
+log = logging.getLogger(__name__)
+
+
+def check_start(
+    plan: Plan, index: int, settings: PeerSettings, checkpoint: Checkpoint | None
+) -> None:
+    """Raise UserError or StateError when the plan, whoever sent it, is not for this peer."""
+    warn_of_few_files(plan.n)
+    _check_central(plan, settings)
+    check_clusters(plan, data=settings.data)
+    if plan.privacy.enabled:
+        check_privacy(plan)
+    if checkpoint is not None:
+        _check_checkpoint(checkpoint, plan, index, settings.state)
+        if checkpoint.t >= plan.last:
+            log.info("already finished: round %d of %d", checkpoint.t, plan.last)
+
+
+def _check_central(plan: Plan, settings: PeerSettings) -> None:
+    """Raise UserError when a central method lacks its coordinator or its secret here."""
+    if plan.traits.is_central and len(settings.bootstrap) != 1:
+        raise UserError(
+            f"the method {plan.method} has one coordinator",
+            "start bootstrap --plan FILE, and every peer with its --bootstrap HOST:PORT alone",
+        )
+    if plan.permutes and settings.shared_secret() is None:
+        raise UserError(
+            "the plan permutes updates by a secret, which this peer has not been given",
+            "give every peer, and never the coordinator, the same --secret FILE",
+        )
+
+
+def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path) -> None:
+    if not is_digest_of(checkpoint.plan, plan):
+        raise StateError(
+            f"{path} belongs to a run of another plan ({checkpoint.plan})",
+            "of a plan only the rounds can be raised; for other changes give another --state",
+        )
+    if checkpoint.index != index:
+        raise StateError(f"{path} belongs to peer {checkpoint.index}, this is {index}")
+
+
+def check_learner(
+    checkpoint: Checkpoint, learner: Learner, schema: Schema | None, path: Path
+) -> None:
+    """Raise StateError when the checkpoint's model is not one for these data, or this model."""
+    if checkpoint.schema is not None and schema is not None:
+        check_schema(checkpoint.schema, schema, path)
+    if checkpoint.model.size != learner.manifest.size:
+        raise StateError(
+            f"the model in {path} has {checkpoint.model.size} values, the model now "
+            f"{learner.manifest.size}",
+            AS_BEFORE,
+        )
+    checkpoint.check_frozen(learner.manifest, path)
+    layouts = [
+        {n: (v.shape, v.dtype) for n, v in state.items() if not n.startswith((FINAL, MAKING))}
+        for state in (checkpoint.local, local_state(learner))
+    ]
+    if layouts[0] != layouts[1]:
+        raise StateError(
+            f"the model in {path} has other integers, buffers or personal tensors than now",
+            AS_BEFORE,
+        )

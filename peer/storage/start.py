@@ -1,0 +1,58 @@
+"""The model that a federation starts from: the network of an export, and its card.
+
+The card fixes the encoding, so that inputs mean to the new federation what they meant to the
+model. The export's prior and the other parts of its blend are left out: they belong to one site,
+and its trees may hold that site's rows.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from safetensors import SafetensorError, safe_open
+
+from peer.compat.cards import card_text, read_card
+from peer.errors import UserError
+from peer.files.tensor_file import tensor_file
+from peer.learning.learner import FINAL, LocalState, ModelCard
+from peer.storage.run_directory import MAX_START, START
+
+_HINT: Final = "peer export --out model.safetensors writes one"
+
+
+class Start(NamedTuple):
+    """The tensors of w_0 by name, and their card."""
+
+    tensors: LocalState
+    card: ModelCard
+
+    @classmethod
+    def of(cls, export: Path) -> Start:
+        """Return the start in a safetensors export. Raises UserError."""
+        if not export.is_file():
+            raise UserError(f"there is no file {export}", _HINT)
+        if export.stat().st_size > MAX_START:
+            raise UserError(f"{export} has over {MAX_START >> 30} GiB: too large to start from")
+        try:
+            with safe_open(export, framework="numpy") as file:
+                card = read_card((file.metadata() or {})["card"], export)
+                names = [name for name in file.keys() if not name.startswith(FINAL)]  # noqa: SIM118
+                return cls({name: file.get_tensor(name) for name in names}, card)
+        except (OSError, SafetensorError, KeyError, TypeError, ValueError):
+            raise UserError(f"{export} is not a safetensors file of peer export", _HINT) from None
+
+    def content(self) -> bytes:
+        """Return the file that the devices get."""
+        return b"".join(tensor_file(self.tensors, {"card": card_text(self.card)}))
+
+
+def stored_start(state: Path, digest: str) -> Start | None:
+    """Return the start in a state directory; None unless it is there and has this digest."""
+    try:
+        with (state / START).open("rb") as file:
+            found = hashlib.file_digest(file, "sha256").hexdigest()
+    except FileNotFoundError:
+        return None
+    return Start.of(state / START) if found.startswith(digest) else None
