@@ -30,6 +30,9 @@ _NO_HOST = ".device.invalid"
 _GREETING = b"\xff"
 """The first byte of ZMTP, on every connection."""
 
+GATEWAY_NAME = b"panmesh gateway"
+"""How the greeting of a node with tickets begins."""
+
 _KEYED = re.compile(r"(?:tcp://)?(?:([0-9a-f]{64})@)?(.*)")
 _IPV6 = re.compile(r"[0-9A-Fa-f:.]+(%[A-Za-z0-9]+)?")
 _FOREIGN = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://")
@@ -193,11 +196,13 @@ def unmapped(host: str) -> str:
 
 
 class Answer(Enum):
-    """What answers a connection: nobody listens, silence, another server, or a ZeroMQ socket."""
+    """What answers a connection: nobody listens, silence, another server, a node with tickets,
+    or a ZeroMQ socket."""
 
     REFUSED = auto()
     NOTHING = auto()
     STRANGER = auto()
+    GATEWAY = auto()
     ZEROMQ = auto()
 
 
@@ -219,12 +224,14 @@ async def what_answers(address: str, seconds: float) -> Answer:
         return Answer.NOTHING
     try:
         async with asyncio.timeout(seconds):
-            greeted = await reader.read(1) == _GREETING
+            greeting = await reader.read(len(GATEWAY_NAME))
     except OSError:
-        greeted = False
+        greeting = b""
     finally:
         writer.close()
-    return Answer.ZEROMQ if greeted else Answer.STRANGER
+    if greeting == GATEWAY_NAME:
+        return Answer.GATEWAY
+    return Answer.ZEROMQ if greeting.startswith(_GREETING) else Answer.STRANGER
 
 
 async def deserted(address: str, seconds: float) -> bool:

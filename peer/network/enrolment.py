@@ -41,6 +41,12 @@ NOT_ADMITTED = (
     "%s not admit this peer: its key was revoked, or its federation file differs from theirs; "
     "retrying"
 )
+_SILENCES = {
+    Answer.REFUSED: "nobody listens at {}",
+    Answer.NOTHING: "no connection to {}: no such host, or a firewall between",
+    Answer.GATEWAY: "{} admits by ticket: give --bootstrap TICKET",
+    Answer.STRANGER: "{} answers, but it is no bootstrap node of panmesh (another port?)",
+}
 
 
 async def enrol(
@@ -87,7 +93,7 @@ async def enrol(
                 trouble = f"the bootstrap node {address} has no place yet: {refusal}"
             except (UnreachableError, ProtocolError) as error:
                 admitted -= isinstance(error, NotAdmittedError)
-                why = await _why_silent(address, error, keyed=transport.proves_senders)
+                why = await why_silent(address, error, keyed=transport.proves_senders)
                 kind = trouble = f"no bootstrap node yet: {why}"
             else:
                 assert isinstance(reply, Enrolled)
@@ -104,23 +110,14 @@ async def enrol(
         pause = min(5.0, pause * GROWTH)
 
 
-async def _why_silent(address: str, error: Exception, *, keyed: bool) -> str:
+async def why_silent(address: str, error: Exception, *, keyed: bool) -> str:
     """Return why a bootstrap node did not answer, as far as a plain connection tells."""
     if UNLIKE in str(error):
         if keyed:
             return f"{place(address)} does not encrypt, and this peer has a --federation file"
         return f"{place(address)} admits members only: give this peer the --federation file"
     if isinstance(error, SilentError) and not is_key_address(address):
-        match await what_answers(address, GREETING_PATIENCE):
-            case Answer.REFUSED:
-                return f"nobody listens at {place(address)}"
-            case Answer.NOTHING:
-                return f"no connection to {place(address)}: no such host, or a firewall between"
-            case Answer.STRANGER:
-                return (
-                    f"{place(address)} answers, but it is no bootstrap node of panmesh (another "
-                    "port?)"
-                )
-            case Answer.ZEROMQ:
-                pass
+        answer = await what_answers(address, GREETING_PATIENCE)
+        if answer in _SILENCES:
+            return _SILENCES[answer].format(place(address))
     return str(error)

@@ -186,6 +186,8 @@ class Invited:
                 log.warning("no bootstrap node yet: %s; retrying", told)
             await overlay.board.changed(RETRY)
         credentials.check()
+        if self._settings.index not in (None, device.index):
+            raise UserError(f"the ticket is for index {device.index}", "leave out --index")
         self._served = credentials.members.plan
         plan = Plan.from_toml(self._served, source="the bootstrap node's plan")
         return plan.model_copy(update={"devices": self.names}), device.index

@@ -328,7 +328,7 @@ class PeerSettings(BaseSettings):
 
     def _check_invited(self) -> None:
         self.given_ticket()
-        for name in ("plan", "index", "peer", "mqtt", "federation", "replicas"):
+        for name in ("plan", "peer", "mqtt", "federation", "replicas"):
             if getattr(self, name) != PeerSettings.model_fields[name].default:
                 has = (
                     "a ticket" if self.ticket or self.ticket_file else f"the ticket of {self.state}"

@@ -221,18 +221,7 @@ class StateDirectory:
 
     def card(self) -> ModelCard | None:
         """Return the last of `keep_card`; None where neither file is whole."""
-        try:
-            return _CardCopy.load(self.path / CARD_COPY).card
-        except FileNotFoundError:
-            pass
-        except NewerReleaseError:
-            raise
-        except StateError as error:
-            log.warning("%s", error)
-        try:
-            return read_card((self.path / MODEL_CARD).read_bytes(), self.path / MODEL_CARD)
-        except (OSError, ValidationError):
-            return None
+        return stored_card(self.path)
 
     def keep_sides(self, sides: Sides) -> None:
         """Write which rows are for training and which for testing."""
@@ -277,6 +266,22 @@ class StateDirectory:
     def write_json(self, name: str, value: object) -> None:
         """Write a JSON file for people and tools to read (health, model description)."""
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
+
+
+def stored_card(state: Path) -> ModelCard | None:
+    """Return the model card in a state directory, which need not be held; None without one."""
+    try:
+        return _CardCopy.load(state / CARD_COPY).card
+    except FileNotFoundError:
+        pass
+    except NewerReleaseError:
+        raise
+    except StateError as error:
+        log.warning("%s", error)
+    try:
+        return read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)
+    except (OSError, ValidationError):
+        return None
 
 
 _RECORDS = TypeAdapter(list[PeerRecord])

@@ -61,13 +61,16 @@ def bench(
         bool,
         typer.Option("--tables", help="Measure instead how CSV files are read, beside pandas."),
     ] = False,
+    relay: Annotated[
+        bool, typer.Option("--relay", help="Measure instead a relay's throughput, beside direct.")
+    ] = False,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
     ray_wait: RayWait = 0,
 ) -> None:
     """Measure the laboratory's speed against a naive loop and the machine's own peak, and rules."""
-    if tables:
-        _bench_tables(repeats, table)
+    if tables or relay:
+        (_bench_tables if tables else _bench_relay)(repeats, table)
         return
     if large is not None:
         _bench_peers(large, large_k, large_method, table)
@@ -134,6 +137,19 @@ def _bench_tables(repeats: int, table: Path | None) -> None:
     if table is not None:
         write_json(table, rows)
     print(reading_table(rows))
+
+
+def _bench_relay(repeats: int, table: Path | None) -> None:
+    """Print the throughput of pulls on loopback."""
+    from peer.storage.run_directory import write_json
+    from simulations.experiments.bench.relay_speed import relay_table, run_relay
+
+    if table is not None:
+        table.touch()
+    rows = run_relay(repeats=repeats)
+    if table is not None:
+        write_json(table, rows)
+    print(relay_table(rows))
 
 
 def _bench_ray(address: str, cores: int, wait: int, table: Path | None) -> None:

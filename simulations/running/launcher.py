@@ -13,6 +13,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -88,6 +89,9 @@ class ProcessInputs:
 
 NO_INPUTS = ProcessInputs()
 """Nothing beside the plan."""
+UNSEEN = "127.0.0.2" if sys.platform == "linux" else "[::1]"
+"""Where a device on loopback listens that is to be as if behind NAT: others see it at 127.0.0.1,
+and so cannot dial it."""
 
 
 @dataclass

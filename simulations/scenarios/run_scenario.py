@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 """The file of a run directory that holds the scenario, its plan in it."""
 
+_NAT_HINT = "use --netns for real routers, or --backend processes"
 LIMITLESS = 1e9
 """Samples a second that no machine trains."""
 
@@ -70,6 +71,8 @@ def run_scenario(
     plan = scenario.plan
     compute = compute or ComputeOptions()
     compute.check(plan)
+    if scenario.has_nat:
+        raise UserError("the virtual network has no NAT", _NAT_HINT)
     if compute.reference or compute.device != "cpu":
         raise UserError("the virtual network computes with the engine, on the cpu")
     check_out(out, overwrite=overwrite)
@@ -149,10 +152,12 @@ def run_real(
             "--data, --model and --import name what is on this machine: containers do not see it",
             "use --backend processes or --netns",
         )
+    if isolation is Isolation.CONTAINERS and scenario.has_nat:
+        raise UserError("the containers of a scenario have no NAT", _NAT_HINT)
     check_out(out, overwrite=overwrite)
     made: Namespaces | Containers | None = None
     if isolation is Isolation.NAMESPACES:
-        made = Namespaces(plan.n)
+        made = Namespaces(plan.n, [own.nat for own in scenario.devices])
     elif isolation is Isolation.CONTAINERS:
         made = Containers(plan.n)
     clear_run(out, overwrite=overwrite)

@@ -47,7 +47,13 @@ class _Held:
 
 
 async def dial_back(
-    gateway: Gateway, key: IdentityKey, own: str, helper: tuple[str, HostPort], port: int
+    gateway: Gateway,
+    key: IdentityKey,
+    own: str,
+    helper: tuple[str, HostPort],
+    port: int,
+    *,
+    verb: Verb = Verb.DIAL_BACK,
 ) -> tuple[str, bool]:
     """Ask a helper (its id and address) to dial `port` of the gateway of the node `own`.
 
@@ -55,7 +61,7 @@ async def dial_back(
     proves that, so a helper cannot make it up. Raises UnreachableError.
     """
     with gateway.listening_for_echo() as (nonce, echo):
-        told = await calls.ask(key, helper[0], [helper[1]], Verb.DIAL_BACK, str(port), nonce, own)
+        told = await calls.ask(key, helper[0], [helper[1]], verb, str(port), nonce, own)
     return _host_in(told), echo.is_set()
 
 

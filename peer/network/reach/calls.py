@@ -19,10 +19,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgpack
 
 from peer.errors import ProtocolError, UnreachableError
-from peer.network.address import HostPort, is_ip
+from peer.network.address import GATEWAY_NAME, HostPort, is_ip
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 
-MAGIC: Final = b"panmesh gateway 1\n"
+MAGIC: Final = GATEWAY_NAME + b" 1\n"
 NONCE: Final = 16
 MAX_FRAME: Final = 1024
 PATIENCE: Final = 3.0
@@ -194,7 +194,7 @@ async def _greeted(address: HostPort, node: str) -> Answered:
     try:
         try:
             async with asyncio.timeout(PATIENCE):
-                if await read(connection, 1) + await read(connection, 1) != MAGIC[:2]:
+                if await read(connection, 2) != MAGIC[:2]:
                     raise OtherNodeError(f"{address} answers, but it takes no tickets")
                 greeting = await read(connection, len(MAGIC) - 2 + 16 + NONCE)
         except OSError:

@@ -1,5 +1,7 @@
 """A network namespace for every peer: veth pairs on a bridge, rates by tbf, partitions by nftables.
 
+A peer behind NAT has a second namespace between itself and the bridge, its router.
+
 Needs root and Linux. The bridge and its rules are in a namespace too, so that the machine's own
 network and firewall are neither used nor changed, and removing the namespaces removes everything.
 They are named after the process that made them: whoever runs next removes what a killed one left.
@@ -24,6 +26,8 @@ from typing import Any, Self
 import psutil
 
 from peer.errors import UserError
+from simulations.scenarios.real.routers import BEHIND, ROUTER, rules_of
+from simulations.scenarios.spec.devices import Nat
 
 TOOLS = ("ip", "tc", "nft")
 _NAME = re.compile(r"panmesh-(\d+)-")
@@ -39,11 +43,13 @@ class Namespaces:
     """n namespaces for peers, and one for the bridge between them, where a bootstrap node can run.
 
     A context manager that removes them whatever happens. `host` is the bridge's address,
-    `addresses` [n] are the peers'. Raises UserError where namespaces cannot be made.
+    `addresses` [n] are the peers', or their routers' where `nats` [n] name one. Raises UserError
+    where namespaces cannot be made.
     """
 
-    def __init__(self, n: int) -> None:
+    def __init__(self, n: int, nats: Sequence[Nat] = ()) -> None:
         check_possible(n)
+        self._nats = {i: nat for i, nat in enumerate(nats) if nat != "none"}
         self._n = n
         self._owner = os.getpid()
         self.host, *self.addresses = map(str, islice(NETWORK.hosts(), n + 1))
@@ -56,6 +62,13 @@ class Namespaces:
         """Let peer i send and receive so many bytes a second, infinite for no limit."""
         self._shape(i, "eth0", up)
         self._shape(None, f"port{i}", down)
+
+    def move(self, i: int, address: str) -> None:
+        """Give peer i, or its router, another address of the `NETWORK`; its connections die."""
+        name, prefix = self._outside(i), NETWORK.prefixlen
+        _run(["ip", "-n", name, "address", "del", f"{self.addresses[i]}/{prefix}", "dev", "eth0"])
+        self._bring_up(name, "eth0", address)
+        self.addresses[i] = address
 
     def part(self, sides: Sequence[int]) -> None:
         """Drop what would go between peers of different sides [n], and between the bridge's own
@@ -96,12 +109,30 @@ class Namespaces:
 
     def _connect(self, i: int, address: str) -> None:
         """Make the namespace of peer i, and its way to the bridge."""
-        bridge, name, port = self._namespace(None), self._namespace(i), f"port{i}"
+        bridge, name, port = self._namespace(None), self._outside(i), f"port{i}"
         _run(["ip", "netns", "add", name])
         ends = ["link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", name]
         _run(["ip", "-n", bridge, *ends])
         _run(["ip", "-n", bridge, "link", "set", port, "master", "bridge", "up"])
         self._bring_up(name, "eth0", address)
+        if i in self._nats:
+            self._hide(i, name)
+
+    def _hide(self, i: int, router: str) -> None:
+        """Make the namespace of peer i behind its router."""
+        name, inside = self._namespace(i), ["ip", "netns", "exec", router]
+        _run(["ip", "netns", "add", name])
+        ends = ["link", "add", "lan", "type", "veth", "peer", "name", "eth0", "netns", name]
+        _run(["ip", "-n", router, *ends])
+        self._bring_up(router, "lan", ROUTER)
+        self._bring_up(name, "eth0", BEHIND)
+        _run(["ip", "-n", name, "route", "add", "default", "via", ROUTER])
+        _run([*inside, "tee", "/proc/sys/net/ipv4/ip_forward"], given="1")
+        _run([*inside, "nft", "-f", "-"], given=rules_of(self._nats[i]))
+
+    def _outside(self, i: int) -> str:
+        """Return the namespace that has peer i's address on the bridge."""
+        return self._namespace(i) + ("-router" if i in self._nats else "")
 
     def _bring_up(self, name: str, device: str, address: str) -> None:
         _run(["ip", "-n", name, "address", "add", f"{address}/{NETWORK.prefixlen}", "dev", device])

@@ -246,7 +246,8 @@ def main() -> None:
     parser.add_argument("--scenario", type=Path, required=True)
     parser.add_argument("--index", type=int, required=True)
     parser.add_argument("--state", type=Path, required=True)
-    parser.add_argument("--listen", default="127.0.0.1:0")
+    parser.add_argument("--listen")
+    parser.add_argument("--relay", action="store_true")
     parser.add_argument("--advertise")
     parser.add_argument("--emulate", default="")
     parser.add_argument("--data")
@@ -270,6 +271,7 @@ def main() -> None:
         task=given.task,
         listen=given.listen,
         advertise=given.advertise,
+        relay=given.relay,
         insecure=True,
     )
     aspects = frozenset(Aspect(name) for name in given.emulate.split(",") if name)

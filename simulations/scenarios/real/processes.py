@@ -21,8 +21,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from peer.files.atomic import write_atomically
 from peer.metrics import MetricRow, TopologyRow, precision_and_recall
-from simulations.running.launcher import NO_INPUTS, PLAN, FederationProcesses, OnRow, ProcessInputs
+from simulations.running.launcher import (
+    NO_INPUTS,
+    PLAN,
+    UNSEEN,
+    FederationProcesses,
+    OnRow,
+    ProcessInputs,
+)
 from simulations.running.run import START_SECONDS
 from simulations.scenarios.real.containers import Containers
 from simulations.scenarios.real.control_messages import Begin, Degraded, Go, Network, Word
@@ -38,6 +46,7 @@ from simulations.scenarios.virtual.event_loop import EventLoop
 FAREWELL_SECONDS = 15.0
 """How long a peer that has taken its leave may take to end before it is started again."""
 READ_BYTES = 65_536
+TICKET_SECONDS = 30 * 86_400.0
 
 
 @dataclass
@@ -80,7 +89,7 @@ class RealFederation(FederationProcesses):
             one_peer_flags={i: ["--index", str(i)] for i in range(scenario.plan.n)},
             # Namespaces and containers are reached by nobody but those in them.
             bootstrap_flags=[
-                *([] if isolation is None else ["--insecure"]),
+                *([] if isolation is None or scenario.has_nat else ["--insecure"]),
                 *inputs.bootstrap_flags,
             ],
             host="127.0.0.1" if isolation is None else isolation.host,
@@ -88,9 +97,11 @@ class RealFederation(FederationProcesses):
         self._isolation = isolation
         self._conditions = scenario.conditions()
         file.write_text(scenario.to_toml(), encoding="utf-8")
+        if scenario.has_nat:
+            self._invite(scenario)
         match isolation:
             case Namespaces():
-                self._enter_namespaces(isolation)
+                self._enter_namespaces(isolation, listen=not scenario.has_nat)
             case Containers():
                 graph = getattr(scenario.topology, "file", None)
                 self._enter_containers(isolation, [file] if graph is None else [file, graph])
@@ -115,11 +126,28 @@ class RealFederation(FederationProcesses):
             (0.0, i, own.attack) for i, own in enumerate(scenario.devices) if own.attack is not None
         ]
 
-    def _enter_namespaces(self, namespaces: Namespaces) -> None:
+    def _invite(self, scenario: Scenario) -> None:
+        """Let the peers join by tickets: only such a federation has relays."""
+        from bootstrap.tickets.directory import Addresses, FederationDirectory
+
+        directory = FederationDirectory.found(
+            self.bootstrap.directory, scenario.plan.to_toml(), Addresses(listen=self.address)
+        )
+        for worker, device in zip(self.peers, scenario.devices, strict=True):
+            ticket = worker.directory.with_suffix(".ticket")
+            write_atomically(
+                ticket, directory.invite(worker.name, TICKET_SECONDS).text(), mode=0o600
+            )
+            worker.command[worker.command.index(self.address)] = str(ticket)
+            worker.command += ["--relay"] * device.relay
+            if self._isolation is None and device.nat != "none":
+                worker.command += ["--listen", f"{UNSEEN}:0"]
+
+    def _enter_namespaces(self, namespaces: Namespaces, *, listen: bool) -> None:
         self.bootstrap.command = namespaces.command(None, self.bootstrap.command)
         for i, worker in enumerate(self.peers):
-            listen = ["--listen", f"{namespaces.addresses[i]}:0"]
-            worker.command = namespaces.command(i, [*worker.command, *listen])
+            flags = ["--listen", f"{namespaces.addresses[i]}:0"] if listen else []
+            worker.command = namespaces.command(i, [*worker.command, *flags])
 
     def _enter_containers(self, containers: Containers, readable: Sequence[Path]) -> None:
         # Nobody can listen at a name, and a container's addresses change with its networks.

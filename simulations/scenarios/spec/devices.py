@@ -6,7 +6,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Literal
 
 import numpy as np
 from pydantic import Field
@@ -32,6 +32,7 @@ USUAL = "usual"
 
 Share = Annotated[float, Field(gt=0, le=1)]
 Rate = Annotated[float, Field(gt=0)]
+Nat = Literal["none", "port-restricted", "symmetric"]
 
 
 class DeviceClass(SpecTable):
@@ -44,6 +45,8 @@ class DeviceClass(SpecTable):
     download: Rate | None = Field(default=None, description="as in [peers]")
     data: Share | None = Field(default=None, description="as in [peers]")
     attack: str | None = Field(default=None, description="as in [peers]")
+    nat: Nat | None = Field(default=None, description="as in [peers]")
+    relay: bool | None = Field(default=None, description="as in [peers]")
 
 
 class Centre(SpecTable):
@@ -67,18 +70,28 @@ class Devices(SpecTable):
     download: Rate | None = Field(default=None, description="Mbit/s; unlimited if not given")
     data: Share = Field(default=1.0, description="share of the dealt samples that a peer has")
     attack: str | None = Field(default=None, description="how the peers lie, if they do")
+    nat: Nat | None = Field(
+        default=None, description="the router that each peer is behind, with real processes only"
+    )
+    relay: bool | None = Field(
+        default=None,
+        description="whether they relay for peers behind NAT, as the bootstrap node does",
+    )
     classes: list[DeviceClass] = Field(default=[], description="classes of devices")
 
 
 @dataclass(frozen=True)
 class Device:
-    """One peer's device: samples a second, bytes a second, share of its dealt data, attack."""
+    """One peer's device: samples a second, bytes a second, share of its dealt data, attack,
+    router, and whether it is a relay."""
 
     speed: float
     up: float
     down: float
     data: float
     attack: str | None
+    nat: Nat = "none"
+    relay: bool = False
 
 
 def population_of(devices: Devices, plan: Plan) -> PeerGroups:
@@ -121,7 +134,9 @@ def make_devices(devices: Devices, classes: Sequence[str], seed: int) -> list[De
         speed = spread.draw(generator(seed, Purpose.DEVICES, index=i))
         if speed <= 0:
             raise MistakeError(key, "a peer that trains 0 samples a second never ends")
-        made.append(Device(speed, rate(up), rate(down), data, attack))
+        nat = (kind and kind.nat) or devices.nat or "none"
+        relay = devices.relay if kind is None or kind.relay is None else kind.relay
+        made.append(Device(speed, rate(up), rate(down), data, attack, nat, bool(relay)))
     return made
 
 

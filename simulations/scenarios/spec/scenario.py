@@ -115,6 +115,11 @@ class Scenario(SpecTable):
             for attack in sorted(attacks[i], key=str)
         ]
 
+    @property
+    def has_nat(self) -> bool:
+        """Whether any peer is behind a router; the peers then join by tickets."""
+        return any(own.nat != "none" for own in self.devices)
+
     def degrees(self, index: int) -> dict[int, int] | None:
         """Return the degree of each neighbour of a peer; None in the complete topology."""
         if self.topology.kind == "complete":

@@ -1,0 +1,190 @@
+"""The checks of `peer doctor` that need the network: keys, version and reachability."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from enum import StrEnum
+from typing import Final, NamedTuple, Self
+
+from peer.errors import (
+    NotAdmittedError,
+    ProtocolError,
+    RefusedError,
+    StateError,
+    UnreachableError,
+    UserError,
+    VersionError,
+)
+from peer.network.address import HostPort, dial_address, is_loopback, parse_address, place
+from peer.network.counters import Counters
+from peer.network.enrolment import RENDEZVOUS_TIMEOUT, why_silent
+from peer.network.messages import PROTOCOL, Reason, Reply, Request, ShownPlan, ShowPlan
+from peer.network.reach import calls
+from peer.network.reach.beacon import dial_back
+from peer.network.reach.calls import DeniedError, OtherNodeError, Verb
+from peer.network.reach.gateway import Gateway
+from peer.network.security.identity import KEY_FILE, IdentityKey
+from peer.network.security.member_list import ListedCredentials, ticket_key
+from peer.network.security.membership_file import Card, Credentials
+from peer.network.transport import Buffer, Transport
+from peer.plan import Plan
+from peer.runtime.invited import listen_address, node_addresses, refusal_of
+from peer.runtime.settings import PeerSettings
+from peer.storage.admission import Admission, key_in
+from peer.storage.run_directory import panmesh_version
+
+KEYS, VERSION, REACH = "keys", "version", "reachability"
+_OWN_VERSION: Final = f"panmesh {panmesh_version()}"
+
+
+class Level(StrEnum):
+    """The outcome of a check."""
+
+    OK = "ok"
+    WARNING = "warning"
+    FAILED = "failed"
+    SKIPPED = "skipped"
+
+
+class Finding(NamedTuple):
+    """What a check found, and what to do about it."""
+
+    check: str
+    level: Level
+    text: str
+    hint: str = ""
+
+    @classmethod
+    def of(cls, check: str, error: UserError | StateError) -> Self:
+        """Return the finding of the error that would end the peer."""
+        return cls(check, Level.FAILED, error.message, error.hint)
+
+
+_NO_VERSION: Final = Finding(VERSION, Level.SKIPPED, f"{_OWN_VERSION}; the node's is not known")
+_NO_REACH: Final = Finding(REACH, Level.SKIPPED, "no bootstrap node was asked")
+
+
+async def check_network(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
+    """Return the findings of keys, version and reachability, and the plan if it can be had."""
+    try:
+        if settings.is_invited:
+            return await _check_invited(settings)
+        return await _check_by_hand(settings)
+    except (UserError, StateError) as error:
+        return [Finding.of(KEYS, error), _NO_VERSION, _NO_REACH], None
+
+
+async def _refuse(request: Request) -> tuple[Reply, Sequence[Buffer]]:
+    raise RefusedError(Reason.BAD_REQUEST, f"peer doctor answers no {request.kind}")
+
+
+async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
+    ticket, admission, plan = settings.given_ticket(), Admission.of(settings.state), None
+    if ticket is not None and (not admission or admission.ticket != ticket_key(ticket.secret).peer):
+        key, node, known = ticket_key(ticket.secret), ticket.node, [*ticket.addresses]
+        keys = "the ticket for {} is valid and unused"
+    else:
+        assert admission is not None
+        key, node = key_in(settings.state), admission.node.peer
+        known, keys = [*map(parse_address, admission.addresses)], "this device is the member {}"
+        board = admission.overlay(key, None, handler=_refuse, counters=Counters()).board
+        known += board.addresses_of(node)
+        if text := board.credentials.members.plan:
+            plan = Plan.from_toml(text, source="the bootstrap node's plan")
+    addresses = node_addresses(settings, known)
+    try:
+        name, version, *_ = *await calls.ask(key, node, addresses, Verb.CHECK), "", ""
+    except DeniedError as error:
+        raise refusal_of(error, settings.state) from None
+    except OtherNodeError as error:
+        raise UserError(f"not the bootstrap node: {error}", "ask for a new ticket") from None
+    except UnreachableError as error:
+        places = " or ".join(map(str, addresses))
+        hint = (
+            f"start it, and open TCP {places} in its firewall; --bootstrap HOST:PORT names another"
+        )
+        lost = Finding(REACH, Level.FAILED, f"no bootstrap node answers: {error}", hint)
+        unknown = Finding(KEYS, Level.SKIPPED, "whole, but only the node can confirm them")
+        return [unknown, _NO_VERSION, lost], plan
+    same = Finding(VERSION, Level.OK, f"{_OWN_VERSION}, as the bootstrap node")
+    if version != panmesh_version():
+        told = f"{_OWN_VERSION} here, {version[:20]} at the bootstrap node"
+        same = Finding(VERSION, Level.WARNING, told, "upgrade the older one")
+    reach = await _reachability(settings, key, node, addresses)
+    return [Finding(KEYS, Level.OK, keys.format(name[:100])), same, reach], plan
+
+
+async def _reachability(
+    settings: PeerSettings, key: IdentityKey, node: str, addresses: Sequence[HostPort]
+) -> Finding:
+    """Have the bootstrap node dial a gateway that listens where the peer's would."""
+    own, listen = IdentityKey.generate(), listen_address(settings, addresses)
+    gateway = Gateway(ListedCredentials(own, Card.of(own), ""), lambda *_, **__: None)
+    try:
+        gateway.bind(listen)
+    except UserError as error:
+        return Finding(REACH, Level.WARNING, f"the bootstrap node answers; {error}", error.hint)
+    advertised = settings.advertise not in (None, "auto") and settings.advertise
+    port = advertised and parse_address(advertised, default_port=0, listening=True).port
+    seen = []
+    try:
+        for address in await calls.resolved(addresses):
+            with suppress(UnreachableError):
+                helper, dialled = (node, address), port or gateway.port
+                host, arrived = await dial_back(
+                    gateway, key, own.peer, helper, dialled, verb=Verb.CHECK
+                )
+                if arrived:
+                    return Finding(REACH, Level.OK, f"others can dial this device at {host}")
+                seen.append(host)
+    finally:
+        await gateway.close()
+    text = (
+        f"others cannot dial this device{f' at {seen[0]}' if seen else ''}; relays carry its bytes"
+    )
+    hint = "nothing is needed; for direct paths, forward a TCP port and give --listen [::]:PORT"
+    return Finding(REACH, Level.WARNING if settings.relay else Level.OK, text, hint)
+
+
+async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
+    """Check a peer without a ticket: others must be able to dial it."""
+    keys = Finding(KEYS, Level.WARNING, "none: nothing is encrypted", "join by a ticket")
+    credentials = None
+    if settings.federation is not None:
+        file = settings.state / KEY_FILE
+        key = IdentityKey.load(file) if file.exists() else IdentityKey.generate()
+        credentials = Credentials(key, settings.federation)
+        keys = Finding(KEYS, Level.OK, f"{settings.federation} admits this peer")
+    if not settings.bootstrap:
+        return [keys, _NO_VERSION, _NO_REACH._replace(hint="give --bootstrap TICKET")], None
+    named = settings.bootstrap[0]
+    address = dial_address(named) if credentials is None else credentials.federation.at(named)
+    plan = None
+    async with Transport(
+        listen="127.0.0.1:0", handler=_refuse, counters=Counters(), data=False,
+        credentials=credentials,
+    ) as transport:  # fmt: skip
+        try:
+            reply, _ = await transport.request(address, ShowPlan(), timeout=RENDEZVOUS_TIMEOUT)
+            assert isinstance(reply, ShownPlan)
+            plan = Plan.from_toml(reply.toml, source="the bootstrap node's plan")
+        except VersionError as error:
+            return [keys, Finding(VERSION, Level.FAILED, str(error)), _NO_REACH], None
+        except (UnreachableError, ProtocolError) as error:
+            if isinstance(error, NotAdmittedError) and credentials is None:
+                pass  # it answers, but shows its plan only to observers on its own machine
+            else:
+                why = await why_silent(address, error, keyed=credentials is not None)
+                return [keys, _NO_VERSION, Finding(REACH, Level.FAILED, why)], None
+        except RefusedError as refusal:
+            raise UserError(f"{place(address)} is no bootstrap node: {refusal}") from None
+    version = Finding(VERSION, Level.OK, f"{_OWN_VERSION}; both speak protocol {PROTOCOL}")
+    reach = Finding(REACH, Level.OK, f"the bootstrap node answers at {place(address)}")
+    listen = parse_address(settings.listen, listening=True)
+    if is_loopback(listen.host) and not is_loopback(parse_address(address).host):
+        reach = Finding(
+            REACH, Level.FAILED, f"others cannot dial this peer at {listen.host}",
+            "join by a ticket; or open two ports, with --listen 0.0.0.0:PORT --advertise auto",
+        )  # fmt: skip
+    return [keys, version, reach], plan
