@@ -12,6 +12,7 @@ from peer.cli.process import VERSION_HELP, Commands
 from peer.learning.local_import import import_module
 
 if TYPE_CHECKING:
+    from peer.plan import Plan
     from simulations.populations.attacks import Threat
     from simulations.running.ray_cluster import RayOptions
 
@@ -47,7 +48,9 @@ class Precision(StrEnum):
     BFLOAT16 = "bfloat16"
 
 
-PlanFile = Annotated[Path, typer.Argument(help="Plan file.")]
+PlanFile = Annotated[
+    Path, typer.Argument(help="Plan file, or the name of one that simulate list shows.")
+]
 ScenarioFile = Annotated[
     Path, typer.Argument(help="Scenario file, or the name of one that simulate list shows.")
 ]
@@ -110,7 +113,7 @@ Modules = Annotated[
     ),
 ]
 PlanOrScenario = Annotated[
-    Path, typer.Argument(help="Plan or scenario file, or a scenario that simulate list shows.")
+    Path, typer.Argument(help="Plan or scenario file, or a name that simulate list shows.")
 ]
 Method = Annotated[str | None, typer.Option(help="Method, instead of the plan's.")]
 Seed = Annotated[int | None, typer.Option(help="Seed, instead of the plan's.")]
@@ -177,6 +180,14 @@ def ray_options(
         return None
     own = [*(modules or []), *(path.partition(":")[0] for path in (model, task) if path)]
     return RayOptions(address, cores, gpus=int(gpu), modules=tuple(own), wait=wait)
+
+
+def plan_argument(given: Path) -> Plan:
+    """Return the plan of a `PlanOrScenario` that is no scenario. Raises UserError."""
+    from simulations.running.plans import load_plan
+    from simulations.scenarios.spec.scenario import shipped
+
+    return load_plan(given, others=[own.name for own in shipped()])
 
 
 def task_option(task: str | None) -> tuple[str | None, str | None]:

@@ -49,6 +49,7 @@ from simulations.cli.options import (
     Track,
     app,
     import_methods,
+    plan_argument,
     ray_options,
     task_option,
     threat_of,
@@ -132,6 +133,7 @@ def run(
 ) -> None:
     """Run a plan or a scenario on this machine, and draw it; a plan's population on many nodes."""
     from simulations.cli.scenarios import run as run_scenario
+    from simulations.running.plans import simulated
     from simulations.running.run import ComputeOptions, changed
     from simulations.scenarios.spec.scenario import find, is_scenario
 
@@ -172,13 +174,14 @@ def run(
             models=models, overwrite=overwrite,
         )  # fmt: skip
         return
+    chosen = plan_argument(plan)
     if backend in (Backend.VIRTUAL, Backend.DOCKER) or animate or netns:
         raise UserError(
             f"{plan} is a plan, not a scenario: there is no network to simulate",
             "docs/scenarios.md says how to make one of it",
         )
     _run_plan(
-        changed(Plan.load(plan), changes), backend, compute,
+        simulated(changed(chosen, changes), "--peers 8"), backend, compute,
         modules=modules or [], usual=usual, out=out, models=models, overwrite=overwrite,
         cluster=cluster, shards=ray_shards, targets=targets,
     )  # fmt: skip

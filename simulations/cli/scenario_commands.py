@@ -46,7 +46,7 @@ def calibrate(scenario: ScenarioFile, *, peers: Peers = None) -> None:
 
 @app.command("list")
 def list_scenarios() -> None:
-    """Say which scenarios there are, and what each shows."""
+    """Say which scenarios and plans there are, and what each shows."""
     from simulations.cli.scenarios import listing
 
     listing()

@@ -20,6 +20,7 @@ from peer.files.atomic import write_atomically
 from peer.formatting import human_bytes
 from peer.headline import headline_in
 from peer.metrics import MetricRow
+from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from peer.verdict_text import counts_line
 from simulations.experiments.compare import make_console
@@ -29,6 +30,7 @@ from simulations.reports.figures.single_run import save
 from simulations.reports.report import write_report
 from simulations.running.divergence import tell_divergence
 from simulations.running.launcher import ProcessInputs
+from simulations.running.plans import shipped_plans
 from simulations.running.run import ComputeOptions
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.run_scenario import calibrate as measure_speeds
@@ -159,9 +161,13 @@ def show(path: Path, out: Path | None) -> None:
 
 
 def listing() -> None:
-    """Say which scenarios come with panmesh."""
+    """Say which scenarios and plans come with panmesh."""
     for own in shipped():
         print(f"{own.name:<24} {own.claim}")
+    for name, path in shipped_plans().items():
+        plan = Plan.load(path)
+        told = f"{plan.method}, {plan.data}, {plan.partition.label}, {plan.model}"
+        print(f"{name:<24} A plan: {told}, {plan.n} peers, {plan.rounds} rounds")
 
 
 def sweep(

@@ -9,7 +9,6 @@ import typer
 
 from peer.catalog import OWN
 from peer.errors import UserError
-from peer.plan import Plan
 from peer.tracking.targets import Target
 from simulations.cli.options import (
     Again,
@@ -37,6 +36,7 @@ from simulations.cli.options import (
     Track,
     app,
     import_methods,
+    plan_argument,
     ray_options,
     task_option,
     threat_of,
@@ -124,7 +124,9 @@ def compare(
             processes=None, overwrite=overwrite, ray=ray_options(ray, ray_cores, wait=ray_wait),
         )  # fmt: skip
         return
-    chosen = changed(Plan.load(plan), {"data": None if data is None else OWN, "task.kind": kind})
+    chosen = changed(
+        plan_argument(plan), {"data": None if data is None else OWN, "task.kind": kind}
+    )
     run_comparison(
         chosen,
         usual_methods(chosen)
@@ -177,6 +179,7 @@ def attacks(
     feign: Feign = False,
     seeds: Seeds = "0",
     overrides: Overrides = None,
+    data: DataSpec = None,
     device: OnDevice = ComputeDevice.CPU,
     precision: InPrecision = Precision.FLOAT32,
     evaluate_every: EvaluateEvery = None,
@@ -192,9 +195,11 @@ def attacks(
     from simulations.experiments.attack_matrix import Matrix, parse_defences, run_matrix
     from simulations.experiments.compare import parse_seeds, parse_single
     from simulations.populations.attacks import attack_names
+    from simulations.running.plans import SET_N, load_plan, simulated
     from simulations.running.run import ComputeOptions, changed
 
-    chosen = changed(Plan.load(plan), dict(map(parse_single, overrides or [])))
+    changes = {"data": None if data is None else OWN} | dict(map(parse_single, overrides or []))
+    chosen = simulated(changed(load_plan(plan), changes), SET_N)
     listed = attack_names() if names is None else [part.strip() for part in names.split(",")]
     threats = [threat_of(name, attackers, attack_scale, feign) for name in listed]
     matrix = Matrix(
@@ -208,7 +213,7 @@ def attacks(
     run_matrix(
         matrix,
         out or Path("runs") / f"{chosen.name}-attacks",
-        compute=ComputeOptions(device=device.value, precision=precision.value),
+        compute=ComputeOptions(device=device.value, data=data, precision=precision.value),
         evaluate_every=evaluate_every,
         overwrite=overwrite,
         ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device is ComputeDevice.CUDA),

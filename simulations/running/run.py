@@ -55,6 +55,7 @@ from simulations.populations.central import (
 )
 from simulations.populations.lockstep import Row
 from simulations.running.launcher import NO_INPUTS, FederationProcesses, ProcessInputs
+from simulations.running.plans import simulated
 
 if TYPE_CHECKING:
     from simulations.engine.pool import Engine
@@ -81,6 +82,11 @@ def changed(plan: Plan, changes: Mapping[str, Any]) -> Plan:
     Raises UserError when the result is not a valid plan.
     """
     table = plan.model_dump(exclude_none=True)
+    if not plan.n and changes.get("n"):
+        # The quorum of an open membership would let the first peers run ahead of the others.
+        table.pop("min_peers", None)
+    if isinstance(plan.until, int) and isinstance(rounds := changes.get("rounds"), int):
+        table["until"] = max(plan.until, rounds)
     for key, value in changes.items():
         *path, last = key.split(".")
         part = table
@@ -149,6 +155,7 @@ def run_processes(
     process fails, UserError before any starts when the plan cannot be run, or `out` holds a
     finished run (see `overwrite`).
     """
+    plan = simulated(plan)
     inputs.check(plan)
     clear_run(out, overwrite=overwrite)
     timeout = START_SECONDS + ROUND_SECONDS * plan.rounds
@@ -198,7 +205,7 @@ class ComputeOptions:
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
-        check_plan(plan, central=True, data=self.data)
+        check_plan(simulated(plan), central=True, data=self.data)
         task_for(plan, self.task)
         if plan.data == OWN and self.data is None:
             raise UserError("the plan wants each peer's own data", "name some to deal: --data SPEC")
@@ -289,6 +296,7 @@ class PopulationMaker:
 
         Raises UserError for a method, model, data or device that cannot be used.
         """
+        plan = simulated(plan)
         threat = self.compute.threat_to(plan)
         if self.compute.reference:
             from simulations.populations.reference import ReferencePopulation, make_learners
@@ -377,7 +385,7 @@ class PopulationMaker:
             }
         )
         holdings = poisoned_holdings(plan, threat)
-        serves = common.digest + str(plan.has_verdict)
+        serves = f"{common.digest} {plan.has_verdict} {plan.rolls}"
         if holdings is not None and threat is not None:
             serves += threat.label
         if not isinstance(self._engine, Engine) or self._serves != serves:
@@ -415,6 +423,7 @@ def run_population(
     models and evidence, each byte once; `products` is their precision. Raises UserError before
     anything runs when the plan cannot be run, or `out` holds a finished run (see `overwrite`).
     """
+    plan = simulated(plan)
     own = PopulationMaker() if maker is None else nullcontext(maker)
     compute = ComputeOptions() if maker is None else maker.compute
     compute.check(plan)
@@ -521,6 +530,7 @@ def compare(
     """
     from simulations.populations.reference import ReferencePopulation
 
+    plan = simulated(plan)
     comparison, headline = {}, headline_of(plan)
     for method in methods:
         began = time.monotonic()

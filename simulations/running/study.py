@@ -25,6 +25,7 @@ from peer.matching.registry import method_names
 from peer.methods import ALONE, central_methods
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan, Plan
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
+from simulations.running.plans import SET_N, simulated
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.run_tasks import RunTask, run_tasks
 
@@ -97,7 +98,7 @@ class Study:
 
     def _plan(self, setting: StudySetting, variant: Variant, seed: int) -> Plan:
         changes = {**setting.changes, **variant.changes, "method": variant.method, "seed": seed}
-        return canonical(changed(self.base, changes))
+        return canonical(simulated(changed(self.base, changes), SET_N))
 
 
 def canonical(plan: Plan) -> Plan:

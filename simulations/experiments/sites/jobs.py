@@ -25,6 +25,7 @@ from peer.storage.export import model_of_tensors
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.workers import Workers
+from simulations.running.plans import simulated
 from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
 from simulations.running.study import CELLS
 
@@ -56,7 +57,7 @@ class Trial:
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the
         baselines are trained once, not for every method's verdict."""
-        plan = changed(self.plan, {"method": method, "final.verdict": False})
+        plan = simulated(changed(self.plan, {"method": method, "final.verdict": False}))
         return plan_alone(plan) if method == ALONE and plan.blends else plan
 
     def folder(self, method: str) -> Path:

@@ -18,6 +18,7 @@ from simulations.experiments.sweep import SweepCell, make_cells, parse_grid, run
 from simulations.populations.stacked import StackedPopulation
 from simulations.reports.curves import over_time
 from simulations.reports.figures.timelines import moments
+from simulations.running.plans import shipped_plans
 from simulations.running.run import ComputeOptions
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario, find, load, shipped
@@ -197,7 +198,8 @@ def test_a_failing_run_ends_a_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 def test_the_command_lists_shows_and_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     assert [line.split()[0] for line in simulate("list").splitlines()] == [
-        own.name for own in shipped()
+        *(own.name for own in shipped()),
+        *shipped_plans(),
     ]
     shown = simulate("show", "partition-heals", "--out", "picture.png").splitlines()
     assert "round 5      partition: 0-9 | 10-19" in shown
