@@ -62,7 +62,8 @@ def over_time(
     n: int, rows: Sequence[MetricRow], points: int = 400, headline: Headline = ACCURACY
 ) -> tuple[Values, Values, Values]:
     """Return at most `points` times [m], every peer's score then [m, n] (NaN before its first),
-    and the payload bytes received by then, the mean over all n peers [m].
+    and the payload bytes received by then, the mean over all n peers [m]. Where indices have
+    gaps, there are more than n columns.
 
     Times are seconds since the first peer began, from when `MOST` of the peers have a score on:
     a mean over those who are first would rise and fall with who is there. A peer's score holds
@@ -75,7 +76,7 @@ def over_time(
     times = np.unique([row.time - began for row in judged])
     if len(times) > points:
         times = np.linspace(times[0], times[-1], points)
-    scores = np.full((len(times), n), np.nan)
+    scores = np.full((len(times), max(n, 1 + max(row.index for row in judged))), np.nan)
     payload = np.zeros(len(times))
     by_peer: dict[int, list[MetricRow]] = {}
     for row in judged:

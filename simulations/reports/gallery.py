@@ -142,8 +142,9 @@ def shown(
     """Return the rows that pictures show: of all peers, or of DRAWN, evenly by true cluster."""
     if plan.n <= DRAWN:
         return rows, topology
-    peers = sorted(range(plan.n), key=lambda i: (plan.cluster_of(i), i))
-    drawn = {peers[place * plan.n // DRAWN] for place in range(DRAWN)}
+    indices = {*range(plan.n), *(row.index for row in rows)}
+    peers = sorted(indices, key=lambda i: (plan.cluster_of(i), i))
+    drawn = {peers[place * len(peers) // DRAWN] for place in range(DRAWN)}
     return (
         [row for row in rows if row.index in drawn],
         [_among(row, drawn) for row in topology if row.index in drawn],

@@ -11,6 +11,7 @@ from peer.formatting import site_name
 from peer.headline import headline_of
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_plan, read_topology
+from simulations.reports.devices import is_open
 from simulations.running.study import final_scores
 
 LISTED = 6
@@ -33,22 +34,23 @@ def partners(run: Path) -> dict[int, list[tuple[int, float]]]:
 
     The share, in (0, 1], is that of the last half of the rounds run so far (3 of 5) in which the
     peer averaged with the partner's model; with a central method, in which both had one model.
+    Where peers come and go, or drop old rows, it is the last half of each peer's own rows.
     Raises UserError when the directory holds no run.
     """
     plan = read_plan(run)
     choices = list(_choices(run, plan))
     last = max((t for t, _, _ in choices), default=0)
-    counts: dict[int, Counter[int]] = {index: Counter() for index in range(plan.n)}
+    taken: dict[int, dict[int, Sequence[int]]] = {index: {} for index in range(plan.n)}
     for t, index, others in choices:
-        if t > last // 2:
-            counts[index].update(set(others) - {index})
-    rounds = last - last // 2
-    return {
-        index: [
-            (j, count / rounds) for j, count in sorted(own.items(), key=lambda p: (-p[1], p[0]))
-        ]
-        for index, own in counts.items()
-    }
+        taken.setdefault(index, {})[t] = others
+    found = {}
+    for index, own in sorted(taken.items()):
+        rounds = sorted(own) if is_open(plan) else range(1, last + 1)
+        settled = rounds[len(rounds) // 2 :]
+        counts = Counter(j for t in settled for j in set(own.get(t, ())) - {index})
+        ranked = sorted(counts.items(), key=lambda pair: (-pair[1], pair[0]))
+        found[index] = [(j, count / len(settled)) for j, count in ranked]
+    return found
 
 
 def _choices(run: Path, plan: Plan) -> Iterator[tuple[int, int, Sequence[int]]]:

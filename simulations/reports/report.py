@@ -18,6 +18,7 @@ from peer.files.atomic import write_atomically
 from peer.formatting import human_bytes, ratio
 from peer.headline import Headline, headline_in, headline_of, scores_in
 from peer.metrics import MetricRow
+from peer.periods import OPEN
 from peer.plan import Plan
 from peer.storage.run_directory import (
     INTERRUPTED,
@@ -34,6 +35,7 @@ from peer.storage.run_directory import (
 )
 from simulations.reports.collection import is_collection, read_collection, setting_name
 from simulations.reports.curves import Measure, over_rounds
+from simulations.reports.devices import as_run, is_open, notes_of
 from simulations.reports.figures.bags import animate_bags
 from simulations.reports.figures.single_run import save, told_partition
 from simulations.reports.gallery import Drawn, pictures_of_collection, pictures_of_run, shown
@@ -70,10 +72,17 @@ def locate(paths: Sequence[Path], out: Path | None, *, overwrite: bool = False) 
     if out.resolve() in [run.resolve() for run in runs]:
         raise UserError(f"--out {out} is one of the runs to merge", "name another directory")
     check_out(out, overwrite=overwrite)
-    summary = merge(runs, out)
+    # The first one's plan is kept, and a device that left early lacks later names and rounds.
+    summary = merge(sorted(runs, key=_news, reverse=True), out)
     if summary["finished"] < summary["peers"]:
         write_json(out / SUMMARY, summary | {INTERRUPTED: True})  # to be merged again
     return out
+
+
+def _news(run: Path) -> tuple[int, int]:
+    """Return how many names and rounds the plan of a run directory knows."""
+    plan = read_plan(run)
+    return sum(map(bool, plan.devices)), plan.last
 
 
 def write_report(path: Path, *, animate: bool = False) -> list[Path]:
@@ -87,9 +96,10 @@ def write_report(path: Path, *, animate: bool = False) -> list[Path]:
 
 
 def _report_run(run: Path, animate: bool) -> list[Path]:
-    plan, rows, topology = read_plan(run), read_metrics(run), read_topology(run)
+    stated, rows, topology = read_plan(run), read_metrics(run), read_topology(run)
     if not rows:
         raise UserError(f"no round was finished in {run}")
+    plan = as_run(stated, rows, topology)
     files, pictures = save_pictures(run, pictures_of_run(run, plan, rows, topology))
     if animate and any(row.bag for row in topology):
         gif = animate_bags(plan, *shown(plan, rows, topology), run / PLOTS / "bags.gif")
@@ -99,11 +109,14 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     sheet = run_sheet(plan, rows)
     summary = read_json(run / SUMMARY)
     last = max(row.t for row in rows)
-    notes = []
-    if not summary or summary.get(INTERRUPTED):
-        notes.append(f"The run was not finished: round {last} of {plan.rounds} is its last so far.")
+    notes = notes_of(stated, rows)
+    # A device that went on keeps the summary of an earlier end.
+    if stated.until is not None and last < stated.last:
+        summary = {}
+    if stated.until != OPEN and (not summary or summary.get(INTERRUPTED)):
+        notes.append(f"The run was not finished: round {last} of {stated.last} is its last so far.")
     if not summary:
-        summary = summarise(plan, rows, topology, wall_s=rows[-1].time - rows[0].time)
+        summary = summarise(stated, rows, topology, wall_s=rows[-1].time - rows[0].time)
     if attackers := sorted({row.index for row in rows if row.attacker}):
         names = ", ".join(map(str, attackers))
         notes.append(f"Peers {names} attack ({summary.get('attack', '')}); figures are of others.")
@@ -111,7 +124,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         title=f"{plan.name}: {plan.method}",
         lead=_lead(plan),
         notes=notes,
-        facts=_facts(summary),
+        facts=_facts(stated, summary),
         verdicts=verdict_table(plan, rows, topology),
         sheet=sheet,
         pictures=pictures,
@@ -199,7 +212,7 @@ def _lead(plan: Plan, *, several: bool = False) -> str:
     return " · ".join(parts if several else [plan.method, *parts, f"seed {plan.seed}"])
 
 
-def _facts(summary: Mapping[str, Any]) -> list[tuple[str, str]]:
+def _facts(plan: Plan, summary: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return what matters most of a summary, as texts; what it does not have is left out."""
     headline, (mean, worst) = headline_in(summary), scores_in(summary)
     told = [
@@ -209,8 +222,10 @@ def _facts(summary: Mapping[str, Any]) -> list[tuple[str, str]]:
         ("recall of the bags", ratio(summary["recall"])),
         ("clusters found", str(summary["clusters_found"] or "-")),
         ("payload sent", human_bytes(summary["bytes_sent"])),
-        ("peers that finished", f"{summary['finished']} of {summary['n']}"),
-        ("wall time", f"{summary['wall_s']:.0f} s"),
+        ("peers with rows", str(summary["peers"]))
+        if plan.until == OPEN
+        else ("peers that finished", f"{summary['finished']} of {plan.n or summary['peers']}"),
+        ("time that the rows span" if is_open(plan) else "wall time", f"{summary['wall_s']:.0f} s"),
     ]
     if summary.get("perplexity") is not None:
         told.insert(0, ("perplexity", f"{summary['perplexity']:.1f}"))

@@ -30,8 +30,13 @@ def verdict_table(
     plan: Plan, rows: Sequence[MetricRow], topology: Sequence[TopologyRow]
 ) -> VerdictTable | None:
     """Return the table of a run's rows; None if no honest peer has a verdict."""
-    choices = {row.index: row for row in final_rows(topology)}
-    found = (verdict_in(plan, row, choices.get(row.index)) for row in final_rows(rows))
+    goes_on = plan.until is not None
+    # Only a row at the end of a period has a verdict.
+    newest = final_rows(row for row in rows if row.verdict is not None)
+    rounds = {row.index: row.t for row in newest}
+    then = final_rows(row for row in topology if row.t <= rounds.get(row.index, 0))
+    choices = {row.index: row for row in then}
+    found = (verdict_in(plan, row, choices.get(row.index)) for row in newest)
     verdicts = [told for told in found if told is not None]
     if not verdicts:
         return None
@@ -39,8 +44,12 @@ def verdict_table(
     counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
     caption = (
         f"{headline.capitalised} on each peer's own test rows: of the model that it exports, and "
-        "of the best one that it trained alone. Partners are those at the end of the run."
+        "of the best one that it trained alone. "
     )
+    if goes_on:
+        caption += "Each peer has its newest verdict here, and its partners of that round."
+    else:
+        caption += "Partners are those at the end of the run."
     if len(verdicts) > LISTED:
         caption += (
             f" These are {LISTED} of {len(verdicts):,} peers, evenly spaced from the worst "
@@ -50,6 +59,10 @@ def verdict_table(
         verdicts = [ranked[k * (len(ranked) - 1) // (LISTED - 1)] for k in range(LISTED)]
     lines = [(told.verdict.outcome, verdict_text.cells(plan, told)) for told in verdicts]
     headings = verdict_text.HEADINGS | ({"peer": "site"} if plan.partition.names else {})
+    if goes_on:
+        headings["round"] = "round"
+        for told, (_, cells) in zip(verdicts, lines, strict=True):
+            cells["round"] = f"{rounds[told.index]:,}"
     return VerdictTable(verdict_text.counts_line(headline, counts), headings, lines, caption)
 
 

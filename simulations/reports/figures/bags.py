@@ -37,6 +37,7 @@ from simulations.reports.figures.single_run import (
     cluster_marks,
     colour_of,
     peer_order,
+    round_limits,
     single_figure,
     title,
 )
@@ -179,7 +180,7 @@ def matching_figure(
         for axes in panels:
             axes.set_xlabel("round")
             axes.set_ylim(-0.02, 1.04)
-            axes.set_xlim(min(1, plan.rounds - 1), plan.rounds)
+            axes.set_xlim(*round_limits(plan, rows))
             axes.xaxis.set_major_locator(MaxNLocator(integer=True))
             axes.grid(axis="y")
         return figure

@@ -119,13 +119,19 @@ def accuracy_figure(
         score_axis(axes, headline, scaled=False)
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
         axes.grid(axis="y")
-        axes.set_xlim(left=min(1, plan.rounds - 1), right=plan.rounds)
+        axes.set_xlim(*round_limits(plan, rows))
         _mark_stage_two(axes, plan)
         label_ends(axes, ends)
         cluster_legend(
             axes, sorted(clusters), "lower right" if headline.maximise else "upper right"
         )
         return figure
+
+
+def round_limits(plan: Plan, rows: Sequence[MetricRow]) -> tuple[int, int]:
+    """Return the ends of an axis of rounds. Where a plan goes on, old rows may be gone."""
+    first = 1 if plan.until is None else min((row.t for row in rows), default=1)
+    return min(first, plan.rounds - 1), plan.rounds
 
 
 def score_axis(axes: Axes, headline: Headline, *, scaled: bool = True) -> None:
@@ -159,7 +165,7 @@ def perplexity_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
         axes.set_ylabel("perplexity")
         axes.xaxis.set_major_locator(MaxNLocator(integer=True))
         axes.grid(axis="y")
-        axes.set_xlim(left=min(1, plan.rounds - 1), right=plan.rounds)
+        axes.set_xlim(*round_limits(plan, rows))
         cluster_legend(axes, sorted(clusters), loc="upper right")
         return figure
 
@@ -181,7 +187,7 @@ def heatmap_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
         axes.set_xlabel("model of peer j", labelpad=gap)
         axes.set_ylabel("averaged at peer i", labelpad=gap)
         bar = figure.colorbar(image, ax=axes, shrink=0.82, pad=0.03, aspect=28)
-        bar.set_label(f"rounds, of {max((row.t for row in topology), default=0)}")
+        bar.set_label(f"rounds, of {len({row.t for row in topology})}")
         bar.locator = MaxNLocator(integer=True)
         bar.update_ticks()
         bar.outline.set_visible(False)
@@ -336,7 +342,7 @@ def label_ends(axes: Axes, ends: Sequence[tuple[float, str, Any]]) -> None:
 
 
 def _mark_stage_two(axes: Axes, plan: Plan) -> None:
-    if not plan.traits.search or plan.t1 >= plan.rounds:
+    if not plan.traits.search or plan.t1 >= plan.rounds or plan.t1 < axes.get_xlim()[0]:
         return
     axes.axvline(plan.t1 + 0.5, color=MUTED, lw=0.8, ls=(0, (1, 2)), zorder=1)
     axes.annotate(
