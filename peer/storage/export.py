@@ -7,6 +7,7 @@ structure. A safetensors export holds both, too. Training data are not needed.
 from __future__ import annotations
 
 import io
+import json
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
@@ -39,6 +40,7 @@ from peer.learning.learner import (
 )
 from peer.learning.partition import blank_inputs
 from peer.learning.personal import PartlyPersonal
+from peer.learning.schema import printable
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
@@ -48,6 +50,7 @@ from peer.storage.state import MODEL_CARD
 from peer.task_check import TASK_METRICS
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
+_OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
 
 
 class LearnedModel:
@@ -101,6 +104,23 @@ class LearnedModel:
         of `card.schema.features`]. Raises UserError."""
         return read_cells(user_path(rows) if isinstance(rows, str) else rows, self.card)
 
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The names of a table's columns in the order of `cells`; none for other data."""
+        return tuple(self.card.schema.features or ())
+
+    def inputs_text(self) -> str:
+        """Say in a line what an exported module takes, which cannot notice a wrong order."""
+        schema = self.card.schema
+        if not self.columns:
+            shape = ", ".join(map(str, ("rows", *schema.shape)))
+            return f"takes {'token ids' if schema.text else 'scaled inputs'} [{shape}]"
+        names = ", ".join(map(printable, self.columns))
+        return (
+            f"takes float32 [rows, {len(self.columns)}], with the columns in this order, which may "
+            f"not be your table's: {names}"
+        )
+
     def records(self, inputs: npt.NDArray[Any]) -> Iterator[list[str]]:
         """Yield a header, then row number, prediction and probabilities (a custom task's scores)
         of each input [m, *shape] as the model takes it."""
@@ -125,7 +145,8 @@ class LearnedModel:
 
         Each holds the model's card, as JSON: what inputs and classes mean. A module takes inputs
         that are scaled, but not standardised yet: it does that itself. That of a table takes its
-        `cells`, and that of a regression answers in the label's unit.
+        `cells`, and that of a regression answers in the label's unit. Beside the card, a module
+        lists its `columns` as JSON: in the extra file columns.json, or ONNX's metadata `columns`.
         """
         writers: dict[str, Callable[[Path], None]] = {
             "safetensors": self._write_safetensors,
@@ -158,7 +179,8 @@ class LearnedModel:
                 program = torch.export.export(module, (example,), dynamic_shapes=dynamic)
             except Exception as error:  # what torch cannot trace, it says in many ways
                 raise UserError(f"torch.export does not take this model: {_line(error)}") from error
-            torch.export.save(program, file, extra_files={"card.json": self._card})
+            extra = {"card.json": self._card, "columns.json": json.dumps(self.columns)}
+            torch.export.save(program, file, extra_files=extra)
         write_output(out, file.getvalue())
 
     def _write_onnx(self, out: Path) -> None:
@@ -175,6 +197,8 @@ class LearnedModel:
             )
             assert program is not None
             program.model.metadata_props["card"] = self._card
+            program.model.metadata_props["columns"] = json.dumps(self.columns)
+            program.model.doc_string = f"This model {self.inputs_text()}"
             program.save(out)
         except OSError as error:
             if out.is_file():
@@ -297,9 +321,10 @@ def _load_export(path: Path, task: str | None) -> LearnedModel:
             )
         return model_of_tensors(card, arrays, metadata["plan"], int(metadata["round"]))
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
-        raise UserError(
-            f"{path} is not a safetensors file of peer export", "give one, or a state directory"
-        ) from None
+        hint = "give one, or a state directory"
+        if opener := _OPENERS.get(path.suffix):
+            hint += f"; a {path.suffix} file is a program, which {opener} opens"
+        raise UserError(f"{path} is not a safetensors file of peer export", hint) from None
 
 
 def model_of_tensors(card: ModelCard, tensors: LocalState, plan: str, t: int) -> LearnedModel:
@@ -321,12 +346,18 @@ def export_model(state: Path | str, out: Path | str, form: str | None = None) ->
     Raises UserError.
     """
     out = user_path(out)
+    chosen = format_of(out, form)
+    load_model(state).export(out, chosen)
+    return chosen
+
+
+def format_of(out: Path, form: str | None = None) -> str:
+    """Return `form`, or else the format that the ending of `out` names. Raises UserError."""
     chosen = form or FORMATS.get(out.suffix)
     if chosen is None:
         raise UserError(
             f"the ending of {out} names no format", f"use {', '.join(FORMATS)}, or --format"
         )
-    load_model(state).export(out, chosen)
     return chosen
 
 

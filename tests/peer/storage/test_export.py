@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import csv
+import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
+import pandas as pd
 import pytest
 from PIL import Image
 from safetensors import safe_open
@@ -170,3 +172,47 @@ def test_an_image_is_predicted_as_its_pixels(learned: Result, tmp_path: Path) ->
     Image.fromarray(pixels).resize((32, 32), Image.Resampling.NEAREST).save(tmp_path / "zero.png")
     line = predict_file(learned.state, tmp_path / "zero.png")
     assert line == [str(c) for c in learned.predict(found.images[:1, None] / 16)]
+
+
+@pytest.fixture(scope="module")
+def of_table(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, pd.DataFrame]:
+    """A state that has learned a table whose columns are not in the model's order, and the rows."""
+    folder, rng = tmp_path_factory.mktemp("table"), np.random.default_rng(0)
+    frame = pd.DataFrame(rng.normal(size=(200, 3)).round(3), columns=["zeta", "alpha", "mid"])
+    frame.assign(y=(frame.zeta > 0).astype(int)).to_csv(folder / "rows.csv", index=False)
+    plan = Plan(n=2, rounds=2, method="random", data="own", table={"label": "y"})
+    return run(plan, data=str(folder / "rows.csv"), state=folder / "states")[0].state, frame
+
+
+def test_a_folder_and_an_export_are_loaded_by_a_text(of_table, tmp_path: Path) -> None:
+    state, frame = of_table
+    export_model(str(state), file := str(tmp_path / "model.safetensors"))
+    np.testing.assert_array_equal(
+        load_model(file).scores(frame), load_model(str(state)).scores(frame)
+    )
+    assert load_model(file).inputs_text().endswith(": alpha, mid, zeta")
+    (tmp_path / "model.pt2").write_bytes(b"PK")
+    with pytest.raises(UserError) as refused:
+        load_model(tmp_path / "model.pt2")
+    assert "torch.export.load" in refused.value.hint
+
+
+@pytest.mark.parametrize("ending", ["pt2", pytest.param("onnx", marks=pytest.mark.system)])
+def test_a_module_says_the_order_of_its_columns(of_table, tmp_path: Path, ending: str) -> None:
+    import torch
+
+    state, frame = of_table
+    export_model(state, file := tmp_path / f"model.{ending}")
+    if ending == "pt2":
+        extra = {"columns.json": ""}
+        torch.export.load(file, extra_files=extra)
+        columns, module = json.loads(extra["columns.json"]), from_torch(file)
+    else:
+        import onnx
+
+        said = {entry.key: entry.value for entry in onnx.load(file).metadata_props}
+        columns, module = json.loads(said["columns"]), from_onnx(file)
+    assert columns == list(load_model(state).columns) != list(frame.columns)
+    expected = load_model(state).predict(frame)
+    np.testing.assert_array_equal(module(np.array(frame[columns], np.float32)), expected)
+    assert np.mean(module(np.array(frame, np.float32)) == expected) < 0.9
