@@ -125,7 +125,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         lead=_lead(plan),
         notes=notes,
         facts=_facts(stated, summary),
-        verdicts=verdict_table(plan, rows, topology),
+        verdicts=verdict_table(stated, rows, topology),
         sheet=sheet,
         pictures=pictures,
         partners=[partner_table(run, plan.method)] if has_partners(plan) else [],

@@ -11,6 +11,7 @@ from peer.metrics import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows
 from peer.verdict_figures import PeerVerdict, count_verdicts, verdict_in
+from simulations.reports.devices import as_run
 
 LISTED = 200
 """Peers that the table lists at most."""
@@ -57,8 +58,9 @@ def verdict_table(
         )
         ranked = sorted(verdicts, key=lambda told: headline.sign * _difference(told))
         verdicts = [ranked[k * (len(ranked) - 1) // (LISTED - 1)] for k in range(LISTED)]
-    lines = [(told.verdict.outcome, verdict_text.cells(plan, told)) for told in verdicts]
-    headings = verdict_text.HEADINGS | ({"peer": "site"} if plan.partition.names else {})
+    named = as_run(plan, rows, topology)
+    lines = [(told.verdict.outcome, verdict_text.cells(named, told)) for told in verdicts]
+    headings = verdict_text.HEADINGS | ({"peer": "site"} if named.partition.names else {})
     if goes_on:
         headings["round"] = "round"
         for told, (_, cells) in zip(verdicts, lines, strict=True):

@@ -42,7 +42,7 @@ def merged(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_each_device_has_its_newest_verdict_and_the_partners_of_then(merged: Path) -> None:
     rows, topology = read_metrics(merged), read_topology(merged)
-    table = verdict_table(as_run(read_plan(merged), rows, topology), rows, topology)
+    table = verdict_table(read_plan(merged), rows, topology)
     assert table is not None
     assert [(own["peer"], own["round"], own["partners"]) for _, own in table.lines] == [
         ("early", "320", "steady"),
