@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from bootstrap.server import BootstrapNode
 from bootstrap.serving import Page, serve, serve_directory
+from bootstrap.status_cli import status
 from bootstrap.ticket_cli import Advertise, addresses, init, invite, revoke, tell_of_founding
 from bootstrap.tree_cli import theory, tree
 from bootstrap.view import print_results
@@ -30,6 +31,7 @@ from peer.storage.run_directory import INVITATIONS
 if TYPE_CHECKING:
     from bootstrap.results import Results
     from bootstrap.tickets.directory import Addresses, FederationDirectory
+    from peer.devices import DeviceReport
     from peer.network.security.membership_file import Credentials
 
 logger = logging.getLogger(__name__)
@@ -173,11 +175,11 @@ def bootstrap(
     configure_logging("json" if log is LogForm.JSON else "text")
     page = None if web is None else Page(web, web_token, federation)
     make = partial(
-        BootstrapNode,
+        _node,
         listen=listen or f"127.0.0.1:{BOOTSTRAP_PORT}",
         reclaim_after=reclaim_after,
         exit_when_done=exit_when_done,
-        on_results=_log_results if log is LogForm.JSON else print_results,
+        tell=_log_results if log is LogForm.JSON else print_results,
     )
     if state is not None and (plan is None or (state / INVITATIONS).exists()):
         if federation or key or insecure:
@@ -205,6 +207,16 @@ def bootstrap(
         served, state=state, credentials=credentials, insecure=insecure, observable=observable
     )
     end_on_signal(serve(node, page))
+
+
+def _node(
+    plan: Plan, *, tell: Callable[[Results, Sequence[DeviceReport]], None], **options: Any
+) -> BootstrapNode:
+    """Return a node that gives `tell` its results, with its reports of the devices."""
+    node: BootstrapNode = BootstrapNode(
+        plan, on_results=lambda results: tell(results, node.reports()), **options
+    )
+    return node
 
 
 def _directory(
@@ -246,6 +258,7 @@ def _node_with_tickets(
 app.command()(init)
 app.command()(invite)
 app.command()(revoke)
+app.command()(status)
 
 
 @app.command()
@@ -265,10 +278,12 @@ app.command()(tree)
 app.command()(theory)
 
 
-def _log_results(results: Results) -> None:
+def _log_results(results: Results, reports: Sequence[DeviceReport]) -> None:
     """Log the results for programs, which have no table to look at."""
     peers = {index: result.model_dump() for index, result in sorted(results.peers.items())}
-    logger.info("results", extra={"results": results.summary() | {"peers": peers}})
+    devices = [report.model_dump(mode="json") for report in reports]
+    told = results.summary() | {"peers": peers, "devices": devices}
+    logger.info("results", extra={"results": told})
 
 
 def _credentials(federation: Path | None, key: Path | None) -> Credentials | None:

@@ -8,11 +8,10 @@ from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from peer.devices import DeviceReport, DeviceState
+from peer.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.errors import NewerReleaseError, StateError
-from peer.files.checksummed import Checksummed
 from peer.headline import headline_of
-from peer.network.messages import Conclusion, Index, PeerId, State, Update
+from peer.network.messages import Conclusion, State, Update
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -20,15 +19,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-FILE: Final = "devices.json"
 SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
-
-
-class _Saved(Checksummed):
-    peers: dict[Index, PeerId]
-    heard: dict[Index, float]
-    devices: tuple[DeviceReport, ...]
 
 
 class DeviceLog:
@@ -36,7 +28,7 @@ class DeviceLog:
 
     def __init__(self, plan: Plan, state: Path | None) -> None:
         self._plan, self._headline = plan, headline_of(plan)
-        self._path = None if state is None else state / FILE
+        self._path = None if state is None else state / DEVICES
         self._reports: dict[int, DeviceReport] = {}
         self._peers: dict[int, str] = {}
         self._heard: dict[int, float] = {}
@@ -47,7 +39,7 @@ class DeviceLog:
         if self._path is None or not self._path.exists():
             return
         try:
-            saved = _Saved.load(self._path)
+            saved = SavedDevices.load(self._path)
         except NewerReleaseError:
             raise
         except StateError as error:
@@ -101,7 +93,10 @@ class DeviceLog:
         path_of: Callable[[Invitation], str] = lambda _: "",
     ) -> list[DeviceReport]:
         """Return a report of every device that was heard or invited, by index."""
-        reports = dict(self._reports)
+        reports = {
+            index: report.model_copy(update={"heard": self._heard.get(index)})
+            for index, report in [*self._reports.items()]  # a live table asks from its thread
+        }
         for own in invitations:
             told: dict[str, object] = {"name": own.name, "path": path_of(own)}
             if own.card is None or self._peers.get(own.index) != own.card.peer:
@@ -128,7 +123,7 @@ class DeviceLog:
         self._due = None
         devices = tuple(self._reports.values())
         try:
-            _Saved(peers=self._peers, heard=self._heard, devices=devices).write(self._path)
+            SavedDevices(peers=self._peers, heard=self._heard, devices=devices).write(self._path)
         except OSError as error:
             log.error("cannot write %s: %s", self._path, error.strerror)
 

@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from bootstrap.results import Results
 from bootstrap.server import BootstrapNode
-from peer.formatting import filled, ratio, site_cell, site_name
-from peer.headline import headline_of, scores_in
+from peer.devices import DeviceReport
+from peer.formatting import duration, filled, ratio, round_of, site_cell, site_name
+from peer.headline import scores_in
+from peer.network.address import place
+from peer.observing import overview
+from peer.observing.federation_log import FederationLog
+from peer.observing.presence import Presence
+from peer.observing.stored import log_of
 
 if TYPE_CHECKING:
-    from rich.table import Table
+    from rich.console import Group
 
 
 @contextmanager
@@ -29,96 +35,112 @@ def live_table(node: BootstrapNode) -> Iterator[None]:
         yield
 
 
-def _render(node: BootstrapNode) -> Table:
-    from rich.table import Table
+def _render(node: BootstrapNode) -> Group:
+    from rich.console import Group
     from rich.text import Text
 
-    headline, named = headline_of(node.plan), bool(node.plan.partition.names)
-    present = sum(entry.present for entry in node.registered.values())
-    table = Table(
-        "peer", *["site"] * named, "address", "state", "round", headline.title, "seen",
-        title=f"{node.plan.name} at {node.address}: {present} of {node.plan.n} present",
-    )  # fmt: skip
-    now = time.monotonic()
-    for index, entry in sorted(node.registered.items()):
-        status = entry.update.status
-        state = "done" if entry.present and status.done else str(entry.update.state)
-        table.add_row(
-            str(index),
-            *[Text(site_name(node.plan, index))] * named,
-            entry.update.record.control.removeprefix("tcp://"),
-            state,
-            f"{status.finished}/{node.plan.rounds}",
-            headline.format(headline.of_status(status)),
-            f"{now - entry.seen:.0f} s ago",
-        )
-    return table
+    from peer.cli import status_text
+
+    reports, registered = node.reports(), dict(node.registered)
+    log, rows = log_of(node.plan, reports), []
+    for report in reports:
+        cells, entry = overview.health_cells(log, report.index), registered.get(report.index)
+        # An invited device is dialled by its key, which tells people nothing.
+        address = "" if report.name or entry is None else place(entry.update.record.control)
+        ago = None if report.heard is None else max(0, round(time.time() - report.heard))
+        row: dict[str, str | Text] = {
+            "peer": site_name(log.plan, report.index, status_text.NAME_WIDTH),
+            "state": Text(cells["state"], status_text.STYLES.get(cells["state"], "")),
+            "round": round_of(log.plan, report.round, "/") if report.round else "-",
+            "score": cells["score"],
+            "address": address,
+            "path": cells["path"],
+            "seen": "-" if ago is None else f"{duration(ago)} ago",
+        }
+        rows.append(row)
+    present = sum(log.presence(i) is Presence.JOINING for i in log.peers if i not in registered)
+    present += sum(entry.present for entry in registered.values())
+    title = f"{log.name} at {place(node.address)}: {present} of {len(log.members)} present"
+    headings = {"peer": overview.peer_heading(log), "score": log.headline.title}
+    return Group(
+        *(Text(line, "bold red") for line in overview.problems(log)),
+        Text(title),
+        *([status_text.table(rows, headings, ("address", "path"))] if rows else []),
+        *status_text.gain(log),
+        *status_text.partners(log),
+    )
 
 
-def print_results(results: Results) -> None:
-    """Print what came out: a table on a terminal, lines of text elsewhere."""
+def print_results(results: Results, reports: Sequence[DeviceReport] = ()) -> None:
+    """Print what came out: a table on a terminal, lines of text elsewhere; then the verdicts."""
+    from peer.cli import status_text
+
+    log = log_of(results.plan, reports)
+    verdicts = [*status_text.gain(log), *status_text.partners(log)] if log.verdicts() else []
     if not sys.stdout.isatty():
-        print("\n".join(result_lines(results)), flush=True)
+        print("\n".join(result_lines(results, reports)), flush=True)
+        status_text.print_parts(verdicts)
         return
     import rich
     from rich.table import Table
     from rich.text import Text
 
-    title, headings, rows = _cells(results)
+    title, headings, rows = _cells(results, log)
     table = Table()
     for heading in headings:
-        table.add_column(heading, justify="right")
+        table.add_column(heading, justify="right", overflow="fold")
     for number, row in enumerate(rows, start=1):
-        table.add_row(*map(Text, row), end_section=number == results.plan.n)
+        table.add_row(*map(Text, row), end_section=number == len(rows) - 2)
     # The console of a live table, too, if there is one: this appears above it.
     console = rich.get_console()
-    console.print(title, highlight=False, markup=False)
-    console.print(table)
-    for line in _where_verdicts_are(results):
-        console.print(line, highlight=False)
+    for part in (Text(title), table, *verdicts, *map(Text, _where_verdicts_are(log))):
+        console.print(part)
 
 
-def result_lines(results: Results) -> list[str]:
+def result_lines(results: Results, reports: Sequence[DeviceReport] = ()) -> list[str]:
     """Return the results as lines of text."""
-    title, headings, rows = _cells(results)
+    log = log_of(results.plan, reports)
+    title, headings, rows = _cells(results, log)
     widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
     table = ["  ".join(map(str.rjust, row, widths)).rstrip() for row in (headings, *rows)]
-    return [title, *table, *_where_verdicts_are(results)]
+    return [title, *table, *_where_verdicts_are(log)]
 
 
-def _where_verdicts_are(results: Results) -> list[str]:
-    """Return a pointer, if the plan asks for verdicts: the status that peers send has none."""
+def _where_verdicts_are(log: FederationLog) -> list[str]:
+    """Return a pointer, if the plan asks for verdicts and no peer has sent its own."""
     pointer = "Each peer has its verdict: peer status --state DIR on its device"
-    return [pointer] if results.plan.has_verdict else []
+    return [pointer] if log.plan.has_verdict and not log.verdicts() else []
 
 
-def _cells(results: Results) -> tuple[str, list[str], list[list[str]]]:
+def _cells(results: Results, log: FederationLog) -> tuple[str, list[str], list[list[str]]]:
     """Return a title, the headings, and rows of each peer, of the mean and of the worst.
 
-    There is a column of precision only when a peer has told its own.
+    There is a column of precision only when a peer has told its own, and one of states only when a
+    peer is known not to have finished.
     """
-    plan, summary = results.plan, results.summary()
+    plan, summary, headline = log.plan, results.summary(), results.headline
     title = (
-        f"{plan.name} ({plan.method}, {plan.data}): {summary['finished']} of {plan.n} peers have "
-        f"finished {plan.rounds} rounds"
+        f"{plan.name} ({plan.method}, {plan.data}): {summary['finished']} of {summary['n']} peers "
+        f"have finished {summary['rounds']} rounds"
     )
-    headline = results.headline
 
-    def line(
-        peer: str, site: str, t: str, score: float | None, precision: float | None
-    ) -> dict[str, str]:
-        cells = {"peer": peer, "site": site, "round": t}
-        return cells | {"score": headline.format(score), "precision": ratio(precision)}
+    def figures(score: float | None, precision: float | None) -> dict[str, str]:
+        return {"score": headline.format(score), "precision": ratio(precision)}
 
+    indices = sorted({*results.indices, *log.peers})
+    has_states = bool({*map(log.presence, indices)} - {Presence.FINISHED, Presence.WAITED})
     rows = []
-    for index in range(plan.n):
+    for index in indices:
         result = results.peers.get(index)
-        t = "-" if result is None else str(result.round)
+        t = str(log.sighting(index).round or "-") if result is None else str(result.round)
         precision = result.precision if result is not None and result.finished else None
-        rows.append(line(str(index), site_cell(plan, index), t, results.score_of(index), precision))
+        state = str(log.presence(index)) if has_states else ""
+        cells = {"peer": str(index), "site": site_cell(plan, index), "state": state, "round": t}
+        rows.append(cells | figures(results.score_of(index), precision))
     mean, worst = scores_in(summary)
-    rows.append(line("mean", "", "", mean, summary["precision"]))
-    rows.append(line("worst", "", "", worst, min(results.precisions, default=None)))
-    keys = filled(rows, ("site", "precision"))
-    headings = [headline.title if key == "score" else key for key in keys]
-    return title, headings, [[row[key] for key in keys] for row in rows]
+    blank = dict.fromkeys(("peer", "site", "state", "round"), "")
+    rows.append(blank | {"peer": "mean"} | figures(mean, summary["precision"]))
+    rows.append(blank | {"peer": "worst"} | figures(worst, min(results.precisions, default=None)))
+    keys = filled(rows, ("site", "state", "precision"))
+    titles = {"score": headline.title, "site": overview.peer_heading(log)}
+    return title, [titles.get(key, key) for key in keys], [[row[k] for k in keys] for row in rows]

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, Final
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
+from peer.files.checksummed import Checksummed
 from peer.headline import MAX_SCORE
+from peer.network.messages import PeerId
 from peer.plan import MAX_PEERS
 from peer.verdict import Verdict
+
+DEVICES: Final = "devices.json"
+"""The `SavedDevices` in a bootstrap node's state."""
 
 Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
 Round = Annotated[int, Field(ge=0, le=10**9)]
@@ -36,9 +41,9 @@ class DeviceReport(BaseModel):
     """One device. `name` is empty in a federation without tickets.
 
     `since`: Unix seconds from which the state holds; of a dead device, when it was last heard.
-    `round`: its last finished one. `score`: the plan's headline metric there. `path`: direct if it
-    can be dialled, relayed if not, empty if that is not known. `verdict` is its newest, made after
-    `verdict_round`, when it learned with `partners`.
+    `heard`: when the node last heard it. `round`: its last finished one. `score`: the plan's
+    headline metric there. `path`: direct if it can be dialled, relayed if not, empty if that is not
+    known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -47,6 +52,7 @@ class DeviceReport(BaseModel):
     name: Annotated[str, Field(max_length=100)] = ""
     state: DeviceState
     since: Annotated[float, Field(ge=0, le=1e11)] | None = None
+    heard: Annotated[float, Field(ge=0, le=1e11)] | None = None
     round: Round = 0
     score: Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)] | None = None
     path: Annotated[str, Field(pattern="^(direct|relayed)?$")] = ""
@@ -57,3 +63,11 @@ class DeviceReport(BaseModel):
 
 REPORTS = TypeAdapter(list[DeviceReport])
 """The content of the reply to `ShowDevices`, as JSON."""
+
+
+class SavedDevices(Checksummed):
+    """The reports on disk, without names; the ids of their `peers`, and when each was `heard`."""
+
+    peers: dict[Index, PeerId]
+    heard: dict[Index, float]
+    devices: tuple[DeviceReport, ...]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -54,6 +55,30 @@ def peer_title(plan: Plan, index: int) -> str:
     if index < len(plan.devices) and plan.devices[index]:
         return site_name(plan, index)
     return f"peer {index}" + (f" ({site_name(plan, index)})" if plan.partition.names else "")
+
+
+def peer_names(plan: Plan, indices: Sequence[int], most: int = 8) -> str:
+    """Return "peers 1, 2", or the peers' names; those after the first `most` are counted."""
+    text = ", ".join(site_name(plan, index) for index in indices[:most])
+    if indices and not plan.has_names:
+        text = f"peer{'s' * (len(indices) > 1)} {text}"
+    return f"{text} and {len(indices) - most:,} more" if len(indices) > most else text
+
+
+def clock_time(when: float) -> str:
+    """Return Unix seconds in local time: "14:05:09" of today, else "2026-03-01 14:05"."""
+    local = time.localtime(when)
+    return time.strftime(
+        "%H:%M:%S" if local[:3] == time.localtime()[:3] else "%Y-%m-%d %H:%M", local
+    )
+
+
+def duration(seconds: float) -> str:
+    """Return a time span in its largest unit: "2 s", "10 min", "1.5 h"."""
+    for unit, size in (("d", 86_400), ("h", 3600), ("min", 60)):
+        if seconds >= size:
+            return f"{seconds / size:.3g} {unit}"
+    return f"{seconds:.3g} s"
 
 
 def round_of(plan: Plan, t: int, of: str = " of ") -> str:

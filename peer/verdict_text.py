@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from peer.formatting import peer_title, site_name
+from peer.formatting import peer_names, peer_title, site_name
 from peer.headline import Headline, headline_of
 from peer.plan import Plan
 from peer.verdict import OWN_PARTS, Outcome, Verdict
@@ -35,6 +35,11 @@ HEADINGS = {
     "partners": "learned with",
 }
 """The columns of a table of verdicts, by the keys of `cells`."""
+
+
+def short_outcome(outcome: Outcome) -> str:
+    """Return an outcome without its reason, for a narrow table."""
+    return OUTCOMES[outcome].partition(" (")[0]
 
 
 def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
@@ -79,6 +84,11 @@ def lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
 
 def line(plan: Plan, told: PeerVerdict) -> str:
     """Return a peer's verdict on one line."""
+    return f"{gain_line(plan, told)}; learned with {_partners(plan, told)}"
+
+
+def gain_line(plan: Plan, told: PeerVerdict) -> str:
+    """Return a peer's verdict on one line, without its partners."""
     said = cells(plan, told)
     figures = (
         f"{headline_of(plan).title} {said['federated']} with the federation, {said['alone']} alone"
@@ -87,8 +97,7 @@ def line(plan: Plan, told: PeerVerdict) -> str:
         figures += f": {said['difference']}"
     if said["interval"] != "-":
         figures += f" ({said['interval']})"
-    who = peer_title(plan, told.index)
-    return f"{who}: {said['outcome']}; {figures}; learned with {said['partners']}"
+    return f"{peer_title(plan, told.index)}: {said['outcome']}; {figures}"
 
 
 def counts_line(headline: Headline, counts: Mapping[str, Any]) -> str:
@@ -144,13 +153,7 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
         return (
             f"{count:,} peer{'s' * (count > 1)}" if count > 0 else "peers that are not known here"
         )
-    if not told.partners:
-        return "nobody"
-    text = ", ".join(site_name(plan, j) for j in told.partners[:NAMED])
-    if not plan.partition.names:
-        text = f"peer{'s' * (len(told.partners) > 1)} {text}"
-    more = len(told.partners) - NAMED
-    return f"{text} and {more:,} more" if more > 0 else text
+    return peer_names(plan, told.partners, NAMED) or "nobody"
 
 
 def _blend(verdict: Verdict) -> str:

@@ -19,6 +19,8 @@ from peer.formatting import (
     peer_title,
     percent,
     ratio,
+    round_of,
+    rounds_of,
     site_cell,
 )
 from peer.headline import BALANCED_ACCURACY, balanced_beside, headline_of
@@ -26,6 +28,7 @@ from peer.metrics import MetricRow
 from peer.plan import Plan
 
 if TYPE_CHECKING:
+    from rich.console import RenderableType
     from rich.live import Live
     from rich.table import Table
     from rich.text import Text
@@ -42,7 +45,7 @@ _COLUMNS = (
 )  # fmt: skip
 
 
-class _LiveView:
+class LiveView:
     """Shows `__rich__` of a subclass while the block runs, if the output is a terminal."""
 
     def __init__(self, stream: TextIO | None = None) -> None:
@@ -80,17 +83,17 @@ class _LiveView:
         elif error is None and (line := self.last_line()):
             print(line, file=self._stream, flush=True)
 
-    def _render(self) -> Table | Text:
+    def _render(self) -> RenderableType:
         raise NotImplementedError
 
 
 def round_line(plan: Plan, row: MetricRow) -> str:
     """Return a line about a finished round of one peer."""
     parts = [f"{plan.name} ({plan.method}, {plan.data})", peer_title(plan, row.index)]
-    parts.append(f"round {row.t}/{plan.rounds}")
+    parts.append(f"round {round_of(plan, row.t, '/')}")
     headline = headline_of(plan)
     parts.append(headline.text(headline.of(row)))
-    if row.t >= plan.rounds and (balanced := balanced_beside(plan, row)) is not None:
+    if row.t >= plan.last and (balanced := balanced_beside(plan, row)) is not None:
         parts.append(BALANCED_ACCURACY.text(balanced))
     if row.bag_size is not None:
         parts.append(f"bag {row.bag_size}")
@@ -106,8 +109,8 @@ def round_line(plan: Plan, row: MetricRow) -> str:
 class RoundLog:
     """Logs some of the finished rounds of a process's peers, so that one sees that they train.
 
-    A peer's last round, every tenth of the plan's rounds, and any that ends `LINE_SECONDS` or more
-    after what was told of the peer before.
+    A peer's last round, every tenth of the plan's rounds (of the first T, where they are open), and
+    any that ends `LINE_SECONDS` or more after what was told of the peer before.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -118,13 +121,14 @@ class RoundLog:
     def update(self, plan: Plan, row: MetricRow) -> None:
         """Log a finished round, or keep still."""
         now, told = self._clock(), self._told.get(row.index, self._began)
-        due = row.t % max(1, plan.rounds // LINES) == 0 or row.t >= plan.rounds
+        planned = plan.rounds if plan.until == "open" else plan.last
+        due = row.t == planned or (row.t < planned and row.t % max(1, planned // LINES) == 0)
         if due or now - told >= LINE_SECONDS:
             self._told[row.index] = now
             log.info(round_line(plan, row))
 
 
-class PeerView(_LiveView):
+class PeerView(LiveView):
     """One live line about a single peer."""
 
     def __init__(self, *, stream: TextIO | None = None) -> None:
@@ -144,8 +148,8 @@ class PeerView(_LiveView):
         return Text(line, no_wrap=BALANCED_ACCURACY.title not in line, overflow="ellipsis")
 
 
-class FederationView(_LiveView):
-    """A live table of a whole federation, a line a peer and one of totals."""
+class FederationView(LiveView):
+    """A live table of a federation of n peers, a line a peer and one of totals."""
 
     def __init__(self, plan: Plan, *, stream: TextIO | None = None) -> None:
         super().__init__(stream)
@@ -157,7 +161,7 @@ class FederationView(_LiveView):
     def update(self, row: MetricRow) -> None:
         """Show a finished round of one peer."""
         self._rows[row.index] = row
-        self._states[row.index] = "finished" if row.t >= self._plan.rounds else "running"
+        self._states[row.index] = "finished" if row.t >= self._plan.last else "running"
 
     def state(self, index: int, word: str) -> None:
         """Show the state of one peer: running, finished, killed, failed."""
@@ -165,11 +169,11 @@ class FederationView(_LiveView):
 
     def first_line(self) -> str:
         plan = self._plan
-        return f"starting {plan.n} peers: {plan.method} on {plan.data}, {plan.rounds} rounds"
+        return f"starting {plan.n} peers: {plan.method} on {plan.data}, {rounds_of(plan)}"
 
     def last_line(self) -> str:
         total = self._totals()
-        finished = sum(row.t >= self._plan.rounds for row in self._rows.values())
+        finished = sum(row.t >= self._plan.last for row in self._rows.values())
         titles = {"balanced": BALANCED_ACCURACY.title, "precision": "precision"}
         parts = [f"{self._headline.title} {total['score']}"]
         parts += [f"{title} {total[key]}" for key, title in titles.items() if total[key] != "-"]
@@ -200,7 +204,7 @@ class FederationView(_LiveView):
             padding=(0, 1, 0, 0),
             show_footer=True,
             title_style="bold",
-            title=f"{self._plan.method} on {self._plan.data}, {self._plan.rounds} rounds",
+            title=f"{self._plan.method} on {self._plan.data}, {rounds_of(self._plan)}",
             title_justify="left",
         )
         rows = [self._cells(index) for index in range(self._plan.n)]

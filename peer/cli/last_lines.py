@@ -1,22 +1,57 @@
-"""The last lines of `peer`: the verdicts of the peers that the process ran."""
+"""The verdicts that `peer` tells of the peers that it runs: renewed ones, and the last."""
 
 from __future__ import annotations
 
 import logging
+import math
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from peer import verdict_text
+from peer.cli.display import LINE_SECONDS
 from peer.headline import headline_of
 from peer.logs import LogFormat
+from peer.metrics import MetricRow
+from peer.plan import Plan
 from peer.storage.run_directory import final_rows, read_plan, read_topology
-from peer.verdict_figures import PeerVerdict, partners_in
+from peer.verdict_figures import PeerVerdict, partners_in, verdict_in
 
 if TYPE_CHECKING:
     from peer.rounds.result import Result
 
 log = logging.getLogger(__name__)
+
+
+class Renewals:
+    """Logs the verdicts before a peer's last round, one in `LINE_SECONDS` at most.
+
+    The newest of those that came too soon is told with a later round.
+    """
+
+    def __init__(self, form: LogFormat, clock: Callable[[], float] = time.monotonic) -> None:
+        self._form, self._clock = form, clock
+        self._untold: dict[int, tuple[int, PeerVerdict]] = {}
+        self._told: dict[int, float] = {}
+
+    def update(self, plan: Plan, row: MetricRow) -> None:
+        """Take a finished round."""
+        index, now = row.index, self._clock()
+        if row.t >= plan.last:
+            return
+        if (told := verdict_in(plan, row, None)) is not None:
+            self._untold[index] = row.t, told
+        if index in self._untold and now - self._told.get(index, -math.inf) >= LINE_SECONDS:
+            self._told[index] = now
+            t, told = self._untold.pop(index)
+            facts = _facts(plan, told) | {"t": t} if self._form == "json" else {}
+            said = verdict_text.gain_line(plan, told)
+            log.info("round %d, verdict of %s", t, said, extra=facts)
+
+
+def _facts(plan: Plan, told: PeerVerdict) -> dict[str, object]:
+    return {"index": told.index, "metric": headline_of(plan).name, "verdict": told.to_json()}
 
 
 def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
@@ -33,9 +68,7 @@ def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
         verdicts.append(PeerVerdict(result.index, verdict, partners))
     if form == "json":
         for told in verdicts:
-            facts = {"index": told.index, "metric": headline_of(plan).name}
-            said = verdict_text.line(plan, told)
-            log.info("verdict of %s", said, extra=facts | {"verdict": told.to_json()})
+            log.info("verdict of %s", verdict_text.line(plan, told), extra=_facts(plan, told))
     elif sys.stdout.isatty():
         print("\n".join(verdict_text.lines(plan, verdicts)), flush=True)
     else:

@@ -29,7 +29,7 @@ from peer.plan import Plan
 from peer.plan_check import check_plan
 from peer.runtime.allocator import return_freed_memory
 from peer.runtime.settings import PeerSettings
-from peer.storage.run_directory import HEALTH, replica_states
+from peer.storage.run_directory import ADMISSION, HEALTH, INVITATIONS, PLAN, replica_states
 from peer.tracking.targets import Target
 
 if TYPE_CHECKING:
@@ -80,6 +80,7 @@ BrokerPassword = Annotated[
 USUAL, NETWORK, LEARNING = "Usual options", "Network", "Learning"
 BY_HAND, PROCESS = "Without a ticket", "Logs and process"
 """The groups of `peer --help`."""
+_NO_SETTINGS = ("context", "config", "former_secret", "former_password")
 
 
 def _option(group: str, text: str, metavar: str | None = None, *names: str) -> Any:
@@ -130,15 +131,9 @@ def run(
     device: Annotated[str | None, _option(LEARNING, "cpu or cuda.")] = None,
     threads: Annotated[int | None, _option(LEARNING, "Threads of one training step.")] = None,
     secret_file: Annotated[
-        Path | None,
-        _option(
-            LEARNING,
-            "File with the secret that permutes updates.",
-            None,
-            "--secret-file",
-            "--secret",
-        ),
+        Path | None, _option(LEARNING, "File with the secret that permutes updates.")
     ] = None,
+    former_secret: Annotated[Path | None, typer.Option("--secret", hidden=True)] = None,
     share_frozen: Annotated[
         bool | None,
         _switch(LEARNING, "--share-frozen", "Send frozen parameters, as earlier releases do."),
@@ -164,15 +159,9 @@ def run(
     ] = None,
     mqtt_ca: Annotated[Path | None, _option(BY_HAND, "File with the broker's CA.")] = None,
     mqtt_password_file: Annotated[
-        Path | None,
-        _option(
-            BY_HAND,
-            "File with the broker's password.",
-            None,
-            "--mqtt-password-file",
-            "--mqtt-password",
-        ),
+        Path | None, _option(BY_HAND, "File with the broker's password.")
     ] = None,
+    former_password: Annotated[Path | None, typer.Option("--mqtt-password", hidden=True)] = None,
     replicas: Annotated[int | None, _option(BY_HAND, "Peers in this process.")] = None,
     dealt: Annotated[
         bool | None, _switch(BY_HAND, "--dealt", "All peers have this data: take one share.")
@@ -203,7 +192,11 @@ def run(
     Every setting can also come from the environment (PANMESH_BOOTSTRAP, PANMESH_STATE, ...) or from
     the --config file.
     """
-    flags = {name: value for name, value in locals().items() if name not in ("context", "config")}
+    secret_file, mqtt_password_file = (
+        secret_file or former_secret,
+        mqtt_password_file or former_password,
+    )
+    flags = {name: value for name, value in locals().items() if name not in _NO_SETTINGS}
     if context.invoked_subcommand is not None:
         context.obj = (config, flags)
         return
@@ -220,19 +213,22 @@ def run(
 
 
 async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
-    from peer.cli.last_lines import tell_verdicts
+    from peer.cli.last_lines import Renewals, tell_verdicts
     from peer.rounds.result import check_trained
     from peer.runtime.runner import host
     from peer.tracking.tracker import PeerTrackers
 
     trackers = PeerTrackers(targets, settings.state)
+    renewals = Renewals(settings.log)
 
     def tracked(tell: OnRound) -> OnRound:
         def update(plan: Plan, row: MetricRow) -> None:
             trackers.update(plan, row)
             tell(plan, row)
+            if not settings.quiet:
+                renewals.update(plan, row)
 
-        return update if targets else tell
+        return update
 
     if settings.quiet:
         for chatty in ("peer.network.swarm.members", "peer.network.transport"):
@@ -463,7 +459,7 @@ WatchedPaths = Annotated[
 ]
 WatchedStates = Annotated[
     list[Path] | None,
-    typer.Option("--state", help="State directory of a peer on this machine; repeatable."),
+    typer.Option("--state", help="State of a peer, repeatable; or a bootstrap node's directory."),
 ]
 WatchedBootstrap = Annotated[
     Strings, typer.Option(help="Bootstrap node of the federation; repeatable.", metavar="HOST:PORT")
@@ -510,7 +506,7 @@ def watch(
         ),
     ] = False,
 ) -> None:
-    """Follow a federation live: a table until its peers have finished, or a page with --web."""
+    """Follow a federation live: in the terminal, or as a page with --web."""
     from peer.cli.observe import show_page
     from peer.cli.observe import watch as follow
 
@@ -542,16 +538,23 @@ def status(
     key: ObserverKey = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON for programs.")] = False,
 ) -> None:
-    """Print who is there, how far and how good; exit with 1 if something is wrong."""
-    from peer.cli.observe import status as look
+    """Print health, gain and partners; exit with 1 if something is wrong."""
+    from peer.cli.observe import look_once
+    from peer.cli.status_text import print_status
+    from peer.observing.directories import Directories
 
     given = {
         "bootstrap": bootstrap, "mqtt": mqtt, "mqtt_ca": mqtt_ca, "plan": plan,
         "mqtt_password_file": mqtt_password_file, "federation": federation,
     }  # fmt: skip
     settings = _observing(context, given)
-    observer = _observer(settings, [*(paths or []), *(state or [])], given, key)
-    if not asyncio.run(look(observer, as_json=as_json)):
+    named = [*(paths or []), *(state or [])]
+    found = asyncio.run(look_once(_observer(settings, named, given, key, brief=True)))
+    if found.trouble and not (named or bootstrap or mqtt) and (settings.state / PLAN).exists():
+        # A device that has finished needs no bootstrap node.
+        own = asyncio.run(look_once(Directories([settings.state])))
+        found = own if own.is_over else found
+    if not print_status(found, as_json=as_json):
         raise typer.Exit(1)
 
 
@@ -562,21 +565,44 @@ def _observing(context: typer.Context, given: Mapping[str, object]) -> PeerSetti
 
 
 def _observer(
-    settings: PeerSettings, paths: Sequence[Path], given: Mapping[str, object], key: Path | None
+    settings: PeerSettings,
+    paths: Sequence[Path],
+    given: Mapping[str, object],
+    key: Path | None,
+    *,
+    brief: bool = False,
 ) -> Observer:
-    """Return the source that a command line names, or else the settings. Raises UserError."""
+    """Return the source that a command line names, or else the settings.
+
+    `brief`: for one look. Raises UserError.
+    """
+    from peer.observing.directories import Directories
+    from peer.observing.members import FederationObserver
+    from peer.observing.stored import is_revoked
+
     named = [name for name in ("bootstrap", "mqtt") if given[name] is not None]
     if len(named) + bool(paths) > 1:
         raise UserError("name one source", "directories, --bootstrap or --mqtt")
+    state = paths[0] if len(paths) == 1 else settings.state
+    if not named and len(paths) < 2 and (state / INVITATIONS).exists():
+        return FederationObserver.of_state(state, brief=brief)
     if paths:
-        from peer.observing.directories import Directories
-
         return Directories(paths)
+    if not named and (state / ADMISSION).exists():
+        # Nobody answers a revoked device.
+        is_out = is_revoked(state)
+        return Directories([state]) if is_out else FederationObserver.of_state(state, brief=brief)
     login = settings.broker()
     if settings.bootstrap and "mqtt" not in named:
-        from peer.observing.members import FederationObserver
-
-        return FederationObserver(settings.bootstrap, credentials=_member(settings, key))
+        credentials = _member(settings, key)
+        return FederationObserver(settings.bootstrap, credentials=credentials, brief=brief)
+    if login is None and settings.is_invited:
+        raise UserError(
+            "a ticket is for joining: to observe, the state of the device that used it is needed",
+            "leave out --bootstrap: peer --state DIR status",
+        )
+    if login is None and ((state / PLAN).exists() or replica_states(state)):
+        return Directories([state])
     if login is None:
         raise UserError(
             "nothing is named to observe",

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import secrets
-import sys
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from peer import verdict_text
-from peer.cli.display import FederationView
+from rich.console import Group
+from rich.text import Text
+
+from peer.cli import status_text
+from peer.cli.display import LiveView
 from peer.errors import UserError, first_failure
-from peer.formatting import filled, human_bytes, percent, ratio, site_cell
-from peer.network.mqtt.client import Broker, Login
-from peer.network.mqtt.discovery import Topics, sign_plan
-from peer.observing.federation_log import FederationLog, Presence
+from peer.formatting import human_bytes, rounds_of
+from peer.observing import overview
+from peer.observing.federation_log import Event, FederationLog
+from peer.observing.presence import Presence
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 
 if TYPE_CHECKING:
+    from peer.network.mqtt.client import Login
     from peer.network.security.identity import IdentityKey
 
 PATIENCE = 30.0
@@ -30,8 +32,9 @@ PATIENCE = 30.0
 ECHO = 8.0
 """Seconds in which a plan that the broker has acknowledged must come back."""
 _LOOK = 0.25
-_ONE_SHOT = 4.0
-"""Seconds that `peer status` listens, unless it has heard of all peers before."""
+_SOON = 0.05
+_ONE_SHOT = 7.0
+"""Seconds that `peer status` listens at most: a silent peer is asked twice."""
 
 
 class Observer(Protocol):
@@ -64,32 +67,62 @@ async def _hearing(observers: Sequence[Any]) -> AsyncIterator[list[FederationLog
             raise first_failure(failures) from None
 
 
-class WatchView(FederationView):
-    """A live table of a federation that others run."""
+class WatchView(LiveView):
+    """A federation that others run: redrawn on a terminal, elsewhere a line for each event."""
+
+    def __init__(self, log: FederationLog) -> None:
+        super().__init__()
+        self._log, self._version = log, -1
+        self._shown = Group()
+        self._told: Event | None = None
 
     def first_line(self) -> str:
-        plan = self._plan
-        return f"watching {plan.n} peers: {plan.method} on {plan.data}, {plan.rounds} rounds"
+        plan = self._log.plan
+        who = f"{plan.n} peers" if plan.n else plan.name
+        return f"watching {who}: {plan.method} on {plan.data}, {rounds_of(plan)}"
+
+    def last_line(self) -> str:
+        log, told = self._log, self._log.summary()
+        return (
+            f"{told['states'][Presence.FINISHED]} of {len(log.members)} peers finished: "
+            f"{log.headline.text(told['score_mean'])}, {human_bytes(told['wire_sent'])} sent"
+        )
+
+    def update(self) -> None:
+        """Show what the log has now."""
+        log = self._log
+        if log.version == self._version:
+            return
+        self._version = log.version
+        if self.live:
+            # Made here: the thread that draws must not go through a log that changes.
+            self._shown = Group(
+                *status_text.health(log),
+                Text(),
+                *status_text.health_table(log, _WORDS),
+                *status_text.gain(log),
+                *status_text.partners(log),
+            )
+            return
+        for event in [*takewhile(lambda own: own is not self._told, reversed(log.events))][::-1]:
+            print(overview.event_line(log, event), flush=True)
+            self._told = event
+
+    def _render(self) -> Group:
+        return self._shown
 
 
 async def watch(observer: Observer) -> None:
-    """Show the federation on the terminal until all its peers have finished their last round."""
+    """Show the federation on the terminal until all its members have finished their last round."""
     async with _hearing([observer]) as (log,):
-        with WatchView(log.plan) as view:
-            told: dict[int, int] = {}
-            while not all(log.presence(i) is Presence.FINISHED for i in log.peers):
-                for index in log.peers:
-                    row = log.last(index)
-                    if row is not None and told.get(index) != row.t:
-                        told[index] = row.t
-                        view.update(row)
-                    if (presence := log.presence(index)) is not Presence.WAITED:
-                        view.state(index, _WORDS.get(presence, str(presence)))
+        with WatchView(log) as view:
+            is_live = view.live
+            while not log.is_over:
+                view.update()
                 await asyncio.sleep(_LOOK)
-            for index in log.peers:
-                if (row := log.last(index)) is not None:
-                    view.update(row)
-    _print_verdicts(log)
+            view.update()
+    if not is_live:
+        status_text.print_parts([*status_text.gain(log), *status_text.partners(log)])
 
 
 _WORDS = {Presence.ALIVE: "running", Presence.DEAD: "gone"}
@@ -114,62 +147,17 @@ async def show_page(
         await serve(logs, address, token)
 
 
-async def status(observer: Observer, *, as_json: bool) -> bool:
-    """Print how the federation is now; return whether nothing is wrong."""
+async def look_once(observer: Observer) -> FederationLog:
+    """Return the observer's log as soon as it has heard what there is to hear."""
     async with _hearing([observer]) as (log,):
-        for _ in range(round(_ONE_SHOT / _LOOK)):
-            if all(log.last(index) is not None for index in log.peers):
+        for _ in range(round(_ONE_SHOT / _SOON)):
+            if log.is_settled:
                 break
-            await asyncio.sleep(_LOOK)
-    told = log.summary()
-    if as_json:
-        print(json.dumps(told, indent=2))
-    else:
-        _print_status(log, told)
-    return not log.trouble and not any(peer["wrong"] for peer in told["peers"])
-
-
-def _print_status(log: FederationLog, told: dict[str, Any]) -> None:
-    from rich.console import Console
-    from rich.table import Table
-
-    table = Table(box=None, padding=(0, 2, 0, 0), title_justify="left")
-    rows = [
-        {
-            "peer": str(peer["index"]),
-            "site": site_cell(log.plan, peer["index"]),
-            "state": peer["state"],
-            "round": f"{peer.get('t', 0)}/{log.plan.rounds}",
-            "score": log.headline.format(peer.get("score")),
-            "balanced": percent(peer.get("balanced_accuracy")),
-            "bag": str(peer.get("bag_size", "-")),
-            "precision": ratio(peer.get("precision")),
-            "sent": human_bytes(peer.get("wire_sent", 0)),
-            "what is wrong": peer["wrong"],
-        }
-        for peer in told["peers"]
-    ]
-    keys = filled(rows, ("site", "balanced", "precision"))
-    for key in keys:
-        table.add_column(
-            log.headline.title if key == "score" else key,
-            justify="left" if key in ("site", "state", "what is wrong") else "right",
-            overflow="fold" if key == "site" else "ellipsis",
-        )
-    for row in rows:
-        table.add_row(*(row[key] for key in keys))
-    console = Console(file=sys.stdout, highlight=False, markup=False, emoji=False)
-    counts = ", ".join(f"{count} {state}" for state, count in told["states"].items() if count)
-    console.print(f"{told['name']} ({told['method']}): {counts}", soft_wrap=True)
-    console.print(table)
-    if log.trouble:
-        console.print(log.trouble)
-    _print_verdicts(log)
-
-
-def _print_verdicts(log: FederationLog) -> None:
-    if lines := verdict_text.lines(log.plan, log.verdicts()):
-        print("", *lines, sep="\n", flush=True)
+            await asyncio.sleep(_SOON)
+        else:
+            if not log.peers and not log.trouble:
+                log.set_trouble(f"nothing was heard in {_ONE_SHOT:g} s")
+    return log
 
 
 async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:
@@ -178,6 +166,10 @@ async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:
     Raises UserError when the plan is not that federation's, or the broker does not answer in
     `PATIENCE` seconds, or does not send the plan back.
     """
+    from peer.network.mqtt.client import Broker
+    from peer.network.mqtt.discovery import Topics, sign_plan
+    from peer.rng import Purpose, generator
+
     if plan.name != login.federation:
         raise UserError(
             f"the plan is that of the federation {plan.name}, the broker's URL says "

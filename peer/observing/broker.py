@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING
 from peer.errors import ProtocolError, UserError, first_failure
 from peer.network.mqtt.client import MAX_QUEUED, Broker, Login
 from peer.network.mqtt.discovery import Topics, open_metrics, open_plan
-from peer.observing.federation_log import FederationLog, Presence
+from peer.observing.federation_log import FederationLog
+from peer.observing.presence import Presence
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 
@@ -102,12 +103,16 @@ class BrokerObserver:
                 except ProtocolError as error:
                     log.debug("%r: %s", topic, error)
                     continue
-                if len(self._index_of) < 4 * plan.n:  # who invents peers cannot fill the memory
+                if (
+                    len(self._index_of) < 4 * plan.places
+                ):  # who invents peers cannot fill the memory
                     self._index_of[peer] = row.index
                 self.log.see(row.index, Presence.ALIVE)
                 self.log.add(row)
+                self.log.is_settled = bool(plan.n) and all(map(self.log.last, self.log.peers))
             elif kind == "peers":
                 # That a peer is gone is shown as the broker says it, for what that is worth.
                 index = self._index_of.get(peer)
                 if index is not None and self.log.presence(index) is not Presence.FINISHED:
-                    self.log.see(index, Presence.ALIVE if message else Presence.DEAD)
+                    presence = Presence.ALIVE if message else Presence.DEAD
+                    self.log.see(index, presence, time.time())

@@ -7,12 +7,18 @@ import json
 import logging
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
-from peer.errors import UserError
+from peer.errors import StateError, UserError
 from peer.metrics import MetricRow, TopologyRow
-from peer.observing.federation_log import FederationLog, Presence
+from peer.observing.federation_log import FederationLog
+from peer.observing.presence import Presence
+from peer.observing.stored import is_deserted, member_list_in
+from peer.plan import Plan
 from peer.storage.run_directory import (
+    ADMISSION,
     HEALTH,
     METRICS,
     PLAN,
@@ -29,48 +35,100 @@ POLL = 0.5
 """Seconds between two looks at the files."""
 SILENT = 15.0
 """Seconds after which a health file is too old."""
+IDENTITY = "identity.json"
+
+
+class _Life(NamedTuple):
+    """What a state directory says of its own peer."""
+
+    peer: int
+    presence: Presence
+    since: float | None
+
+
+class _News(NamedTuple):
+    """One look at a directory. `has_ended`: its run has written a summary after its last row."""
+
+    plan: Plan
+    rows: list[tuple[MetricRow, TopologyRow | None]]
+    life: _Life | None
+    has_ended: bool
 
 
 class _Directory:
-    """One directory: a run's, or the state of one peer."""
+    """One directory: a run's, or the state of one peer. Raises UserError if it is neither."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self._metrics = RowReader(path / METRICS, MetricRow)
         self._topology = RowReader(path / TOPOLOGY, TopologyRow)
         self._choices: dict[tuple[int, int], TopologyRow] = {}
+        self._latest: dict[int, int] = {}
         self._told = False
+        self._stamps = self._written(PLAN), self._written(ADMISSION)
+        self._revoked: set[int] = set()
+        self._ended_at: float | None = None
+        self.plan = self._read_plan()
 
-    def poll(self, log: FederationLog) -> None:
-        """Put what is new into the log."""
-        # Metrics first: a row of metrics says that the choices are there.
-        rows = self._metrics.poll()
-        for choice in self._topology.poll():
-            self._choices[choice.t, choice.index] = choice
-        for row in rows:
-            log.add(row, self._choices.pop((row.t, row.index), None))
-            if log.presence(row.index) is Presence.WAITED:
-                log.see(row.index, Presence.ALIVE)
-        damaged = self._metrics.damaged + self._topology.damaged
-        if damaged and not self._told:
+    def _written(self, name: str) -> int:
+        try:
+            return (self.path / name).stat().st_mtime_ns
+        except OSError:
+            return 0
+
+    def _read_plan(self) -> Plan:
+        """Return the plan; an invited device has it in its member list before its first round."""
+        members = member_list_in(self.path)
+        if (self.path / PLAN).is_file():
+            plan = read_plan(self.path)
+        elif members is not None and members.plan:
+            plan = Plan.from_toml(members.plan, source=str(self.path / ADMISSION))
+        else:
+            raise UserError(
+                f"{self.path} holds no run",
+                f"name a directory with {PLAN}: a run directory, or the --state of a peer",
+            )
+        if members is None:
+            return plan
+        self._revoked = {device.index for device in members.devices if device.revoked}
+        return plan.model_copy(update={"devices": members.names()})
+
+    def read(self) -> _News:
+        """Return what is new."""
+        # Metrics first: a row of metrics says that its choices and its plan are there.
+        metrics = self._metrics.poll()
+        self._choices |= {(choice.t, choice.index): choice for choice in self._topology.poll()}
+        rows = [(row, self._choices.pop((row.t, row.index), None)) for row in metrics]
+        self._latest |= {row.index: row.t for row in metrics}
+        # A file that was cut is read again, and brings choices whose rows will not come.
+        self._choices = {
+            (t, i): own for (t, i), own in self._choices.items() if t > self._latest.get(i, 0)
+        }
+        if self._stamps != (stamps := (self._written(PLAN), self._written(ADMISSION))):
+            with suppress(UserError, StateError):
+                self.plan, self._stamps = self._read_plan(), stamps
+        if (self._metrics.damaged or self._topology.damaged) and not self._told:
             self._told = True
             logger.warning("%s: lines that are no rows are left out", self.path)
-        self._look_at_health(log)
+        has_ended = self._written(SUMMARY) >= self._written(METRICS) > 0
+        return _News(self.plan, rows, self._life(), has_ended)
 
-    def _look_at_health(self, log: FederationLog) -> None:
+    def _life(self) -> _Life | None:
         try:
             health = json.loads((self.path / HEALTH).read_text(encoding="utf-8"))
-            identity = json.loads((self.path / "identity.json").read_text(encoding="utf-8"))
-            index, age = int(identity["index"]), time.time() - float(health["time"])
+            identity = json.loads((self.path / IDENTITY).read_text(encoding="utf-8"))
+            index, heard = int(identity["index"]), float(health["time"])
             done = bool(health["status"].get("done"))
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
-            return
+            return None
+        if index in self._revoked:
+            return _Life(index, Presence.REVOKED, None)
         if done:
-            log.see(index, Presence.FINISHED)
-        elif abs(age) > SILENT:
-            log.see(index, Presence.DEAD)
-        else:
-            log.see(index, Presence.ALIVE)
+            return _Life(index, Presence.FINISHED, None)
+        if heard == self._ended_at or abs(time.time() - heard) > SILENT or is_deserted(self.path):
+            self._ended_at = heard
+            return _Life(index, Presence.DEAD, heard)
+        return _Life(index, Presence.ALIVE if self._latest else Presence.JOINING, None)
 
 
 class Directories:
@@ -78,28 +136,40 @@ class Directories:
 
     def __init__(self, paths: Sequence[Path]) -> None:
         found = [place for path in paths for place in (replica_states(path) or [path])]
-        for path in found:
-            if not (path / PLAN).is_file():
-                raise UserError(
-                    f"{path} holds no run",
-                    f"name a directory with {PLAN}: a run directory, or the --state of a peer",
-                )
-        plans = [read_plan(path) for path in found]
+        self._directories = [_Directory(path) for path in found]
+        plans = [directory.plan for directory in self._directories]
         if len({plan.digest for plan in plans}) > 1:
             raise UserError(
                 "the directories are of different plans", "name those of one federation"
             )
-        self.log = FederationLog(plans[0], found[0].name if len(found) == 1 else "")
-        self._directories = [_Directory(path) for path in found]
-        self._over = [path for path in found if (path / SUMMARY).is_file()]
+        are_states = all((path / IDENTITY).is_file() for path in found)
+        name = found[0].name if len(found) == 1 and not are_states else ""
+        self.log = FederationLog(plans[0], name, partial=are_states)
 
     def look(self) -> None:
         """Take in what is new."""
-        for directory in self._directories:
-            directory.poll(self.log)
+        self._take(self._read())
 
     async def run(self) -> None:
         """Follow the files until cancelled."""
         while True:
-            await asyncio.to_thread(self.look)
+            # Only the reading is done in a thread: a page goes through the log meanwhile.
+            self._take(await asyncio.to_thread(self._read))
             await asyncio.sleep(POLL)
+
+    def _read(self) -> list[_News]:
+        return [directory.read() for directory in self._directories]
+
+    def _take(self, found: Sequence[_News]) -> None:
+        log = self.log
+        log.follow(max((news.plan for news in found), key=lambda plan: plan.last))
+        for news in found:
+            for row, choice in news.rows:
+                log.add(row, choice)
+            if news.life is not None:
+                log.see(*news.life)
+                continue
+            indices = log.peers if len(found) == 1 else {row.index for row, _ in news.rows}
+            for index in filter(log.last, indices):
+                log.see(index, Presence.LEFT if news.has_ended else Presence.ALIVE)
+        log.is_settled = True

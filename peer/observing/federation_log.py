@@ -5,31 +5,22 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping
-from enum import StrEnum
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from peer.devices import DeviceReport
+from peer.formatting import clock_time, peer_names
 from peer.headline import balanced_beside, headline_of
 from peer.metrics import MetricRow, TopologyRow
+from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text
 from peer.plan import Plan
-from peer.verdict_figures import PeerVerdict, count_verdicts, verdict_in
+from peer.verdict_figures import PeerVerdict, count_verdicts, partners_in, verdict_in
 
 EVENTS = 1000
 """Events that are kept."""
 KEPT = 20_000
 """Rows that are kept, about 7 kB each: of longer runs older rounds become sparser."""
 _YEARS = 10 * 366 * 86_400.0
-
-
-class Presence(StrEnum):
-    """What an observer believes of a peer."""
-
-    WAITED = "not here yet"
-    ALIVE = "alive"
-    SUSPECT = "suspect"
-    DEAD = "dead"
-    LEFT = "left"
-    FINISHED = "finished"
 
 
 class Event(NamedTuple):
@@ -41,44 +32,98 @@ class Event(NamedTuple):
 
 
 class FederationLog:
-    """What is known of a federation, by peer and round. `version` changes with what is added."""
+    """What is known of a federation, by peer and round. `version` changes with what is added.
 
-    def __init__(self, plan: Plan, name: str = "") -> None:
+    `partial`: the source tells of some peers alone, so the others are not missed.
+    """
+
+    def __init__(self, plan: Plan, name: str = "", *, partial: bool = False) -> None:
         self.plan = plan
         self.headline = headline_of(plan)
-        self.name = name or plan.name
+        self.partial = partial
         self.version = 0
         self.events: deque[Event] = deque(maxlen=EVENTS)
         self.trouble = ""
-        """Why nothing is heard at the moment, empty if something is."""
+        """Why the source tells less than it should at the moment; empty if it does not."""
+        self.is_settled = False
+        """Whether the source has told what it can of every peer."""
+        self._name = name
         self._metrics: dict[int, dict[int, MetricRow]] = {}
         self._topology: dict[int, dict[int, TopologyRow]] = {}
         self._last: dict[int, MetricRow] = {}
+        self._choices: dict[int, TopologyRow] = {}
+        self._seen: dict[int, Sighting] = {}
         self._count = 0
-        self._presence: dict[int, Presence] = {}
-        self._left_out: dict[int, frozenset[int]] = {}
+
+    @property
+    def name(self) -> str:
+        """What the federation is called."""
+        return self._name or self.plan.name
+
+    def follow(self, plan: Plan) -> None:
+        """Go by another plan. All is forgotten unless only its end, pace or names differ."""
+        before = self.plan
+        plan = plan.model_copy(update={"devices": plan.devices or before.devices})
+        if plan == before:
+            return
+        self.plan, self.headline = plan, headline_of(plan)
+        self.version += 1
+        for index, seen in [*self._seen.items()]:
+            if plan.digest != before.digest:
+                self.forget(index)
+            elif seen.presence is Presence.FINISHED and seen.round < plan.last:
+                seen.presence = Presence.UNKNOWN
+
+    def rename(self, names: Mapping[int, str]) -> None:
+        """Take in the names of devices by index."""
+        known = dict(enumerate(self.plan.devices))
+        known |= {i: name for i, name in names.items() if name and i < self.plan.places}
+        devices = tuple(known.get(i, "") for i in range(max(known, default=-1) + 1))
+        if devices != self.plan.devices:
+            self.plan = self.plan.model_copy(update={"devices": devices})
+            self.version += 1
+
+    def forget(self, index: int) -> None:
+        """Drop all of a peer: its index is another's now."""
+        for t in self.rounds:
+            self._count -= self._metrics[t].pop(index, None) is not None
+            self._topology.get(t, {}).pop(index, None)
+            if not self._metrics[t]:
+                del self._metrics[t]
+                self._topology.pop(t, None)
+        for own in (self._last, self._choices, self._seen):
+            own.pop(index, None)
+        self.events = deque((e for e in self.events if e.peer != index), maxlen=EVENTS)
+        self.version += 1
+
+    def set_trouble(self, trouble: str) -> None:
+        """Replace `trouble`."""
+        self.version += trouble != self.trouble
+        self.trouble = trouble
 
     def add(self, metric: MetricRow, topology: TopologyRow | None = None) -> None:
         """Take in the rows of a peer's round; what is not of this plan is left out."""
         i, t = metric.index, metric.t
-        if i >= self.plan.n or not 0 < t <= self.plan.rounds:
+        if i >= self.plan.places or not 0 < t <= self.plan.horizon:
             return
         if topology is not None and not self._has({*topology.bag, *topology.neighbours}):
             topology = None
+        latest = self._last[i].t if i in self._last else 0
+        if t > latest:
+            self._tell_of_round(metric, topology)
         known = self._metrics.setdefault(t, {})
-        if topology is not None:
-            own = self._topology.setdefault(t, {})
-            if i not in own:
-                self._tell_of_bag(metric, topology)
-            own[i] = topology
-        if i not in known:
-            self._tell_of_round(metric)
-            self._count += 1
+        self._count += i not in known
         known[i] = metric
-        if i not in self._last or t >= self._last[i].t:
+        if topology is not None:
+            self._topology.setdefault(t, {})[i] = topology
+        if t >= latest:
             self._last[i] = metric
-            if t >= self.plan.rounds:
-                self.see(i, Presence.FINISHED)
+            if topology is not None:
+                self._choices[i] = topology
+        self.see_round(i, t, self.headline.of(metric))
+        self._see_verdict(t, verdict_in(self.plan, metric, topology))
+        if t >= self.plan.last:
+            self.see(i, Presence.FINISHED, metric.time or None)
         self.version += 1
         if self._count > KEPT:
             self._thin()
@@ -90,36 +135,93 @@ class FederationLog:
             self._count -= len(self._metrics.pop(t))
             self._topology.pop(t, None)
 
-    def see(self, index: int, presence: Presence, when: float | None = None) -> None:
-        """Take in what is believed of a peer."""
-        before = self.presence(index)
-        if presence is before or not 0 <= index < self.plan.n:
+    def see(self, index: int, presence: Presence, since: float | None = None) -> None:
+        """Take in what is believed of a peer. One that has run the last round stays finished."""
+        if not 0 <= index < self.plan.places:
             return
-        self._presence[index] = presence
-        self.version += 1
-        if text := _CHANGES.get((before, presence)) or _CHANGES.get((None, presence)):
-            self._tell(when or time.time(), index, text)
+        seen = self._seen.setdefault(index, Sighting())
+        if seen.round >= self.plan.last and presence not in NO_MEMBER:
+            presence = Presence.FINISHED
+        if since is not None and not abs(since - time.time()) < _YEARS:
+            since = None
+        if presence is not seen.presence:
+            if text := change_text(seen.presence, presence):
+                self._tell(since or time.time(), index, text)
+            seen.presence, seen.since = presence, since
+            self.version += 1
+        elif seen.since is None and since is not None:
+            seen.since = since
+            self.version += 1
+
+    def see_round(self, index: int, t: int, score: float | None) -> None:
+        """Take in that a peer has finished round t, with a score if one is told."""
+        if not 0 <= index < self.plan.places or t > self.plan.horizon:
+            return
+        seen = self._seen.setdefault(index, Sighting())
+        if t > seen.round or (t == seen.round and seen.score is None and score is not None):
+            seen.round, seen.score = t, score
+            self.version += 1
+
+    def see_report(self, report: DeviceReport) -> None:
+        """Take in all of a bootstrap node's report but the name and the state."""
+        if (index := report.index) >= self.plan.places:
+            return
+        self.see_round(index, report.round, report.score)
+        seen = self._seen.setdefault(index, Sighting())
+        self.version += seen.path != report.path
+        seen.path = report.path
+        if report.verdict is not None and report.verdict_round > seen.verdict_round:
+            partners = tuple(j for j in report.partners if j < self.plan.places)
+            self._see_verdict(report.verdict_round, PeerVerdict(index, report.verdict, partners))
+
+    def _see_verdict(self, t: int, told: PeerVerdict | None) -> None:
+        if told is not None and t >= (seen := self._seen[told.index]).verdict_round:
+            seen.verdict, seen.verdict_round = told, t
+            self.version += 1
 
     def see_left_out(self, index: int, left_out: Iterable[int]) -> None:
         """Take in whom a peer leaves out of exchanges, because of offences."""
-        now, before = frozenset(left_out), self._left_out.get(index, frozenset())
-        self._left_out[index] = now
-        for other in sorted(now - before):
-            self._tell(time.time(), index, f"leaves peer {other} out, because of offences")
+        seen = self._seen.setdefault(index, Sighting())
+        before, seen.left_out = seen.left_out, frozenset(left_out)
+        if new := sorted(seen.left_out - before):
+            who = peer_names(self.plan, new)
+            self._tell(time.time(), index, f"leaves {who} out, because of offences")
 
     @property
-    def peers(self) -> range:
-        """The indices of all peers of the plan."""
-        return range(self.plan.n)
+    def peers(self) -> list[int]:
+        """The indices of all n peers; of those that are known, if others are not missed."""
+        return sorted(self._seen) if self.partial or not self.plan.n else [*range(self.plan.n)]
 
     @property
     def rounds(self) -> list[int]:
         """The rounds of which there are rows, in order; of long runs not all."""
         return sorted(self._metrics)
 
+    def sighting(self, index: int) -> Sighting:
+        """Return the newest that is known of a peer."""
+        return self._seen.get(index) or Sighting()
+
     def presence(self, index: int) -> Presence:
         """Return what is believed of a peer."""
-        return self._presence.get(index, Presence.WAITED)
+        return self.sighting(index).presence
+
+    @property
+    def members(self) -> list[int]:
+        """The `peers` that are neither revoked nor merely invited."""
+        return [index for index in self.peers if self.presence(index) not in NO_MEMBER]
+
+    @property
+    def is_over(self) -> bool:
+        """Whether all members have finished. Where the membership is open, some may have left."""
+        states = {self.presence(index) for index in self.members}
+        return states - (set() if self.plan.n else {Presence.LEFT}) == {Presence.FINISHED}
+
+    @property
+    def round(self) -> int:
+        """The round that all living peers have finished; without any, the latest of anybody."""
+        seen = self._seen.values()
+        living = [own.round for own in seen if own.presence in HERE and own.round]
+        return min(living) if living else max((own.round for own in seen), default=0)
 
     def last(self, index: int) -> MetricRow | None:
         """Return the row of a peer's last round, None before its first."""
@@ -135,19 +237,24 @@ class FederationLog:
 
     def latest_topology(self) -> Mapping[int, TopologyRow]:
         """Return every peer's choices of its own last round."""
-        found: dict[int, TopologyRow] = {}
-        for _, own in sorted(self._topology.items()):
-            found |= own
-        return found
+        return self._choices
+
+    def partners_of(self, index: int) -> tuple[int, ...] | None:
+        """Return whom a peer has last learned with; None where that is not known."""
+        seen, choice, row = self.sighting(index), self._choices.get(index), self._last.get(index)
+        if seen.verdict is not None and (choice is None or choice.t <= seen.verdict_round):
+            return seen.verdict.partners
+        if choice is None or row is None or (row.bag_size and not choice.bag):
+            return None
+        return partners_in(self.plan, choice)
 
     def verdict_of(self, index: int) -> PeerVerdict | None:
-        """Return a peer's verdict; None if its last row has none, or is an attacker's."""
-        row = self._last.get(index)
-        return None if row is None else verdict_in(self.plan, row, self.topology(row.t).get(index))
+        """Return a peer's newest verdict; None if it has none, or is an attacker."""
+        return self.sighting(index).verdict
 
     def verdicts(self) -> list[PeerVerdict]:
-        """Return the verdicts that there are, by index."""
-        return [told for told in map(self.verdict_of, self.peers) if told is not None]
+        """Return the members' verdicts, by index."""
+        return [told for told in map(self.verdict_of, self.members) if told is not None]
 
     def cluster_of(self, index: int) -> int | None:
         """Return a peer's true cluster, None where it is not known."""
@@ -162,72 +269,97 @@ class FederationLog:
         }
         return {i: float(value) for i, value in found.items() if value is not None}
 
-    def curve(self, name: str) -> dict[int, tuple[float, float]]:
-        """Return by round the mean and the worst of a figure over the peers that have it."""
+    def curve(self, name: str, rounds: Iterable[int] = ()) -> dict[int, tuple[float, float]]:
+        """Return by round, of all or of some, the mean and the worst of a figure over the peers
+        that have it."""
         found = {}
         worst = max if name == "score" and not self.headline.maximise else min
-        for t in self.rounds:
+        for t in rounds or self.rounds:
             if values := self.values(t, name).values():
                 found[t] = (fmean(values), worst(values))
         return found
 
     def summary(self) -> dict[str, Any]:
         """Return how the federation is now, JSON-able: see `peer status --json`."""
-        rows = list(self._last.values())
-        accuracy = [row.accuracy for row in rows if row.accuracy is not None]
+        plan, members = self.plan, self.members
+        rows = [self._last[index] for index in members if index in self._last]
+        scores = [self.sighting(index).score for index in members]
+        told = scores if self.headline.is_accuracy else [row.accuracy for row in rows]
+        accuracy = [value for value in told if value is not None]
         counts = {str(state): 0 for state in Presence}
         for index in self.peers:
             counts[str(self.presence(index))] += 1
         return {
             "name": self.name,
-            "method": self.plan.method,
-            "n": self.plan.n,
-            "rounds": self.plan.rounds,
-            "round": min((row.t for row in rows), default=0),
+            "method": plan.method,
+            "healthy": self.is_healthy,
+            "finished": self.is_over,
+            "trouble": self.trouble,
+            "n": plan.n or len(members),
+            "rounds": plan.rounds if plan.until == "open" else plan.last,
+            "open_rounds": plan.until == "open",
+            "pace": plan.pace,
+            "round": self.round,
             "states": counts,
             "accuracy_mean": fmean(accuracy) if accuracy else None,
             "accuracy_worst": min(accuracy, default=None),
-            **self.headline.summary(map(self.headline.of, rows)),
-            "wire_sent": sum(row.wire_sent for row in rows),
-            "wire_received": sum(row.wire_received for row in rows),
+            **self.headline.summary(scores),
+            "wire_sent": sum(row.wire_sent for row in self._last.values()),
+            "wire_received": sum(row.wire_received for row in self._last.values()),
             **count_verdicts(told.verdict for told in self.verdicts()),
             "peers": [self.peer_summary(index) for index in self.peers],
         }
 
     def peer_summary(self, index: int) -> dict[str, Any]:
         """Return how a peer is now, JSON-able."""
-        row = self._last.get(index)
-        told: dict[str, Any] = {"index": index, "state": str(self.presence(index))}
-        told["wrong"] = self.wrong(index)
+        row, seen = self._last.get(index), self.sighting(index)
+        told: dict[str, Any] = {"index": index, "name": self.plan.name_of(index)}
+        told |= {"state": str(seen.presence), "since": seen.since, "wrong": self.wrong(index)}
+        told |= {"path": seen.path, "partners": self.partners_of(index)}
         if self.plan.partition.names:
             told["site"] = self.plan.name_of(index)
         if row is not None:
-            names = ("t", "cluster", "accuracy", "loss", "precision", "recall", "bag_size")
+            names = ("cluster", "accuracy", "loss", "precision", "recall", "bag_size")
             told |= {name: getattr(row, name) for name in names}
             told |= {"wire_sent": row.wire_sent, "wire_received": row.wire_received}
-            told["score"] = self.headline.of(row)
             if (balanced := balanced_beside(self.plan, row)) is not None:
                 told["balanced_accuracy"] = balanced
-        if (verdict := self.verdict_of(index)) is not None:
-            told["verdict"] = verdict.to_json()
+        if seen.round:
+            told |= {"t": seen.round, "score": seen.score}
+            if self.headline.is_accuracy:
+                told["accuracy"] = seen.score
+        if seen.verdict is not None:
+            told |= {"verdict": seen.verdict.to_json(), "verdict_round": seen.verdict_round}
         return told
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether nothing is known to be wrong. A finished federation needs no bootstrap node."""
+        return (self.is_over or not self.trouble) and not any(map(self.wrong, self.peers))
 
     def wrong(self, index: int) -> str:
         """Return what is wrong with a peer, empty if nothing is known to be."""
-        presence, row = self.presence(index), self._last.get(index)
-        if presence in (Presence.DEAD, Presence.SUSPECT):
-            return str(presence)
-        if presence is Presence.LEFT and (row is None or row.t < self.plan.rounds):
-            return "left before its last round"
-        if row is None:
-            return "" if presence is Presence.ALIVE else str(Presence.WAITED)
-        front = max(own.t for own in self._last.values())
-        if presence is Presence.ALIVE and front - row.t > max(5, self.plan.network.history):
-            return f"{front - row.t} rounds behind"
-        return "its training diverged" if row.diverged else ""
+        seen, row = self.sighting(index), self._last.get(index)
+        match seen.presence:
+            case Presence.DEAD | Presence.SUSPECT:
+                word = "dead" if seen.presence is Presence.DEAD else "silent"
+                since = "" if seen.since is None else f" since {clock_time(seen.since)}"
+                last = f", last round {seen.round}" if seen.round else ""
+                return f"{word}{since}{last}"
+            case Presence.LEFT if self.plan.n:
+                return "left before its last round"
+            case Presence.WAITED if row is None:
+                return str(Presence.WAITED)
+            case Presence.ALIVE if row is not None:
+                behind = max(own.t for own in self._last.values()) - seen.round
+                if behind > max(5, self.plan.network.history):
+                    return f"{behind} rounds behind"
+            case Presence.LEFT | Presence.REVOKED:
+                return ""
+        return "its training diverged" if row is not None and row.diverged else ""
 
     def _has(self, indices: set[int]) -> bool:
-        return not indices or (min(indices) >= 0 and max(indices) < self.plan.n)
+        return not indices or (min(indices) >= 0 and max(indices) < self.plan.places)
 
     def _tell(self, when: float, index: int, text: str) -> None:
         # A peer's clock may say anything, and so may a row.
@@ -235,41 +367,21 @@ class FederationLog:
         self.events.append(Event(when if sane else time.time(), index, text))
         self.version += 1
 
-    def _tell_of_round(self, row: MetricRow) -> None:
-        when = row.time or time.time()
-        before = self._last.get(row.index)
-        if before is not None and row.t > before.t + 1:
-            self._tell(when, row.index, f"caught up from round {before.t} to round {row.t}")
+    def _tell_of_round(self, row: MetricRow, choice: TopologyRow | None) -> None:
+        when, index = row.time or time.time(), row.index
+        before = self._last.get(index)
+        # Where a plan goes on, old rows are dropped, so a gap says nothing.
+        if before is not None and row.t > before.t + 1 and self.plan.until is None:
+            self._tell(when, index, f"caught up from round {before.t} to round {row.t}")
         if row.diverged:
-            self._tell(when, row.index, f"its training diverged in round {row.t}")
+            self._tell(when, index, f"its training diverged in round {row.t}")
         if refused := row.notes.get("refused"):
-            self._tell(when, row.index, f"refused the models of peers {_listed(refused)}")
-
-    def _tell_of_bag(self, row: MetricRow, topology: TopologyRow) -> None:
-        before = self._topology.get(row.t - 1, {}).get(row.index)
-        if before is None or before.bag == topology.bag:
-            return
-        joined = sorted({*topology.bag} - {*before.bag})
-        left = sorted({*before.bag} - {*topology.bag})
-        parts = [f"{word} {_listed(who)}" for word, who in (("+", joined), ("-", left)) if who]
-        if row.notes.get("naem"):
-            self._tell(
-                row.time or time.time(), row.index, f"NAEM changes its bag: {' '.join(parts)}"
-            )
-
-
-def _listed(indices: object) -> str:
-    found = [str(index) for index in indices] if isinstance(indices, list) else [str(indices)]
-    return ", ".join(found[:8]) + (f" and {len(found) - 8} more" if len(found) > 8 else "")
-
-
-_CHANGES: dict[tuple[Presence | None, Presence], str] = {
-    (Presence.WAITED, Presence.ALIVE): "is here",
-    (Presence.DEAD, Presence.ALIVE): "is back",
-    (Presence.LEFT, Presence.ALIVE): "is back",
-    (Presence.DEAD, Presence.SUSPECT): "may be back",
-    (None, Presence.SUSPECT): "does not answer",
-    (None, Presence.DEAD): "is dead",
-    (None, Presence.LEFT): "has left",
-    (None, Presence.FINISHED): "has finished",
-}
+            listed = refused if isinstance(refused, list) else []
+            who = peer_names(self.plan, [j for j in listed if isinstance(j, int) and j >= 0])
+            self._tell(when, index, f"refused the models of {who or 'some peers'}")
+        former = self._choices.get(index)
+        if choice is not None and former is not None and row.notes.get("naem"):
+            changes = {"+": {*choice.bag} - {*former.bag}, "-": {*former.bag} - {*choice.bag}}
+            parts = [f"{k} {peer_names(self.plan, sorted(v))}" for k, v in changes.items() if v]
+            if parts:
+                self._tell(when, index, f"NAEM changes its bag: {' '.join(parts)}")

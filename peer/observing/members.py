@@ -5,29 +5,39 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from peer.devices import REPORTS, DeviceReport
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
-from peer.network.address import dial_address, place
+from peer.formatting import peer_title
+from peer.network.address import dial_address, is_key_address, place
+from peer.network.agreement.requests import knows_agreement
 from peer.network.counters import Counters
 from peer.network.messages import (
+    MAX_SHARED,
     Known,
     Members,
     Observe,
     Observed,
-    PeerRecord,
     Reason,
     Reply,
     Request,
+    ShowDevices,
     ShownPlan,
     ShowPlan,
     State,
 )
 from peer.network.transport import Buffer, Transport
-from peer.observing.federation_log import FederationLog, Presence
+from peer.observing.federation_log import FederationLog
+from peer.observing.greeting import check_greeting
+from peer.observing.presence import GONE, NO_MEMBER, Presence
+from peer.observing.stored import presence_in, reports_in
 from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
 
@@ -43,13 +53,42 @@ TIMEOUT = 2.0
 """Seconds that an answer may take."""
 PATIENCE = 30.0
 """Seconds in which the bootstrap node must have told the plan."""
+BRIEF_PATIENCE = 5.0
 AT_ONCE = 32
 """Peers asked at a time."""
-_LOST = (State.DEAD, State.SUSPECT)
+RECENT = 20
+"""Rounds of each peer that a brief observer asks for."""
+_FAILURES = (UnreachableError, ProtocolError, RefusedError)
 
 
 async def _answer_nobody(request: Request) -> tuple[Reply, Sequence[Buffer]]:
     raise RefusedError(Reason.BAD_REQUEST, f"an observer answers no {request.kind}")
+
+
+@dataclass
+class _Contact:
+    """Where a peer is asked, and how that went.
+
+    `heard`: the round of its newest row. `answered`: Unix seconds of its last answer. `silences`:
+    requests since then. `rumour`: what others say of it, unless they believe it alive.
+    """
+
+    peer: str
+    address: str
+    incarnation: int = 0
+    is_revoked: bool = False
+    heard: int = 0
+    answered: float | None = None
+    silences: int = 0
+    rumour: State | None = None
+    oddity: str = ""
+
+    def lost(self) -> Presence | None:
+        """Return the state of a peer that is silent by two witnesses: this observer twice, or once
+        and a rumour. None of any other."""
+        if self.silences and self.rumour is not None:
+            return Presence(self.rumour.value)
+        return Presence.SUSPECT if self.silences > 1 else None
 
 
 class FederationObserver:
@@ -58,12 +97,20 @@ class FederationObserver:
 
     log: FederationLog
 
-    def __init__(self, bootstrap: Sequence[str], *, credentials: Credentials | None = None) -> None:
-        """`bootstrap`: addresses as people write them. `credentials`: those of a member."""
+    def __init__(
+        self,
+        bootstrap: Sequence[str],
+        *,
+        credentials: Credentials | None = None,
+        brief: bool = False,
+    ) -> None:
+        """`bootstrap`: addresses as people write them. `credentials`: those of a member. `brief`:
+        it is for one look, so it waits for no node to start, and asks for no old rounds."""
         if credentials is not None:
             bootstrap = [credentials.federation.at(address) for address in bootstrap]
         self._bootstrap = [dial_address(address) for address in bootstrap]
         self._sender = "" if credentials is None else credentials.key.peer
+        self._brief = brief
         self._transport = Transport(
             listen="127.0.0.1:0",
             handler=_answer_nobody,
@@ -71,14 +118,17 @@ class FederationObserver:
             data=False,
             credentials=credentials,
         )
+        self._make_overlay: Callable[[], Overlay] | None = None
         self._overlay: Overlay | None = None
-        self._records: dict[int, PeerRecord] = {}
-        self._heard: dict[int, int] = {}
-        self._silent: dict[int, int] = {}
-        self._said: set[tuple[int, str]] = set()
+        self._toml = ""
+        self._contacts: dict[int, _Contact] = {}
+        self._reports: dict[int, DeviceReport] = {}
+        self._are_reports_current = False
+        self._shows_devices: dict[str, bool] = {}
+        self._looks = 0
 
     @classmethod
-    def of_state(cls, state: Path) -> FederationObserver:
+    def of_state(cls, state: Path, *, brief: bool = False) -> FederationObserver:
         """Return an observer that has the key in the directory of an invited device, or of a
         bootstrap node with tickets. Raises UserError or StateError."""
         from peer.storage.admission import Admission, key_in
@@ -87,20 +137,26 @@ class FederationObserver:
             raise UserError(
                 f"the federation in {state} has not run yet", f"bootstrap --state {state}"
             )
-        overlay = admission.overlay(
-            key_in(state), None, handler=_answer_nobody, counters=Counters(), data=False
+        key = key_in(state)
+        observer = cls([], brief=brief)
+        observer._sender = key.peer
+        observer._make_overlay = partial(
+            admission.overlay, key, None, handler=_answer_nobody, counters=Counters(), data=False
         )
-        observer = cls([overlay.node_address], credentials=overlay.credentials)
-        observer._overlay, observer._transport = overlay, overlay.transport
+        observer._reports = {report.index: report for report in reports_in(state)}
         return observer
 
     async def __aenter__(self) -> FederationObserver:
+        if self._make_overlay is not None:  # not earlier: an overlay starts tasks when it is made
+            self._overlay = overlay = self._make_overlay()
+            self._transport, self._bootstrap = overlay.transport, [overlay.node_address]
+            self._toml = overlay.credentials.members.plan
         self._entered = AsyncExitStack()
         await self._entered.enter_async_context(self._overlay or self._transport)
         try:
-            plan = await self._find_plan()
-            self.log = FederationLog(plan)
-            self._transport.introduce(sender=self._sender, plan=plan.digest)
+            self._toml = self._toml or await self._find_plan()
+            self.log = FederationLog(_plan_in(self._toml))
+            self._transport.introduce(sender=self._sender, plan=self.log.plan.digest)
         except BaseException:
             await self._entered.aclose()
             raise
@@ -109,28 +165,37 @@ class FederationObserver:
     async def __aexit__(self, *error: object) -> None:
         await self._entered.aclose()
 
-    async def _find_plan(self) -> Plan:
+    async def _find_plan(self) -> str:
         self._transport.introduce(sender=self._sender, plan="")
         loop = asyncio.get_running_loop()
-        end, why = loop.time() + PATIENCE, ""
+        end, why = loop.time() + (BRIEF_PATIENCE if self._brief else PATIENCE), ""
         while loop.time() < end:
+            deserted = 0
             for address in self._bootstrap:
+                if not (
+                    is_key_address(address)
+                    or await check_greeting(address, has_key=bool(self._sender))
+                ):
+                    deserted, why = deserted + 1, f"nobody listens at {place(address)}"
+                    continue
                 try:
-                    reply, _ = await self._transport.request(address, ShowPlan(), timeout=TIMEOUT)
-                except RefusedError as refusal:
-                    if refusal.reason == Reason.NOT_ADMITTED:
+                    return await self._ask_for_plan(address)
+                except _FAILURES as error:
+                    if isinstance(error, RefusedError) and error.reason == Reason.NOT_ADMITTED:
                         raise UserError(
-                            f"the bootstrap node {place(address)} refuses: {refusal.detail}",
+                            f"the bootstrap node {place(address)} refuses: {error.detail}",
                             "start it and the peers with --observable, or use a federation file",
                         ) from None
-                    why = str(refusal)
-                except (UnreachableError, ProtocolError) as error:
                     why = str(error)
-                else:
-                    assert isinstance(reply, ShownPlan)
-                    return Plan.from_toml(reply.toml, source="the bootstrap node's plan")
+            if self._brief and deserted == len(self._bootstrap):
+                break
             await asyncio.sleep(INTERVAL)
         raise UserError(f"no bootstrap node tells its plan: {why}", "is it running, and there?")
+
+    async def _ask_for_plan(self, address: str) -> str:
+        reply, _ = await self._transport.request(address, ShowPlan(), timeout=TIMEOUT)
+        assert isinstance(reply, ShownPlan)
+        return reply.toml
 
     async def run(self) -> None:
         """Follow the federation until cancelled."""
@@ -139,98 +204,192 @@ class FederationObserver:
                 tasks.create_task(self._overlay.run(), name="overlay")
             while True:
                 await self.look()
-                await asyncio.sleep(INTERVAL)
+                await asyncio.sleep(INTERVAL if self.log.is_settled else 0)
 
     async def look(self) -> None:
-        """Ask for the membership once, and every peer for its new rows."""
-        await self._ask_for_members()
-        asked = asyncio.Semaphore(AT_ONCE)
+        """Ask the bootstrap nodes once, every peer for its new rows, and one for rumours."""
+        self._are_reports_current = False
+        troubles = [await self._ask_node(address) for address in self._bootstrap]
+        if self._overlay is not None and self._overlay.dialer.is_revoked:
+            from peer.network.security.member_list import revoked_error
 
-        async def ask(record: PeerRecord) -> None:
-            async with asked:
-                await self._ask_for_rows(record)
+            raise revoked_error(self._overlay.credentials.name)
+        why = f"the bootstrap node does not answer: {troubles[0]}"
+        self.log.set_trouble(why if all(troubles) else "")
+        self._take_lists()
+        if not self._looks:  # later a peer's last rows must be in before it counts as finished
+            self._judge()
+        at_once = asyncio.Semaphore(AT_ONCE)
+        asked = {i: own for i, own in self._contacts.items() if self._is_worth_asking(i, own)}
+
+        async def ask(index: int) -> None:
+            async with at_once:
+                await self._ask_for_rows(index, asked[index])
 
         async with asyncio.TaskGroup() as group:
-            for index, record in self._records.items():
-                group.create_task(ask(record), name=f"observe-{index}")
+            for index in asked:
+                group.create_task(ask(index), name=f"observe-{index}")
+        if living := [own.address for own in asked.values() if not own.silences]:
+            try:
+                await self._ask_for_members(random.choice(living))
+            except _FAILURES as error:
+                log.debug("no rumours: %s", error)
+        self._judge()
+        self._looks += 1
+        # One silence decides nothing.
+        self.log.is_settled = self._looks > 1 or not any(
+            own.silences and self.log.presence(i) not in (*GONE, Presence.FINISHED)
+            for i, own in asked.items()
+        )
 
-    async def _ask_for_members(self) -> None:
-        """Ask a bootstrap node who is there, and a random peer whom it believes dead."""
-        living = [record.control for index, record in self._records.items() if self._is_here(index)]
-        heard = False
-        for address in self._bootstrap:
-            heard = await self._ask_about(address, rumours=False) or heard
-        if living:
-            heard = await self._ask_about(random.choice(living), rumours=True) or heard
-        self.log.trouble = "" if heard else "neither bootstrap node nor peers answer"
-
-    def _is_here(self, index: int) -> bool:
-        return self.log.presence(index) in (Presence.ALIVE, Presence.FINISHED)
-
-    async def _ask_about(self, address: str, *, rumours: bool) -> bool:
-        """Take in whom a node knows; `rumours`: whom it believes dead, too. Return whether it
-        answers."""
+    async def _ask_node(self, address: str) -> str:
+        """Take in a bootstrap node's plan, members and reports. Return why not; empty if it did."""
         try:
-            reply, _ = await self._transport.request(address, Members(), timeout=TIMEOUT)
-        except (UnreachableError, ProtocolError, RefusedError) as error:
-            log.debug("%s: %s", address, error)
-            return False
+            self._follow(await self._ask_for_plan(address))
+            await self._ask_for_members(address)
+            if address not in self._shows_devices:
+                self._shows_devices[address] = await knows_agreement(
+                    self._transport, address, TIMEOUT
+                )
+            if self._shows_devices[address] and not self._are_reports_current:
+                _, chunks = await self._transport.request(
+                    address, ShowDevices(), timeout=TIMEOUT, max_payload=MAX_SHARED
+                )
+                reports = REPORTS.validate_json(b"".join(chunks))
+                self._reports = {report.index: report for report in reports}
+                self._are_reports_current = True
+        except (*_FAILURES, ValueError) as error:
+            self._shows_devices.pop(address, None)  # it may come back as another release
+            return str(error).partition("\n")[0] or "no reason is given"
+        return ""
+
+    def _follow(self, toml: str) -> None:
+        """Go by the plan that is served now. Raises ProtocolError."""
+        if toml == self._toml:
+            return
+        try:
+            plan = _plan_in(toml)
+        except UserError as error:
+            raise ProtocolError(error.message) from None
+        if plan.digest != self.log.plan.digest:
+            self._contacts, self._reports = {}, {}
+            self._transport.introduce(sender=self._sender, plan=plan.digest)
+        self._toml = toml
+        self.log.follow(plan)
+
+    def _take_lists(self) -> None:
+        """Take in the member list, if there is one, and the reports."""
+        if self._overlay is not None:
+            from peer.network.reach.overlay import address_of
+
+            members = self._overlay.credentials.members
+            for device in members.devices:
+                known, card = self._contacts.get(device.index), device.card
+                if known is None or known.peer != card.peer:
+                    if known is not None:
+                        self.log.forget(device.index)
+                    known = self._contacts[device.index] = _Contact(card.peer, address_of(card))
+                known.is_revoked = device.revoked
+            for index in self._contacts.keys() - {device.index for device in members.devices}:
+                del self._contacts[index]  # the place of a revoked device has a new ticket
+                self.log.forget(index)
+            self.log.rename(dict(enumerate(members.names())))
+        self.log.rename({index: report.name for index, report in self._reports.items()})
+        for report in self._reports.values():
+            self.log.see_report(report)
+
+    async def _ask_for_members(self, address: str) -> None:
+        """Take in whom a node knows, and what it believes of them. Raises as a request does."""
+        reply, _ = await self._transport.request(address, Members(), timeout=TIMEOUT)
         assert isinstance(reply, Known)
         for update in reply.updates:
             record, index = update.record, update.record.index
-            if index >= self.log.plan.n:
+            known = self._contacts.get(index)
+            if self._overlay is None and index < self.log.plan.places:
+                known = self._contacts.setdefault(index, _Contact(record.peer, record.control))
+                if record.incarnation >= known.incarnation:
+                    known.peer, known.address = record.peer, record.control
+            if known is None or known.peer != record.peer or record.incarnation < known.incarnation:
                 continue
-            known = self._records.get(index)
-            if known is None or record.incarnation >= known.incarnation:
-                self._records[index] = record
-            if update.state is State.LEFT and not self._finished(index):
-                self.log.see(index, Presence.LEFT)
-            elif rumours and update.state in _LOST and self._silent.get(index, 0):
-                # Two witnesses: a peer that is believed dead, and does not answer here either.
-                self.log.see(index, Presence(update.state.value))
-        return True
+            if record.incarnation > known.incarnation:
+                known.incarnation, known.rumour = record.incarnation, None
+            if update.state is not State.ALIVE:
+                known.rumour = update.state
+            status = update.status
+            self.log.see_round(index, status.finished, self.log.headline.of_status(status))
 
-    def _finished(self, index: int) -> bool:
-        row = self.log.last(index)
-        return row is not None and row.t >= self.log.plan.rounds
+    def _reported(self, index: int) -> Presence | None:
+        report = self._reports.get(index)
+        return presence_in(report, is_current=self._are_reports_current) if report else None
 
-    async def _ask_for_rows(self, record: PeerRecord) -> None:
-        index = record.index
+    def _is_worth_asking(self, index: int, contact: _Contact) -> bool:
+        """Tell whether a peer may answer; each that does not costs a timeout."""
+        reported = self._reported(index) if self._are_reports_current else None
+        has_ended = reported is Presence.FINISHED and contact.silences
+        return not (contact.is_revoked or reported in GONE or has_ended)
+
+    def _judge(self) -> None:
+        for index in sorted({*self._contacts, *self._reports}):
+            self.log.see(index, *self._presence(index))
+
+    def _presence(self, index: int) -> tuple[Presence, float | None]:
+        """Return a peer's state and its start: the node's word, unless more is known here."""
+        contact, report = self._contacts.get(index), self._reports.get(index)
+        reported, since = self._reported(index), report.since if report else None
+        if contact is None:
+            return reported or Presence.UNKNOWN, since
+        if contact.is_revoked:
+            return Presence.REVOKED, since if reported is Presence.REVOKED else None
+        answers = contact.answered is not None and not contact.silences
+        is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
+        if reported is not None and is_final and (self._are_reports_current or not answers):
+            return reported, since
+        # A device that is still reading its data may be slow to answer.
+        if reported is Presence.JOINING or answers:
+            return Presence.JOINING if reported is Presence.JOINING else Presence.ALIVE, since
+        if (lost := contact.lost()) is not None:  # the node needs 20 s to see that
+            return lost, max(contact.answered or 0, (report.heard or 0) if report else 0) or None
+        before = self.log.presence(index)
+        is_new = before in (Presence.WAITED, Presence.INVITED)
+        return (reported or Presence.UNKNOWN, since) if is_new else (before, None)
+
+    async def _ask_for_rows(self, index: int, contact: _Contact) -> None:
+        after = contact.heard
+        if self._brief:
+            after = max(after, self.log.sighting(index).round - RECENT)
         try:
             reply, chunks = await self._transport.request(
-                record.control,
-                Observe(after=self._heard.get(index, 0)),
+                contact.address,
+                Observe(after=after),
                 timeout=TIMEOUT,
                 max_payload=PART,
-                of=record.peer,
+                of=contact.peer,
             )
             assert isinstance(reply, Observed)
             rows = read_lines(b"".join(chunks))
-        except RefusedError as refusal:
-            self._note(index, str(refusal))
-            self.log.see(index, Presence.ALIVE)
-            return
         except UnreachableError:
-            self._silent[index] = self._silent.get(index, 0) + 1
-            if self._finished(index):
-                self.log.see(index, Presence.FINISHED)
-            elif self._silent[index] == 2 and self._is_here(index):
-                self.log.see(index, Presence.SUSPECT)
+            contact.silences += 1
             return
+        except RefusedError as refusal:
+            if refusal.reason != Reason.NOT_YET:
+                self._note(index, contact, str(refusal))
         except (ProtocolError, ValueError) as error:
-            self._note(index, f"sends what is no row: {str(error).splitlines()[0]}")
-            return
-        self._silent[index] = 0
-        if not self._finished(index):
-            self.log.see(index, Presence.ALIVE)
-        self.log.see_left_out(index, reply.left_out)
-        for metric, topology in rows:
-            if metric.index == topology.index == index:
-                self.log.add(metric, topology)
-                self._heard[index] = max(self._heard.get(index, 0), metric.t)
+            self._note(index, contact, f"sends what is no row: {str(error).splitlines()[0]}")
+        else:
+            self.log.see_left_out(index, reply.left_out)
+            for metric, topology in rows:
+                # A row beyond the plan's end is asked for again, once the new plan is known.
+                if metric.index == topology.index == index and metric.t <= self.log.plan.horizon:
+                    self.log.add(metric, topology)
+                    contact.heard = max(contact.heard, metric.t)
+        contact.answered, contact.silences, contact.rumour = time.time(), 0, None
 
-    def _note(self, index: int, why: str) -> None:
-        """Log what is odd about a peer, once."""
-        if (index, why) not in self._said:
-            self._said.add((index, why))
-            log.warning("peer %d: %s", index, why)
+    def _note(self, index: int, contact: _Contact, why: str) -> None:
+        """Log what is odd about a peer, unless that was the last thing said of it."""
+        if why != contact.oddity:
+            contact.oddity = why
+            log.warning("%s: %s", peer_title(self.log.plan, index), why)
+
+
+def _plan_in(toml: str) -> Plan:
+    return Plan.from_toml(toml, source="the bootstrap node's plan")

@@ -5,33 +5,52 @@ from __future__ import annotations
 import html
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeGuard
+from typing import Any, TypeGuard, TypeVar
 
 from peer.formatting import CLUSTER_COLOURS, peer_title, site_name
+from peer.headline import Headline
 from peer.metrics import TopologyRow, mutual_components
-from peer.observing.federation_log import FederationLog, Presence
+from peer.observing.federation_log import FederationLog
+from peer.observing.presence import GONE, Presence
 
 Options = dict[str, Any]
+Item = TypeVar("Item")
 
 GREY = "#9e9e9e"
-UNKNOWN = "#5A5A5A"
+COLOURS = CLUSTER_COLOURS[:-1]
+"""Of clusters: without the palette's grey, which would look dead."""
 EACH = 60
 """Peers up to which each has a line of its own."""
 MOST_EDGES = 3000
 """Edges drawn at most: a browser without a GPU stays fluent."""
-_GONE = (Presence.DEAD, Presence.LEFT, Presence.WAITED)
+MOST_POINTS = 600
+"""Rounds of a curve at most: the page sends all its curves anew every second."""
+_ABSENT = (Presence.WAITED, Presence.UNKNOWN)
 _TEXT = "#8a8a8a"
 """Of axes and legends: read on white and on black."""
+_RATIO = Headline("ratio", "ratio", decimals=2)
+_PERCENT = "share => share == null ? '-' : `${Math.round(1000 * share) / 10} %`"
 
 
 def cluster_colour(cluster: int | None) -> str:
-    """Return the colour of a cluster."""
-    return UNKNOWN if cluster is None else CLUSTER_COLOURS[cluster % len(CLUSTER_COLOURS)]
+    """Return the colour of a cluster; that of the first where none is known."""
+    return COLOURS[(cluster or 0) % len(COLOURS)]
+
+
+def has_true_clusters(log: FederationLog) -> bool:
+    """Tell whether the peers' true clusters are known."""
+    known = (log.cluster_of(index) is not None for index in log.peers)
+    return log.plan.partition.kind != "sites" and any(known)
+
+
+def living_topology(log: FederationLog) -> Mapping[int, TopologyRow]:
+    """Return the last choices of the peers that are not gone."""
+    return {i: own for i, own in log.latest_topology().items() if log.presence(i) not in GONE}
 
 
 def found_clusters(choices: Mapping[int, TopologyRow]) -> dict[int, int]:
     """Return the number of each peer's component in the graph of mutual bags, largest first."""
-    components = mutual_components({i: row.bag for i, row in choices.items()})
+    components = mutual_components({i: row.bag or row.neighbours for i, row in choices.items()})
     return {i: number for number, own in enumerate(components) for i in own}
 
 
@@ -61,20 +80,25 @@ def topology_options(
 ) -> Options:
     """Return the graph of peers: nodes by cluster, edges are bags (mutual ones without an arrow),
     or this round's averaging (an arrow to the peer that takes the model)."""
-    true = {i: log.cluster_of(i) for i in log.peers}
+    peers = [i for i in log.peers if log.presence(i) not in (Presence.INVITED, Presence.EXPIRED)]
+    true = {i: log.cluster_of(i) for i in peers}
     found: Mapping[int, int | None] = found_clusters(choices)
     groups = found if by_found else true
-    places = positions(true if any(c is not None for c in true.values()) else found, log.peers)
-    nodes = [_node(log, index, places[index], groups.get(index)) for index in log.peers]
+    places = positions(true if any(c is not None for c in true.values()) else found, peers)
+    nodes = {index: _node(log, index, places[index], groups.get(index)) for index in peers}
     frame: Options = {}
-    if log.plan.partition.names:
+    if log.plan.has_names:
         _name_on_ring(log, nodes, found)
         frame = {
             "left": "center",
             "top": "middle",
-            "height": "56%" if log.plan.n <= EACH else "85%",
+            "height": "50%" if len(peers) <= EACH else "85%",
         }
-    edges = _bag_edges(choices) if bags else _averaging_edges(choices)
+    edges = [
+        edge
+        for edge in (_bag_edges(choices) if bags else _averaging_edges(choices))
+        if int(edge["source"]) in nodes and int(edge["target"]) in nodes
+    ]
     return {
         "tooltip": {},
         "aria": {"enabled": True},
@@ -85,10 +109,10 @@ def topology_options(
                 "layout": "none",
                 "roam": True,
                 **frame,
-                "data": nodes,
+                "data": [*nodes.values()],
                 "links": edges[:MOST_EDGES],
                 "edgeSymbolSize": [0, 6],
-                "label": {"show": log.plan.n <= 100, "fontSize": 9, "color": "#fff"},
+                "label": {"show": len(peers) <= 100, "fontSize": 9, "color": "#fff"},
                 "emphasis": {"focus": "adjacency", "scale": False},
                 "lineStyle": {"color": _TEXT, "width": 0.8, "opacity": 0.55},
             }
@@ -97,11 +121,11 @@ def topology_options(
 
 
 def _name_on_ring(
-    log: FederationLog, nodes: Sequence[Options], found: Mapping[int, int | None]
+    log: FederationLog, nodes: Mapping[int, Options], found: Mapping[int, int | None]
 ) -> None:
-    """Move the nodes onto one ring, by found cluster, where their sites' names point outwards."""
-    n = log.plan.n
-    for place, index in enumerate(sorted(log.peers, key=lambda i: (found.get(i) or 0, i))):
+    """Move the nodes onto one ring, by found cluster, where their names point outwards."""
+    n = len(nodes)
+    for place, index in enumerate(sorted(nodes, key=lambda i: (i not in found, found.get(i), i))):
         # The ring starts on a diagonal, so that the frame of two sites has an area.
         degrees = 360 * place / n - 135
         x, y = math.cos(math.radians(degrees)), math.sin(math.radians(degrees))
@@ -127,20 +151,23 @@ def _tooltip(text: str) -> str:
 def _node(
     log: FederationLog, index: int, place: tuple[float, float], cluster: int | None
 ) -> Options:
-    presence, row = log.presence(index), log.last(index)
+    seen = log.sighting(index)
+    presence = seen.presence
     said = [peer_title(log.plan, index), str(presence)]
-    if row is not None:
-        said.append(f"round {row.t}")
-        if (score := log.headline.of(row)) is not None:
-            said.append(log.headline.text(score))
-    style: Options = {"color": GREY if presence in _GONE else cluster_colour(cluster)}
+    if seen.round:
+        said.append(f"round {seen.round}")
+    if seen.score is not None:
+        said.append(log.headline.text(seen.score))
+    style: Options = {"color": GREY if presence in GONE else cluster_colour(cluster)}
+    if presence in _ABSENT:
+        style = {"color": "transparent", "borderColor": GREY, "borderWidth": 1}
     if presence is Presence.SUSPECT:
         style |= {"borderColor": "#d32f2f", "borderWidth": 2}
     return {
         "name": str(index),
         "x": place[0],
         "y": place[1],
-        "symbolSize": 16 if log.plan.n <= 100 else 9,
+        "symbolSize": 16 if len(log.peers) <= 100 else 9,
         "itemStyle": style,
         "tooltip": {"formatter": _tooltip(", ".join(said))},
     }
@@ -171,40 +198,40 @@ def _averaging_edges(choices: Mapping[int, TopologyRow]) -> list[Options]:
 
 def accuracy_options(log: FederationLog) -> Options:
     """Return the headline metric over rounds: mean, worst, and each peer's where they are few."""
-    curve, rounds = log.curve("score"), log.rounds
+    rounds = _some(log.rounds)
+    curve, found = log.curve("score", rounds), found_clusters(living_topology(log))
+    cluster_of = log.cluster_of if has_true_clusters(log) else found.get
     values = {t: log.values(t, "score") for t in rounds}
     series = []
-    for index in log.peers if log.plan.n <= EACH else ():
+    for index in log.peers if len(log.peers) <= EACH else ():
         line = [[t, values[t][index]] for t in rounds if index in values[t]]
-        style = {"width": 0.7, "color": cluster_colour(log.cluster_of(index)), "opacity": 0.45}
-        series.append(_line(peer_title(log.plan, index), line, style))
+        colour = GREY if log.presence(index) in GONE else cluster_colour(cluster_of(index))
+        style = {"width": 0.7, "color": colour, "opacity": 0.45}
+        series += [_line(peer_title(log.plan, index), line, style)] if line else []
     mean = [[t, own[0]] for t, own in curve.items()]
     worst = [[t, own[1]] for t, own in curve.items()]
     series.append(_line("mean", mean, {"width": 3, "color": "#1976d2"}))
     series.append(_line("worst peer", worst, {"width": 2, "color": "#d32f2f", "type": "dashed"}))
     title = f"{log.headline.title} on own test sets"
-    return _curves(log, title, series, ["mean", "worst peer"], percent=log.headline.unitless)
+    return _curves(log, title, series, ["mean", "worst peer"], log.headline)
 
 
 def bags_options(log: FederationLog) -> Options:
     """Return the mean precision and recall of bags over rounds."""
     colours = {"precision": "#009E73", "recall": "#E69F00"}
-    series = [
-        _line(name, [[t, own[0]] for t, own in log.curve(name).items()], {"color": colour})
-        for name, colour in colours.items()
-    ]
-    return _curves(log, "bags against true clusters, mean", series, [*colours], percent=True)
+    series = [_line(name, _means(log, name), {"color": colour}) for name, colour in colours.items()]
+    return _curves(log, "bags against true clusters, mean", series, [*colours], _RATIO)
 
 
 def traffic_options(log: FederationLog) -> Options:
     """Return the mean megabytes that a peer has sent and received so far, over rounds."""
     colours = {"wire_sent": "#56B4E9", "wire_received": "#CC79A7"}
     names = {"wire_sent": "sent", "wire_received": "received"}
-    if not any(own[0] for own in log.curve("wire_sent").values()):
+    if not any(sent for _, sent in _means(log, "wire_sent")):
         colours = {"payload_received": "#CC79A7"}
         names = {"payload_received": "models and evidence received"}
     series = [
-        _line(names[key], [[t, own[0] / 1e6] for t, own in log.curve(key).items()], {"color": c})
+        _line(names[key], [[t, own / 1e6] for t, own in _means(log, key)], {"color": c})
         for key, c in colours.items()
     ]
     return _curves(log, "MB a peer so far, mean", series, list(names.values()))
@@ -212,7 +239,7 @@ def traffic_options(log: FederationLog) -> Options:
 
 def peer_options(log: FederationLog, index: int) -> Options:
     """Return one peer's headline metric over rounds, and precision and recall if it has them."""
-    rows, headline = log.rows_of(index), log.headline
+    rows, headline = _some(log.rows_of(index)), log.headline
     score = _line(headline.title, [[r.t, headline.of(r)] for r in rows], {"color": "#1976d2"})
     bags = [
         _line(name, [[r.t, getattr(r, name)] for r in rows], {"color": colour})
@@ -221,10 +248,10 @@ def peer_options(log: FederationLog, index: int) -> Options:
     ]
     series, title = [score, *bags], peer_title(log.plan, index)
     legend = [own["name"] for own in series]
-    options = _curves(log, title, series, legend, percent=headline.unitless)
+    options = _curves(log, title, series, legend, headline)
     if bags and not headline.share:
-        shares = {"min": 0, "max": 1, "splitLine": {"show": False}}
-        options["yAxis"] = [options["yAxis"], options["yAxis"] | shares]
+        shares = {"min": 0, "max": 1, "splitLine": {"show": False}, "axisLabel": {"color": _TEXT}}
+        options["yAxis"] = [options["yAxis"], shares]
         options["grid"]["right"] = 36
         for own in bags:
             own["yAxisIndex"] = 1
@@ -258,13 +285,14 @@ def similarity_options(log: FederationLog, index: int) -> Options | None:
             "name": "similarity of a peer",
             "symbolSize": 8,
             "itemStyle": {"color": "#1976d2"},
-            "data": [[s, 0] for s in values],
+            "data": [[_rounded(s), 0] for s in values],
         }
     )
     options = _curves(
         log, f"similarities of round {row.t}", series, [own["name"] for own in series]
     )
-    options["xAxis"] |= {"name": "similarity", "min": grid[0], "max": grid[-1]}
+    options["xAxis"] |= {"name": "similarity", "min": grid[0], "max": grid[-1], "minInterval": 0}
+    options["xAxis"]["axisLabel"] |= {"showMinLabel": False, "showMaxLabel": False}
     return options
 
 
@@ -278,11 +306,25 @@ def _numbers(values: Iterable[object]) -> list[float]:
     return [float(v) for v in kept]
 
 
+def _some(items: list[Item]) -> list[Item]:
+    """Return about `MOST_POINTS` of the items at most, evenly spread, the last among them."""
+    return [*items[: -1 : 1 + len(items) // MOST_POINTS], *items[-1:]]
+
+
+def _means(log: FederationLog, name: str) -> list[list[float]]:
+    return [[t, own[0]] for t, own in log.curve(name, _some(log.rounds)).items()]
+
+
+def _rounded(value: float | None) -> float | None:
+    """Return a number as a tooltip may show it."""
+    return value if value is None or isinstance(value, int) else float(f"{value:.5g}")
+
+
 def _line(name: str, data: list[Any], style: Options) -> Options:
     return {
         "type": "line",
         "name": name,
-        "data": data,
+        "data": [[_rounded(x), _rounded(y)] for x, y in data],
         "showSymbol": False,
         "lineStyle": style,
         "itemStyle": {"color": style["color"]},
@@ -294,27 +336,32 @@ def _curves(
     title: str,
     series: list[Options],
     legend: Sequence[str],
-    *,
-    percent: bool = False,
+    metric: Headline | None = None,
 ) -> Options:
+    """Return a chart of `series`, whose values are of `metric`; its axis spans the rounds drawn."""
     axis: Options = {"type": "value", "scale": True, "axisLabel": {"color": _TEXT}}
-    if percent:
+    tooltip: Options = {"trigger": "axis", "confine": True}
+    if metric is not None and metric.unitless:
         axis |= {"max": 1}
+    if metric is not None and metric.share:
+        axis["axisLabel"][":formatter"] = tooltip[":valueFormatter"] = _PERCENT
+    drawn = [point[0] for own in series for point in own["data"]]
     return {
         "aria": {"enabled": True},
         "animation": False,
         "title": {"text": title, "textStyle": {"fontSize": 13, "color": _TEXT}},
         "legend": {"data": list(legend), "top": 26, "textStyle": {"color": _TEXT}},
         "grid": {"left": 52 if log.headline.unitless else 72, "right": 16, "top": 58, "bottom": 38},
-        "tooltip": {"trigger": "axis"},
+        "tooltip": tooltip,
         "xAxis": {
             "type": "value",
-            "min": 0,
-            "max": log.plan.rounds,
+            "min": min(drawn, default=1),
+            "max": max([2, *drawn]),
+            "minInterval": 1,
             "name": "round",
             "nameLocation": "middle",
             "nameGap": 22,
-            "axisLabel": {"color": _TEXT},
+            "axisLabel": {"color": _TEXT, "hideOverlap": True},
         },
         "yAxis": axis,
         "series": series,

@@ -1,12 +1,16 @@
-"""Verdicts on the page: a federation's table, and one peer's list. Hidden until there are any."""
+"""Verdicts on the page: a federation's table, and one peer's list."""
 
 from __future__ import annotations
 
 from nicegui import ui
 
 from peer import verdict_text
+from peer.observing import overview
 from peer.observing.federation_log import FederationLog
-from peer.verdict_figures import PeerVerdict, count_verdicts
+from peer.verdict_figures import PeerVerdict
+from peer.web.parts import PeerTable, heading
+
+_TONES = {"gain": "good", "loss": "bad"}
 
 
 class VerdictTable:
@@ -14,36 +18,36 @@ class VerdictTable:
 
     def __init__(self, log: FederationLog, number: int) -> None:
         self._log = log
-        self._shown: list[PeerVerdict] = []
-        columns = [
-            {"name": key, "field": key, "label": label, "align": "left"}
-            for key, label in verdict_text.HEADINGS.items()
-        ]
-        with ui.element("div").classes("w-full min-w-0 my-4") as self._box:
-            ui.label("verdict").classes("text-base font-medium").props("role=heading aria-level=2")
+        with ui.element("div").classes("w-full min-w-0") as self._box:
+            heading("gain over learning alone")
             self._counts = ui.label()
-            self._table = ui.table(columns=columns, rows=[], row_key="index")
-            self._table.classes("w-full max-h-80")
-            self._table.props("dense virtual-scroll flat :rows-per-page-options=[0] hide-bottom")
-            self._table.add_slot(
-                "body-cell-peer",
-                f"""<q-td :props="props"><a class="underline text-inherit p-1"
-                :href="'peer/{number}/' + Number(props.row.index)">{{{{ props.value }}}}</a>
-                </q-td>""",
-            )
-        self._box.visible = False
+            self._table = PeerTable(number, on_phones=("peer", "outcome", "difference"))
 
     def draw(self) -> None:
         """Show what the log has now."""
-        log, verdicts = self._log, self._log.verdicts()
-        if verdicts == self._shown:
-            return
-        self._shown, self._box.visible = verdicts, bool(verdicts)
-        if counts := count_verdicts(told.verdict for told in verdicts):
-            self._counts.text = verdict_text.counts_line(log.headline, counts["verdicts"])
-        self._table.rows = [
-            {"index": told.index, **verdict_text.cells(log.plan, told)} for told in verdicts
-        ]
+        log = self._log
+        self._counts.text = overview.gain_line(log)
+        self._box.visible = bool(self._counts.text)
+        headings = verdict_text.HEADINGS | {"peer": overview.peer_heading(log)}
+        if log.plan.until is not None:
+            headings["round"] = "after round"
+        self._table.show(headings, [*map(self._row, log.verdicts())])
+
+    def _row(self, told: PeerVerdict) -> dict[str, object]:
+        verdict, log = told.verdict, self._log
+        gain = log.headline.sign * (verdict.difference or 0)
+        return {
+            **verdict_text.cells(log.plan, told),
+            "round": log.sighting(told.index).verdict_round,
+            "index": told.index,
+            "tone": _TONES.get(verdict.outcome, ""),
+            "numbers": {
+                "federated": verdict.federated,
+                "alone": verdict.alone,
+                "difference": gain,
+                "rows": verdict.rows,
+            },
+        }
 
 
 class VerdictList:

@@ -30,8 +30,9 @@ from peer.network.messages import (
 from peer.network.transport import Buffer, Transport
 from peer.observing import federation_log
 from peer.observing.directories import Directories
-from peer.observing.federation_log import FederationLog, Presence
+from peer.observing.federation_log import FederationLog
 from peer.observing.members import FederationObserver
+from peer.observing.presence import Presence
 from peer.storage.journal import LONGEST, PART, Journal, read_lines
 from peer.storage.run_directory import RunWriter
 from peer.web import charts

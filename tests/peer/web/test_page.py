@@ -199,7 +199,7 @@ def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> No
         page = browser.new_page(viewport={"width": 390, "height": 800})
         page.goto(url)
         page.wait_for_selector("canvas")
-        assert not page.get_by_role("heading", name="verdict", exact=True).is_visible()
+        assert not page.get_by_role("heading", name="gain over learning alone").is_visible()
         verdict_run(tmp_path, site_plan())
         page.get_by_text("gain at 1 of 5 peers").wait_for()
         line = page.get_by_role("row").filter(has_text="2,000 worse")

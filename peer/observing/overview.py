@@ -1,0 +1,120 @@
+"""A federation in words, for terminals and the page: health, gain, and who learns with whom.
+
+Names are users' text: callers show all of it as text.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from peer import verdict_text
+from peer.formatting import (
+    clock_time,
+    duration,
+    human_bytes,
+    peer_names,
+    peer_title,
+    percent,
+    ratio,
+    round_of,
+    site_name,
+)
+from peer.headline import balanced_beside
+from peer.observing.federation_log import Event, FederationLog
+from peer.observing.presence import GONE, Presence
+from peer.verdict_figures import count_verdicts
+
+MOST_PROBLEMS = 8
+"""Peers whose problems are told one by one."""
+OPTIONAL = ("cluster", "balanced", "bag", "precision", "recall", "sent", "received", "path")
+"""The keys of `health_cells` that a table leaves out where no peer has a value."""
+
+
+def state_line(log: FederationLog) -> str:
+    """Return how many peers are in which state, and how far they are."""
+    plan, counts = log.plan, Counter(map(log.presence, log.peers))
+    states = ", ".join(f"{counts[state]} {state}" for state in Presence if counts[state])
+    if log.is_over:
+        return f"finished after {log.round} rounds; {states}"
+    if not log.round:
+        here = counts[Presence.ALIVE] + counts[Presence.JOINING]
+        is_short = here < plan.quorum and not log.partial and not log.trouble
+        when = f"learning begins with {plan.quorum} present" if is_short else "before round 1"
+        return f"{states or 'no device yet'}; {when}"
+    pace = f", one every {duration(plan.pace)}" if plan.pace else ""
+    return f"{states}; round {round_of(plan, log.round)}{pace}"
+
+
+def problems(log: FederationLog) -> list[str]:
+    """Return a line for each thing that is wrong, deaths first."""
+    wrong = {index: why for index in log.peers if (why := log.wrong(index))}
+    missing = [index for index, why in wrong.items() if why == Presence.WAITED]
+    others = sorted(wrong.keys() - missing, key=lambda i: (log.presence(i) is not Presence.DEAD, i))
+    lines = [log.trouble] if log.trouble and not log.is_over else []
+    lines += [f"{peer_title(log.plan, i)}: {wrong[i]}" for i in others[:MOST_PROBLEMS]]
+    if len(others) > MOST_PROBLEMS:
+        lines.append(f"and {len(others) - MOST_PROBLEMS} more")
+    if missing:
+        lines.append(f"{peer_names(log.plan, missing)}: {Presence.WAITED}")
+    return lines
+
+
+def health_cells(log: FederationLog, index: int) -> dict[str, str]:
+    """Return a peer's line of a table; a dash where there is nothing."""
+    seen, row = log.sighting(index), log.last(index)
+    has_cluster = row is not None and row.cluster is not None and not log.plan.partition.names
+    return {
+        "peer": site_name(log.plan, index),
+        "state": str(seen.presence),
+        "since": "-" if seen.since is None else clock_time(seen.since),
+        "cluster": str(row.cluster) if row is not None and has_cluster else "-",
+        "round": str(seen.round or "-"),
+        "score": log.headline.format(seen.score),
+        "balanced": percent(balanced_beside(log.plan, row) if row else None),
+        "bag": "-" if row is None or row.bag_size is None else str(row.bag_size),
+        "precision": ratio(row.precision if row else None),
+        "recall": ratio(row.recall if row else None),
+        "sent": "-" if row is None else human_bytes(row.wire_sent),
+        "received": "-" if row is None else human_bytes(row.wire_received),
+        "path": "-" if seen.presence in GONE else seen.path or "-",
+        "wrong": log.wrong(index),
+    }
+
+
+def event_line(log: FederationLog, event: Event) -> str:
+    """Return an event with its time."""
+    return f"{clock_time(event.time)}  {peer_title(log.plan, event.peer)} {event.text}"
+
+
+def peer_heading(log: FederationLog) -> str:
+    """Return what a table calls its peers."""
+    return "device" if log.plan.devices else "site" if log.plan.has_names else "peer"
+
+
+def gain_line(log: FederationLog) -> str:
+    """Return the counts of the verdicts, or when the first are due; empty if none will come."""
+    if counts := count_verdicts(told.verdict for told in log.verdicts()):
+        return verdict_text.counts_line(log.headline, counts["verdicts"])
+    plan = log.plan
+    if not plan.has_verdict or plan.privacy.enabled or log.round >= plan.last:
+        return ""
+    return f"the first verdicts come after round {plan.periods.end_of(log.round + 1)}"
+
+
+def partner_lines(log: FederationLog) -> list[str]:
+    """Return who learns with whom. Peers that all learn with each other share a line."""
+    groups: dict[frozenset[int], list[int]] = {}
+    for index in log.members:
+        if log.presence(index) not in GONE and (partners := log.partners_of(index)) is not None:
+            circle = frozenset(j for j in (index, *partners) if log.presence(j) not in GONE)
+            groups.setdefault(circle, []).append(index)
+    plan, lines = log.plan, []
+    for circle, members in groups.items():
+        if len(members) == len(circle) > 1:
+            lines.append(f"{peer_names(plan, members)} learn together")
+            continue
+        for index in members:
+            others = peer_names(plan, sorted(circle - {index}))
+            company = f"with {others}" if others else "alone"
+            lines.append(f"{peer_names(plan, [index])} learns {company}")
+    return lines

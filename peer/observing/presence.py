@@ -1,0 +1,74 @@
+"""What an observer believes of a peer, and the words for a change of it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from peer.verdict_figures import PeerVerdict
+
+
+class Presence(StrEnum):
+    """A peer's state; those of `peer.devices.DeviceState` have the same values.
+
+    unknown: it is a member, and nobody who knows more has answered.
+    """
+
+    WAITED = "not here yet"
+    ALIVE = "alive"
+    SUSPECT = "suspect"
+    DEAD = "dead"
+    LEFT = "left"
+    FINISHED = "finished"
+    JOINING = "joining"
+    UNKNOWN = "unknown"
+    INVITED = "invited"
+    EXPIRED = "expired"
+    REVOKED = "revoked"
+
+
+HERE = frozenset({Presence.ALIVE, Presence.JOINING, Presence.FINISHED})
+GONE = frozenset({Presence.DEAD, Presence.LEFT, Presence.REVOKED})
+NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, Presence.REVOKED})
+
+
+@dataclass
+class Sighting:
+    """The newest that is known of a peer, from its rows or from others.
+
+    `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
+    `round`: its last finished one, with its `score`. `path`: see `peer.devices.DeviceReport`.
+    """
+
+    presence: Presence = Presence.WAITED
+    since: float | None = None
+    round: int = 0
+    score: float | None = None
+    path: str = ""
+    verdict: PeerVerdict | None = None
+    verdict_round: int = 0
+    left_out: frozenset[int] = frozenset()
+
+
+def change_text(before: Presence, now: Presence) -> str:
+    """Return the rest of a sentence about a peer whose state has changed; empty if none is due."""
+    return _CHANGES.get((before, now)) or _CHANGES.get((None, now), "")
+
+
+_CHANGES: dict[tuple[Presence | None, Presence], str] = {
+    (Presence.WAITED, Presence.ALIVE): "is here",
+    (Presence.INVITED, Presence.ALIVE): "is here",
+    (Presence.JOINING, Presence.ALIVE): "is here",
+    (Presence.DEAD, Presence.ALIVE): "is back",
+    (Presence.LEFT, Presence.ALIVE): "is back",
+    (Presence.SUSPECT, Presence.ALIVE): "answers again",
+    (Presence.DEAD, Presence.SUSPECT): "may be back",
+    (None, Presence.INVITED): "is invited",
+    (None, Presence.EXPIRED): "has not used its ticket in time",
+    (None, Presence.JOINING): "is joining",
+    (None, Presence.SUSPECT): "does not answer",
+    (None, Presence.DEAD): "is dead",
+    (None, Presence.LEFT): "has left",
+    (None, Presence.FINISHED): "has finished",
+    (None, Presence.REVOKED): "is revoked",
+}

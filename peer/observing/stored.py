@@ -1,0 +1,78 @@
+"""What the files of a device or a bootstrap node say of who is there."""
+
+from __future__ import annotations
+
+import fcntl
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from peer.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
+from peer.errors import StateError
+from peer.observing.federation_log import FederationLog
+from peer.observing.presence import Presence
+from peer.plan import Plan
+from peer.storage.run_directory import ADMISSION
+
+if TYPE_CHECKING:
+    from peer.network.security.member_list import MemberList
+
+
+def is_deserted(state: Path) -> bool:
+    """Tell whether a process has run in a directory, and holds it no longer.
+
+    Ask rarely: this takes a free lock for a moment, and a process that starts then is refused.
+    """
+    try:
+        with (state / "lock").open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError:
+        return False
+    return True
+
+
+def member_list_in(state: Path) -> MemberList | None:
+    """Return the member list that an invited device has stored, if any. Raises StateError."""
+    if not (state / ADMISSION).exists():
+        return None
+    from peer.network.security.member_list import MemberList
+    from peer.storage.admission import Admission
+
+    admission = Admission.of(state)
+    statement = None if admission is None else admission.board.members
+    return None if statement is None else MemberList.model_validate_json(statement.text)
+
+
+def is_revoked(state: Path) -> bool:
+    """Tell whether a device's stored member list revokes it. Raises UserError or StateError."""
+    from peer.storage.admission import key_in
+
+    members, own = member_list_in(state), key_in(state).peer
+    return members is not None and any(d.revoked and d.card.peer == own for d in members.devices)
+
+
+def reports_in(directory: Path) -> Sequence[DeviceReport]:
+    """Return the reports that the node of a federation's directory has stored; none elsewhere."""
+    with suppress(OSError, StateError):
+        return SavedDevices.load(directory / "run" / DEVICES).devices
+    return ()
+
+
+def presence_in(report: DeviceReport, *, is_current: bool) -> Presence:
+    """Return the state in a report. An old one cannot say that a device runs."""
+    runs = report.state in (DeviceState.ALIVE, DeviceState.JOINING)
+    return Presence.UNKNOWN if runs and not is_current else Presence(report.state.value)
+
+
+def log_of(
+    plan: Plan, reports: Sequence[DeviceReport], *, is_current: bool = True
+) -> FederationLog:
+    """Return a log of a bootstrap node's reports alone."""
+    log = FederationLog(plan)
+    log.rename({report.index: report.name for report in reports})
+    for report in reports:
+        log.see_report(report)
+        presence = presence_in(report, is_current=is_current)
+        log.see(report.index, presence, None if presence is Presence.UNKNOWN else report.since)
+    return log
