@@ -275,8 +275,8 @@ class BootstrapNode:
         if self.results.are_complete:
             self._return_until = self._clock() + RETURN
             log.info(
-                "the federation %s has finished before; raise its rounds to go on; to begin anew, "
-                "give every node another --state (containers: docker compose down --volumes)",
+                "the federation %s has finished before; to begin anew, give every node another "
+                "--state (containers: docker compose down --volumes); to go on, raise its rounds",
                 self.plan.name,
             )
         return self

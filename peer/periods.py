@@ -65,5 +65,7 @@ def continued(wanted: Plan, before: Plan, t: int) -> Plan:
     until: int | str | None = OPEN if wanted.until == OPEN else last
     if last == before.rounds and before.until is None:
         until = None
-    rolling = wanted.rolling if wanted.rolling is not None or not before.rolls else True
+    rolling = wanted.rolling
+    if rolling is None and before.rolls and until != OPEN:
+        rolling = True  # an open federation that gets an end stays what it was
     return founded.model_copy(update={"until": until, "rolling": rolling})

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.files.atomic import write_atomically
-from peer.network.address import deserted, dial_address
+from peer.network.address import dial_address
 from peer.network.agreement.requests import TRANSFER_TIMEOUT, knows_agreement
 from peer.network.messages import MAX_SHARED, Conclusion, Enrol, Enrolled, FetchStart, Reason
 from peer.network.transport import Transport
@@ -38,10 +38,9 @@ async def served_plan(transport: Transport, bootstrap: Sequence[str], index: int
     """Return the plan that a bootstrap node serves now; None if none answers at once."""
     for address in map(dial_address, bootstrap):
         with suppress(*_FAILURES):
-            if not await deserted(address, PATIENCE):
-                reply, _ = await transport.request(address, Enrol(index=index), timeout=PATIENCE)
-                assert isinstance(reply, Enrolled)
-                return Plan.from_toml(reply.toml, source="the bootstrap node's plan")
+            reply, _ = await transport.request(address, Enrol(index=index), timeout=PATIENCE)
+            assert isinstance(reply, Enrolled)
+            return Plan.from_toml(reply.toml, source="the bootstrap node's plan")
     return None
 
 
@@ -114,8 +113,6 @@ class Conclusions:
         """Try once to tell what is untold."""
         for address, conclusion in [*self._untold.items()]:
             with suppress(*_FAILURES):
-                if await deserted(address, PATIENCE):
-                    continue
                 if await knows_agreement(self._transport, address, PATIENCE):
                     await self._transport.request(address, conclusion, timeout=PATIENCE)
                 if self._untold.get(address) is conclusion:

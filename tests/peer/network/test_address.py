@@ -43,10 +43,14 @@ def test_not_dialled(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "why", "hint"),
     [
-        ("[::1]:7700", "IPv6 is not supported yet", "give an IPv4 address, or a host's name"),
-        ("::1", "IPv6 is not supported yet", "give an IPv4 address"),
-        ("tcp://[fe80::1%eth0]:7", "IPv6 is not supported yet", "give an IPv4 address"),
-        ("2001:db8::7", "IPv6 is not supported yet", "give an IPv4 address"),
+        *(
+            (
+                text,
+                "an IPv6 address stands in brackets, without a zone, and a port follows",
+                "write [",
+            )
+            for text in ("[::1]", "[::g]:7700", "::1", "tcp://[fe80::1%eth0]:7", "2001:db8::7")
+        ),
         ("http://host:7700/", "panmesh does not speak http", "write host:7700"),
         ("https://host/", "panmesh does not speak https", "write HOST:PORT"),
         ("host:7700/", "an address has no path", "write host:7700"),
@@ -124,3 +128,9 @@ async def test_an_address_is_deserted_when_its_host_refuses() -> None:
     assert await deserted(address, 5.0)
     assert not await deserted("tcp://127.0.0.1:99999", 5.0)
     assert not await deserted("tcp://nowhere.invalid:1", 5.0)
+
+
+@pytest.mark.parametrize("text", ["[::1]:7700", "tcp://[0:0::1]:7700", "[::1]"])
+def test_an_ipv6_address_stands_in_brackets(text: str) -> None:
+    address = parse_address(text, default_port=7700)
+    assert (address, address.url) == (("::1", 7700), "tcp://[::1]:7700")

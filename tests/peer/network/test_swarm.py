@@ -840,5 +840,6 @@ async def test_what_neither_is_nor_speaks_zeromq_is_nobody(
     server = await asyncio.start_server(close, "127.0.0.1", 0)
     place = f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
     async with server, node(0) as first:
-        assert await module.what_answers(place, 5.0) is not module.Answer.ZEROMQ
-        assert await module.what_answers(first.transport.control, 5.0) is module.Answer.ZEROMQ
+        assert await first.transport.what_answers(place, 5.0) is not module.Answer.ZEROMQ
+        own = first.transport.control
+        assert await first.transport.what_answers(own, 5.0) is module.Answer.ZEROMQ

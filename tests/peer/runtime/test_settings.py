@@ -115,8 +115,8 @@ def test_a_secret_is_itself_or_in_a_file(tmp_path: Path, name: str) -> None:
         ({"listen": "127.0.0.1:0", "advertise": "10.0.0.1:65535"}, "--advertise 10.0.0.1:65535"),
         ({"listen": "0.0.0.0:0"}, "others need one to dial"),
         ({"listen": "0.0.0.0:7801", "advertise": "0.0.0.0"}, "0.0.0.0 is no address to dial"),
-        ({"listen": "[::]:7801"}, "IPv6 is not supported yet"),
-        ({"peer": ["[::1]:7700"]}, "IPv6 is not supported yet"),
+        ({"listen": "[::]:7801"}, "others need one to dial"),
+        ({"peer": ["[::]:7700"]}, ":: is no address to dial"),
     ],
 )
 def test_addresses_are_checked_at_the_start(flags: dict[str, Any], message: str) -> None:

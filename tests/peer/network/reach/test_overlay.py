@@ -1,0 +1,174 @@
+"""Members reach each other by their keys: directly, reversed, and through relays that may die."""
+
+import asyncio
+import os
+
+import pytest
+
+from peer.errors import ProtocolError, UnreachableError, UserError
+from peer.network.address import HostPort
+from peer.network.reach import beacon, dialer, overlay
+from peer.network.reach.board import Routes
+from peer.network.reach.relay import RelayLimits
+from peer.network.reach.splice import Splice
+from peer.network.security.identity import IdentityKey, SignedPurpose
+from peer.network.security.member_list import MemberList, Statement
+from tests.support.invited import HIDDEN, OPEN, federation, fetch, ways
+from tests.support.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def _quick(monkeypatch):
+    monkeypatch.setattr(overlay, "RETRY", 0.1)
+    monkeypatch.setattr(beacon, "RETRY", 0.1)
+    # A lead must outlast a busy machine, or a worse way wins.
+    monkeypatch.setattr(dialer, "LEAD", 5.0)
+
+
+@pytest.mark.parametrize(
+    ("asker", "asked", "way"),
+    [(OPEN, OPEN, "direct"), (HIDDEN, OPEN, "direct"), (OPEN, HIDDEN, "reversed"),
+     (HIDDEN, HIDDEN, "relayed")],
+)  # fmt: skip
+async def test_the_best_way_carries_a_model(tmp_path, asker, asked, way):
+    content = os.urandom(3_000_000)
+    async with federation(tmp_path) as made:
+        a, b = await made.overlay("a", asker), await made.overlay("b", asked, content=content)
+        await until(lambda: b.board.routes_of(a.credentials.key.peer).direct or asker == HIDDEN)
+        assert await fetch(a, b, size=len(content)) == content
+        assert ways(a, b) == {way}
+        assert made.admissions.overlay.relay.sessions == (way == "relayed")
+        assert not a.transport.counters.snapshot()["faults"]
+
+
+async def test_a_device_finds_out_whether_it_can_be_dialled(tmp_path):
+    async with federation(tmp_path) as made:
+        a, _ = await made.overlay("a"), await made.overlay("b", HIDDEN)
+        assert a.board.routes_of(a.credentials.key.peer).direct == (f"127.0.0.1:{a.gateway.port}",)
+        assert [own.path for own in made.node.reports()] == ["direct", "relayed"]
+
+
+async def test_ipv6(tmp_path):
+    async with federation(tmp_path, host="::1") as made:
+        a, b = [await made.overlay(name, HostPort("::1", 0)) for name in "ab"]
+        assert await fetch(a, b) == b"hello"
+        assert b.board.routes_of(b.credentials.key.peer).direct == (f"[::1]:{b.gateway.port}",)
+
+
+async def test_a_relay_sees_no_plain_text(tmp_path, monkeypatch):
+    passed, send = bytearray(), Splice._send
+
+    def listen(splice, sink, content):
+        passed.extend(content)
+        return send(splice, sink, content)
+
+    monkeypatch.setattr(Splice, "_send", listen)
+    async with federation(tmp_path) as made:
+        a = await made.overlay("a", HIDDEN)
+        b = await made.overlay("b", HIDDEN, content=b"weights " * 10_000)
+        assert len(await fetch(a, b, size=80_000)) == 80_000
+    assert len(passed) > 3 * 80_000
+    assert b"weights" not in passed
+
+
+async def test_a_relay_that_swaps_peers_gets_no_answer_through(tmp_path):
+    async with federation(tmp_path) as made:
+        a, b, c = [await made.overlay(name, HIDDEN) for name in "abc"]
+        relay = made.admissions.overlay.relay
+        carry = relay._gateway.handlers["carry"]
+
+        async def swap(visit):
+            visit.call.arguments[0] = c.credentials.key.peer
+            await carry(visit)
+
+        relay._gateway.handlers["carry"] = swap
+        with pytest.raises(UnreachableError):
+            await fetch(a, b, seconds=1.0)
+        assert "share" not in c.transport.counters.snapshot()["received"]
+
+
+async def test_a_member_relays_and_passes_news_on_while_the_node_is_down(tmp_path):
+    async with federation(tmp_path) as made:
+        await made.overlay("relay", relay=RelayLimits())
+        a, b = await made.overlay("a", HIDDEN), await made.overlay("b", HIDDEN)
+        key, admission = b.credentials.key, made.admission
+        await until(lambda: len(a.board.routes_of(key.peer).relays) == 2)
+        assert await fetch(a, b) == b"hello"
+        await made.stop("node")
+        await until(lambda: not ways(a, b))
+        assert await fetch(a, b) == b"hello"
+        # It starts again from its stored board, at another port.
+        made.admission = admission.model_copy(update={"board": b.board.news()})
+        await made.stop("b")
+        again = await made.overlay("b", HIDDEN, key=key, content=b"again", life=1)
+        await until(lambda: again.board.routes_of(key.peer).relays)
+        assert await fetch(a, again) == b"again"
+
+
+async def test_a_relayed_way_is_replaced_when_a_direct_one_opens(tmp_path, monkeypatch):
+    monkeypatch.setattr(dialer, "RETRY_DIRECT", 0.1)
+    async with federation(tmp_path) as made:
+        a, b = await made.overlay("a", HIDDEN), await made.overlay("b", HIDDEN)
+        await fetch(a, b)
+        assert ways(a, b) == {"relayed"}
+        b.gateway.bind(HostPort("127.0.0.1", b.gateway.port))  # as a forwarded port
+        await until(lambda: not ways(a, b))
+        await fetch(a, b)
+        assert ways(a, b) == {"direct"}
+
+
+async def test_a_relay_keeps_its_limit_of_sessions(tmp_path, caplog):
+    async with federation(tmp_path, limits=RelayLimits(sessions_per_member=1)) as made:
+        a, b, c = [await made.overlay(name, HIDDEN) for name in "abc"]
+        await fetch(a, b)
+        with pytest.raises(UnreachableError, match="at its limit"):
+            await fetch(a, c)
+        assert await fetch(c, b) == b"hello"
+        a.dialer.cut(b.credentials.key.peer)
+        await until(lambda: made.admissions.overlay.relay.sessions == 1)
+        assert await fetch(a, c) == b"hello"
+    assert "a: the relay is at its limit" in caplog.text
+
+
+async def test_a_revoked_device_ends_and_its_sessions_with_it(tmp_path):
+    async with federation(tmp_path) as made:
+        a, b = await made.overlay("a", HIDDEN), await made.overlay("b", HIDDEN)
+        await fetch(b, a)
+        made.directory.invitations.revoke("b")
+        with pytest.raises(UserError, match="b was revoked"):
+            await asyncio.wait_for(made.stops.pop("b"), 10)
+        await until(lambda: not a.credentials.is_member(b.credentials.key.peer))
+        assert not made.admissions.overlay.relay.sessions
+        # It has missed the list: it slept, or starts from a copy of its state.
+        with pytest.raises(UserError, match="b was revoked"):
+            await made.overlay("b", key=b.credentials.key)
+            await made.stops.pop("b")
+
+
+async def test_of_two_processes_with_one_state_the_later_ends(tmp_path):
+    async with federation(tmp_path) as made:
+        first = await made.overlay("a", life=1)
+        await made.overlay("copy", key=first.credentials.key, life=2)
+        with pytest.raises(UserError, match="is a copy"):
+            await asyncio.wait_for(made.stops.pop("copy"), 10)
+        assert await fetch(await made.overlay("b"), first) == b"hello"
+
+
+async def test_only_the_author_can_change_an_entry_of_the_board(tmp_path):
+    async with federation(tmp_path) as made:
+        a, b = await made.overlay("a"), await made.overlay("b")
+        await fetch(a, b)
+        key, board = b.credentials.key, a.board
+        with pytest.raises(ProtocolError, match="has not signed"):
+            board.take_members(Statement.of(MemberList(serial=2**62), key, SignedPurpose.MEMBERS))
+        real, lie = board.routes_of(key.peer), Routes(serial=2**62, direct=("127.0.0.1:9",))
+        forged = board.statement_of(key.peer).model_copy(update={"text": lie.model_dump_json()})
+        with pytest.raises(ProtocolError, match="not signed"):
+            board.take_routes(forged)
+        assert not board.take_routes(
+            Statement.of(lie, IdentityKey.generate(), SignedPurpose.ROUTES)
+        )
+        board.take_routes(
+            Statement.of(lie.model_copy(update={"serial": 1}), key, SignedPurpose.ROUTES)
+        )
+        assert board.members() == {key.peer: real}
