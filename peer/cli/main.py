@@ -322,8 +322,10 @@ def doctor(
     ] = None,
     federation: WatchedFederation = None,
 ) -> None:
-    """Check data, keys, version, reachability and disk, and say what to do; exit with 1 if one
-    fails. A ticket stays unused."""
+    """Check data, keys, version, reachability and disk, and say what to do.
+
+    Exits with 1 if a check fails. A ticket stays unused.
+    """
     from peer.cli.doctor import doctor as examine
 
     given = {
@@ -348,10 +350,16 @@ def export(
     ] = None,
 ) -> None:
     """Write the model of a state directory's last finished round for use elsewhere."""
-    from peer.storage.export import export_model
+    from peer.storage.export import format_of, load_model
 
-    kind = export_model(_state_of(context, state), out, form)
+    kind = format_of(out, form)
+    model = load_model(_state_of(context, state))
+    model.export(out, kind)
     print(f"wrote {out} ({kind})")
+    if kind != "safetensors":
+        print(harmless(f"it {model.inputs_text()}"))
+        if model.columns:
+            print("panmesh.load_model(STATE).cells(TABLE) makes these inputs of a table")
 
 
 @app.command()

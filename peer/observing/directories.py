@@ -125,6 +125,8 @@ class _Directory:
             return _Life(index, Presence.REVOKED, None)
         if done:
             return _Life(index, Presence.FINISHED, None)
+        if health.get("stopped"):
+            return _Life(index, Presence.LEFT, heard)
         if heard == self._ended_at or abs(time.time() - heard) > SILENT or is_deserted(self.path):
             self._ended_at = heard
             return _Life(index, Presence.DEAD, heard)

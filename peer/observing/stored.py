@@ -45,11 +45,11 @@ def member_list_in(state: Path) -> MemberList | None:
 
 
 def is_revoked(state: Path) -> bool:
-    """Tell whether a device's stored member list revokes it. Raises UserError or StateError."""
-    from peer.storage.admission import key_in
+    """Tell whether a device has stored that it is revoked. Raises StateError."""
+    from peer.storage.admission import Admission
 
-    members, own = member_list_in(state), key_in(state).peer
-    return members is not None and any(d.revoked and d.card.peer == own for d in members.devices)
+    admission = Admission.of(state)
+    return admission is not None and admission.is_revoked
 
 
 def reports_in(directory: Path) -> Sequence[DeviceReport]:

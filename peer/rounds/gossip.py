@@ -127,7 +127,9 @@ class GossipRounds:
         """Run from the first or next round to the plan's last, then serve the others."""
         t = await self._begin()
         if not self.state.has_usable:
-            self._pace.hurry(t)
+            # Rounds that it makes up from the others' history are not rounds with them.
+            front = rules.typical(status.finished for status in self._living())
+            self._pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
         await self._pace.rest(t)
         while t <= self.plan.last:
             self.learner = self._work.learner = await self._refreshed(self.learner)
@@ -336,7 +338,7 @@ class GossipRounds:
             end.t,
             scores=self._scores,
             neighbours=end.neighbours,
-            bag=self._matcher.bag,
+            bag=self._bag_in(end.t),
             clock=clock,
             diverged=end.diverged,
             notes=end.notes | self._notes,
@@ -349,6 +351,12 @@ class GossipRounds:
             self._work.reopen()
         state.own = await self._in_worker(self._set_aside, state.own)
         await self._advance(self._recorder.status(end.t, self._scores))
+
+    def _bag_in(self, t: int) -> frozenset[int]:
+        """Return the bag for the row of round t. A matcher keeps the places of absent peers; after
+        round T they may be gone for good, and a verdict must not name them as partners."""
+        bag = self._matcher.bag
+        return bag if t <= self.plan.rounds else bag.intersection(self.swarm.known(t))
 
     def _set_aside(self, vector: Vector) -> Vector:
         """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""

@@ -84,4 +84,4 @@ async def report_health(state: StateDirectory, look: Callable[[], Health]) -> No
     finally:
         # Whoever asks later hears how it ended; a full disk has been told of elsewhere.
         with suppress(StateError):
-            state.write_json(HEALTH, report())
+            state.write_json(HEALTH, report() | {"stopped": True})

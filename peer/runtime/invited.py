@@ -204,11 +204,16 @@ class Invited:
                 else:
                     await board.changed(60.0)
         finally:
-            if board.version != stored:  # the list that revokes this device, or has a new plan
+            # The list that revokes this device, or has a new plan; or the node's word alone.
+            if board.version != stored or self.overlay.dialer.is_revoked:
                 self._store(board.news())
         raise PlanChanged
 
     def _store(self, news: News) -> None:
-        update = {"board": news, "port": self.overlay.gateway.port}
+        overlay = self.overlay
+        is_revoked = overlay.dialer.is_revoked or not overlay.credentials.is_member(
+            overlay.credentials.key.peer
+        )
+        update = {"board": news, "port": overlay.gateway.port, "is_revoked": is_revoked}
         with self._storing:
             self._admission.model_copy(update=update).keep(self._state.path)

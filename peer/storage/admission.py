@@ -24,7 +24,7 @@ from peer.storage.run_directory import ADMISSION, NODE_KEY
 
 class Admission(Checksummed):
     """The bootstrap `node` and its `addresses`, this device's `name`, the id of the `ticket` that
-    it redeemed, the `port` of its gateway, and its board."""
+    it redeemed, the `port` of its gateway, its board, and whether it knows that it is revoked."""
 
     node: Card
     addresses: Places
@@ -32,6 +32,7 @@ class Admission(Checksummed):
     ticket: Digest = ""
     port: Annotated[int, Field(ge=0, le=65_535)] = 0
     board: News = News()
+    is_revoked: bool = False
 
     @classmethod
     def of(cls, state: Path) -> Self | None:

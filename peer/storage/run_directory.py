@@ -33,7 +33,7 @@ from peer.errors import StateError, UserError
 from peer.files.atomic import write_atomically
 from peer.headline import headline_of
 from peer.metrics import MetricRow, TopologyRow, clusters_found, is_untrained
-from peer.periods import OPEN
+from peer.periods import ENDLESS, OPEN
 from peer.plan import ADJUSTABLE, Plan, describe
 from peer.verdict_figures import count_verdicts
 
@@ -85,13 +85,14 @@ class RunWriter:
 
     Opens or goes on with the directory `path` of `plan`. Raises StateError when it holds a run of
     another plan or cannot be written, UserError when a row in it is damaged. The summary of a run
-    that it has written from the first row on needs no second look at the rows.
+    that it has written from the first row on needs no second look at the rows. Unless it `cuts`, it
+    keeps the old rows of a plan that goes on.
     """
 
-    def __init__(self, path: Path, plan: Plan) -> None:
+    def __init__(self, path: Path, plan: Plan, *, cuts: bool = True) -> None:
         self.path = path
         self.plan = plan
-        self._cut_at = 0
+        self._cut_at = 0 if cuts else ENDLESS
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._tally = None if holds_rows(path) else RunTally(plan)
@@ -287,6 +288,7 @@ class RunTally:
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._last: dict[int, MetricRow] = {}
+        self._judged: dict[int, MetricRow] = {}
         self._bags: dict[int, tuple[int, frozenset[int]]] = {}
         self._late = self._missing = 0
         self._diverged: Counter[int] = Counter()
@@ -296,6 +298,8 @@ class RunTally:
         """Count a row of metrics."""
         if row.index not in self._last or row.t >= self._last[row.index].t:
             self._last[row.index] = row
+        if row.verdict is not None and row.t >= self._judged.get(row.index, row).t:
+            self._judged[row.index] = row
         self._late += row.late
         self._missing += row.missing
         self._diverged[row.index] += row.diverged
@@ -329,7 +333,7 @@ class RunTally:
             "method": plan.method,
             "dataset": plan.data,
             "partition": plan.partition.label,
-            "n": plan.n,
+            "n": plan.n or len(last),
             "seed": plan.seed,
             "rounds": plan.rounds if plan.until == OPEN else plan.last,
             "options": plan.options,
@@ -346,7 +350,7 @@ class RunTally:
             "loss_mean": loss,
             "perplexity": perplexity(plan, loss),
             **_own_metrics(honest),
-            **count_verdicts(row.verdict for row in honest),
+            **count_verdicts(self._judged.get(row.index, row).verdict for row in honest),
             "epsilon_most": max(_present(row.epsilon for row in honest), default=None),
             "peers": len(last),
             "finished": sum(row.t >= plan.last for row in last),
@@ -500,7 +504,7 @@ def _replace_rows(
     if (target / MODELS).exists():
         shutil.rmtree(target / MODELS)
     choices = {(row.t, row.index): row for row in topology}
-    with RunWriter(target, plan) as writer:
+    with RunWriter(target, plan, cuts=False) as writer:
         for row in sorted(metrics, key=lambda row: (row.t, row.index)):
             silent = TopologyRow(t=row.t, index=row.index, cluster=row.cluster)
             choice = choices.get((row.t, row.index), silent)

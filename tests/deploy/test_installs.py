@@ -9,9 +9,11 @@ from __future__ import annotations
 import csv
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
+import time
 import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -26,8 +28,12 @@ from packaging.version import Version
 
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
+from simulations.scenarios.real.namespaces import Namespaces
+from tests.simulations.scenarios.real.test_namespaces import needs_root
+from tests.support.tables import clinic
 
 PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
+README = PYPROJECT.with_name("README.md")
 PROJECT = tomllib.loads(PYPROJECT.read_text(encoding="utf-8"))["project"]
 UV = [sys.executable, "-m", "uv", "--quiet"]
 SITES = ("north.csv", "south.parquet", "west.xlsx")
@@ -216,6 +222,54 @@ def test_the_laboratory_writes_its_reports(install: Install, prices: pd.Series) 
     assert json.loads((install.folder / "digits" / "summary.json").read_text())["finished"] == 4
     page = (install.folder / "digits" / "report.html").read_text(encoding="utf-8")
     assert "data:image/png" in page
+
+
+@needs_root
+def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path: Path) -> None:
+    """The node and two devices behind routers, each in a namespace and a folder of its own."""
+    section = (
+        README.read_text(encoding="utf-8").partition("**On devices.**")[2].partition("**In ")[0]
+    )
+    founding, joining, operating = (
+        [line.removeprefix("$ ") for line in block.strip().splitlines()]
+        for block in re.findall(r"```console\n(.*?)```", section, flags=re.DOTALL)
+    )
+    assert joining[0].partition("#")[0].count("--") <= 3
+    folders = {None: tmp_path, 0: tmp_path / "north", 1: tmp_path / "south"}
+    variables = {key: value for key, value in os.environ.items() if not key.startswith("PYTHON")}
+    variables["PATH"] = f"{install.home / 'bin'}{os.pathsep}{variables['PATH']}"
+    with Namespaces(2, ["port-restricted", "symmetric"]) as made, ExitStack() as stack:
+        running = {}
+
+        def shell(line: str, i: int | None) -> str:
+            command = made.command(i, ["bash", "-c", f"exec {line}"])
+            how = {"cwd": folders[i], "env": variables, "text": True}
+            if "# keeps running" not in line:
+                return subprocess.check_output(command, timeout=120, **how)
+            running[i] = stack.enter_context(subprocess.Popen(command, **how))
+            stack.callback(running[i].kill)
+            return ""
+
+        for line in founding:
+            shell(line, None)
+        for i in (0, 1):
+            folders[i].mkdir()
+            shutil.move(tmp_path / f"{folders[i].name}.ticket", folders[i])
+            table = clinic(i, 200).rename(columns={"state": "diagnosis"}).drop(columns="cost")
+            table[:150].to_csv(folders[i] / "mine.csv", index=False)
+            table[150:].drop(columns="diagnosis").to_csv(folders[i] / "new.csv", index=False)
+            shell(joining[0].replace("north", folders[i].name), i)
+        deadline = time.monotonic() + 300
+        while not all((folders[i] / "peer-state" / "usable.safetensors").exists() for i in (0, 1)):
+            assert time.monotonic() < deadline
+            assert [process.poll() for process in running.values()] == [None] * 3
+            time.sleep(0.2)
+        doctor, _, predictions = (shell(line, 0) for line in joining[1:])
+        assert "relays carry its bytes" in doctor
+        assert (clinic(0, 200)["state"][150:] == predictions.split()).mean() > 0.8
+        status, _ = (shell(line, None) for line in operating)
+        assert all(word in status for word in ("north", "south", "2 alive", "alone"))
+        assert running[1].wait(30) == 2
 
 
 def test_torch_gives_the_same_predictions(install: Install, predicted: list[float]) -> None:

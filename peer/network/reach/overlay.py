@@ -175,7 +175,8 @@ class Overlay:
                 raise revoked_error(self.credentials.name)
             before, members = members, {c.peer: c.name for c in self.credentials.federation.member}
             for peer in before.keys() - members.keys() - {self.credentials.key.peer}:
-                log.info("%s is revoked", before[peer])
+                if self._listening is not None:  # an observer shows it in its own way
+                    log.info("%s is revoked", before[peer])
                 self._cut(peer)
                 if self.relay is not None:
                     self.relay.expel(peer)

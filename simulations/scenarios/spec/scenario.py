@@ -15,12 +15,13 @@ from typing import Any, NoReturn
 
 import networkx as nx
 import tomli_w
-from pydantic import Field, ValidationError
+from pydantic import Field, ValidationError, field_validator
 
 from peer.compat.digests import digest_of
 from peer.errors import UserError
 from peer.files.user_files import parse_toml, text_of, user_path
 from peer.plan import Name, Plan, cause_of
+from simulations.running.plans import load_plan, simulated
 from simulations.scenarios.spec.devices import (
     Centre,
     Device,
@@ -64,6 +65,14 @@ class Scenario(SpecTable):
     peers: Devices = Field(default=Devices(), description="what the peers are like")
     coordinator: Centre = Field(default=Centre(), description="what it is like, if there is one")
     script: list[Event] = Field(default=[], description="what happens when")
+
+    @field_validator("plan")
+    @classmethod
+    def _first_rounds(cls, plan: Plan) -> Plan:
+        try:
+            return simulated(plan, "n = 8 in the plan")
+        except UserError as error:
+            raise ValueError(f"{error.message}; {error.hint}") from None
 
     @cached_property
     def people(self) -> PeerGroups:
@@ -248,7 +257,7 @@ def _with_files(table: dict[str, Any], path: Path, text: str) -> dict[str, Any]:
     plan = table.get("plan")
     if isinstance(plan, str):
         try:
-            table["plan"] = Plan.load(path.parent / user_path(plan))
+            table["plan"] = load_plan(user_path(plan), path.parent)
         except UserError as error:
             line = line_of(text, ("plan",))
             raise UserError(f"{path}, line {line}: plan: {error.message}", error.hint) from None

@@ -108,9 +108,13 @@ def test_bad_tickets_and_a_revoked_device_are_each_refused_in_one_line(terminal)
     last = "error: west was revoked: it is no longer a member of the federation"
     assert errors(terminal.log("west"))[-1] == last
     assert errors(terminal.run("peer", "--state", "west", *data, code=2).stderr) == [last]
+    assert "revoked" in terminal.run("peer", "status", "--state", "west").stdout
     terminal.wait(lambda: "west is revoked" in terminal.log("north"), 10)
     before = reached(terminal, "north")
     terminal.wait(lambda: reached(terminal, "north") > before + 3)
+    assert terminal.stop("south") == 0
+    assert "1 left" in terminal.run("peer", "status", "--state", "south").stdout
+    assert terminal.stop("north") == 0
     stored = [own.read_bytes() for own in terminal.folder.rglob("*") if own.is_file()]
     everything = b"".join(stored) + "".join(said).encode()
     assert not [t for t in (*tickets.values(), spare) if t.text()[34:60].encode() in everything]

@@ -99,6 +99,11 @@ def test_the_rows_of_a_long_run_stay_few(tmp_path, sites, monkeypatch):
     assert (followed, reader.damaged) == (set(range(1, 61)), 0)
     assert max(counts) <= 2 * 10 + 2
     assert read_metrics(state)[0].t == 4  # the verdict before the last cut
+    merged = run_directory.merge([state], tmp_path / "merged")
+    assert (len(read_metrics(tmp_path / "merged")), merged["peers"]) == (
+        len(read_metrics(state)),
+        1,
+    )
 
 
 async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path, sites):
@@ -141,6 +146,18 @@ async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(
         await made.until(
             lambda: (own := made.node.reports()[0].verdict) and own.rows == tested()[-1]
         )
+
+
+async def test_a_device_that_has_left_is_no_partner_any_more(tmp_path, sites):
+    async with federation(tmp_path, table_plan(until="open", pace=0.05, min_peers=3)) as made:
+        for name in "abc":
+            made.peer(name, data=sites.format(0))
+        await made.until(lambda: made.round_of("a") > 4)
+        gone = read_topology(tmp_path / "a")[-1].bag[0]
+        await made.stop("abc"[gone])
+        later = made.round_of("a") + 3
+        await made.until(lambda: made.round_of("a") > later)
+    assert gone not in read_topology(tmp_path / "a")[-1].bag
 
 
 async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
