@@ -77,7 +77,7 @@ BrokerPassword = Annotated[
         "--mqtt-password-file", "--mqtt-password", help="File with the broker's password."
     ),
 ]
-USUAL, NETWORK, LEARNING = "Usual options", "Network", "Learning"
+USUAL, NETWORK, LEARNING = "Options", "Network", "Learning"
 BY_HAND, PROCESS = "Without a ticket", "Logs and process"
 """The groups of `peer --help`."""
 _NO_SETTINGS = ("context", "config", "former_secret", "former_password")

@@ -11,8 +11,10 @@ import base64
 import binascii
 import hashlib
 import re
+from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Final, Self
 
 import msgpack
@@ -45,8 +47,25 @@ class Ticket:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Return the ticket in a text, which may be wrapped or quoted. Raises UserError."""
-        word = _NOISE.sub("", text).lower()
+        """Return the one ticket in a text: wrapped or quoted, or whole among other words.
+
+        Raises UserError.
+        """
+        found = set()
+        for word in re.findall(f"{PREFIX}[a-z2-7]+", text.lower()):
+            with suppress(UserError):
+                found.add(cls._of(word))
+        if len(found) > 1:
+            raise UserError(f"there are {len(found)} tickets", "give this device its own")
+        return found.pop() if found else cls._of(_NOISE.sub("", text).lower())
+
+    @classmethod
+    def load(cls, path: Path) -> Self:
+        """Return the ticket in a file. Raises UserError."""
+        return cls.parse(ticket_text(path))
+
+    @classmethod
+    def _of(cls, word: str) -> Self:
         letters = word.removeprefix(PREFIX)
         try:
             content = base64.b32decode(letters.upper() + "=" * (-len(letters) % 8))
@@ -64,10 +83,21 @@ class Ticket:
         return cls(body[:16].hex(), addresses, body[16 : 16 + SECRET_BYTES])
 
 
+def ticket_text(path: Path) -> str:
+    """Return the text of a ticket's file, in any encoding. Raises UserError."""
+    try:
+        with path.open("rb") as file:
+            content = file.read(MAX_TICKET_FILE)
+    except OSError as error:
+        raise UserError(f"cannot read the ticket {path}: {error.strerror}") from None
+    # A ticket is ASCII, which UTF-16 (as PowerShell writes it) only spaces out with zeros.
+    return content.replace(b"\0", b"").decode("ascii", "ignore")
+
+
 def is_ticket(text: str) -> bool:
     """Tell whether a text is meant as a ticket, whole or not: no host has so long a name."""
     word = _NOISE.sub("", text).lower()
-    if word.startswith(PREFIX) and re.search("[a-z2-7]{24}", word):
+    if re.search(f"{PREFIX}[a-z2-7]{{24}}", word):
         return True
     return re.search("[a-z0-9]{64}", word) is not None and not re.search("[@/]", word)
 

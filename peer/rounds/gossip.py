@@ -192,17 +192,19 @@ class GossipRounds:
         started = loop.time()
         noted = started + WAITING_UNTOLD
         begun = math.inf
+        # Without n, min_peers is for the first start: some of those may have left since.
+        quorum = 2 if restarted and not self.plan.n else self._quorum
         while True:
             living, now = self._living(), loop.time()
             met = self._statuses(self.swarm.met(self.plan.horizon))
             # Without n, the first to answer may be newcomers, too, while others have long begun.
             knows_all = self.plan.n or len(met) >= len(living) or now >= started + ACQUAINTANCE
-            if len(met) + 1 >= self._quorum and knows_all:
+            if len(met) + 1 >= quorum and knows_all:
                 return
             if any(status.published or status.done for status in met):
                 begun = min(begun, now)
             if now >= begun + ACQUAINTANCE or (
-                now >= begun and len(self.swarm.members()) + 1 >= self._quorum and knows_all
+                now >= begun and len(self.swarm.members()) + 1 >= quorum and knows_all
             ):
                 return
             over = not living and any(member.status.done for member in self.swarm.members())
@@ -217,7 +219,7 @@ class GossipRounds:
                 log.warning("no other peer of this federation found; continuing alone")
                 return
             if now >= noted:
-                log.info("waiting for the start: %d of %d present", len(met) + 1, self._quorum)
+                log.info("waiting for the start: %d of %d present", len(met) + 1, quorum)
                 noted = now + 15
             await self.swarm.changed(1.0)
 

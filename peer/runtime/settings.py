@@ -39,7 +39,7 @@ from peer.network.address import (
     parse_address,
     without_password,
 )
-from peer.network.ticket import MAX_TICKET_FILE, Ticket, is_ticket
+from peer.network.ticket import Ticket, is_ticket, ticket_text
 from peer.plan import MAX_PEERS, describe
 from peer.storage.run_directory import ADMISSION, REPLICA
 
@@ -240,7 +240,7 @@ class PeerSettings(BaseSettings):
         if self.ticket_file is not None:
             if is_ticket(self.ticket_file.name):  # a message about the file would show it
                 return Ticket.parse(self.ticket_file.name)
-            return Ticket.parse(text_of(self.ticket_file, "the ticket", limit=MAX_TICKET_FILE))
+            return Ticket.load(self.ticket_file)
         return None if ticket is None else Ticket.parse(ticket.get_secret_value())
 
     @property
@@ -345,7 +345,7 @@ def _holds_ticket(text: str) -> bool:
         path = Path(user_text(text))
         if text.endswith(".ticket") or not path.is_file():
             return text.endswith(".ticket") or text.startswith("/dev/")
-        return is_ticket(text_of(path, "the ticket", limit=MAX_TICKET_FILE)) or "/" in text
+        return is_ticket(ticket_text(path)) or "/" in text
     except (OSError, ValueError, UserError):  # too long for a path, or no text
         return False
 

@@ -146,12 +146,13 @@ class Recorder:
                 self.journal.add(metric, choice)
         for row in rows.values():
             self._count(row)
+        summary = self._state.path / SUMMARY
         if checkpoint.t >= self.plan.last:
-            self._had_finished = (self._state.path / SUMMARY).exists()
+            self._had_finished = summary.exists()
             self._state.keep_usable(None)
-        elif checkpoint.t >= self.plan.rounds and not self._state.has_usable:
-            self._state.keep_usable(checkpoint)  # the rounds were raised after it had finished
-            (self._state.path / SUMMARY).unlink(missing_ok=True)
+        elif checkpoint.t >= self.plan.rounds and summary.exists():  # its rounds were raised since
+            self._state.keep_usable(checkpoint)
+            summary.unlink()
         last = rows.get(checkpoint.t)
         self.precision = None if last is None else last.precision
 

@@ -60,7 +60,7 @@ def test_the_command_of_the_readme_from_no_image_to_results(
 
     states = tmp_path / "states"
     states.mkdir()
-    project.shell(documented("docs/containers.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/deployment.md", ":/state states/"), folder=tmp_path)
     summary = merge(sorted(states.iterdir()), tmp_path / "run")
     assert summary["finished"] == PEERS
     assert summary["precision"] == 1.0
@@ -72,7 +72,7 @@ def test_the_command_of_the_readme_from_no_image_to_results(
     assert [row[:2] for row in rows] == [[str(i), "16"] for i in range(PEERS)]
     assert mean == ["mean", *shares(summary, "accuracy_mean"), "1.00"]
     assert worst == ["worst", *shares(summary, "accuracy_worst"), "1.00"]
-    project.shell(documented("docs/containers.md", "/state/results.json"), folder=tmp_path)
+    project.shell(documented("docs/deployment.md", "/state/results.json"), folder=tmp_path)
     results = json.loads((tmp_path / "results.json").read_text())
     assert [results["peers"][row[0]]["accuracy"] for row in rows] == [
         pytest.approx(float(row[2]) / 100, abs=6e-4) for row in rows
@@ -131,7 +131,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
     # Each has its own site. With no cluster of two peers, there is no precision to print.
     assert rows[0] == ["peer", "round", "accuracy"]
     (tmp_path / "states").mkdir()
-    project.shell(documented("docs/containers.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/deployment.md", ":/state states/"), folder=tmp_path)
     states = [file.parent for file in tmp_path.glob("states/*/metrics.jsonl")]
     clusters = {(row.index, row.cluster) for state in states for row in read_metrics(state)}
     assert clusters == {(0, 0), (1, 1)}
@@ -140,7 +140,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
 
 def documented_override() -> str:
     """Return the first override file of the documentation."""
-    page = (ROOT / "docs" / "containers.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "deployment.md").read_text(encoding="utf-8")
     return page.partition("```yaml\n")[2].partition("```")[0]
 
 

@@ -42,7 +42,14 @@ def test_a_ticket_survives_mail(text):
     assert PeerSettings(bootstrap=[text]).given_ticket() == TICKET
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_one_ticket_is_found_in_a_letter_and_two_are_ambiguous():
+    assert Ticket.parse(f"Grüße!\npeer --bootstrap {TEXT} --data mine.csv\n") == TICKET
+    other = Ticket(TICKET.node, TICKET.addresses, bytes(16)).text()
+    with pytest.raises(UserError, match="there are 2 tickets"):
+        Ticket.parse(f"{TEXT}\n{other}")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("name", ["north.ticket", "invitation.txt", "ticket"])
 def test_a_ticket_comes_from_a_file(tmp_path, monkeypatch, name, encoding):
     monkeypatch.chdir(tmp_path)

@@ -22,7 +22,7 @@ from peer.storage.run_directory import RowReader, read_metrics, read_plan, read_
 from peer.storage.start import Start
 from simulations.running.launcher import free_port
 from tests.support.bootstrapped import federate, power_cut
-from tests.support.invited import federation, table_plan, write_site
+from tests.support.invited import HIDDEN, federation, table_plan, write_site
 from tests.support.waiting import until
 
 AUTO = {"method": "auto", "final": {}}
@@ -115,9 +115,9 @@ async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path,
         await asyncio.sleep(0.5)
         assert made.round_of("a") == 4
         made.peer("late", data=sites.format(2))
-        await made.until(lambda: len(made.rows["late"]) >= 4 and made.round_of("late") % 2 == 0)
-        await asyncio.sleep(1.0)
-        assert made.round_of("a") == made.round_of("late") <= 10
+        await made.until(lambda: min(map(made.round_of, made.rows)) >= 8)
+        await asyncio.sleep(0.5)
+        assert [*map(made.round_of, made.rows)] == [8, 8, 8]
         assert any(2 in row.neighbours for row in read_topology(tmp_path / "a"))
         assert read_plan(tmp_path / "a").devices == ("a", "b", "late")
 
@@ -146,6 +146,19 @@ async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(
         await made.until(
             lambda: (own := made.node.reports()[0].verdict) and own.rows == tested()[-1]
         )
+
+
+@pytest.mark.parametrize("method", ["cfl", "fedavg"])
+async def test_a_coordinator_leads_hidden_devices_through_open_rounds(tmp_path, sites, method):
+    plan = table_plan(method=method, until="open", pace=0.05, renew=2, final={"blend": True})
+    async with federation(tmp_path, plan) as made:
+        for i, name in enumerate("ab"):
+            made.peer(name, data=sites.format(i), listen=str(HIDDEN))
+        await made.until(lambda: made.round_of("a") > 6)
+        made.peer("late", data=sites.format(2), listen=str(HIDDEN))
+        await made.until(lambda: any(row.verdict for row in made.rows["late"]))
+    assert [row.t for row in made.rows["a"] if row.verdict][:2] == [4, 6]
+    assert any(2 in row.neighbours for row in read_topology(tmp_path / "a"))
 
 
 async def test_a_device_that_has_left_is_no_partner_any_more(tmp_path, sites):

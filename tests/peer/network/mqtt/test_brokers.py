@@ -34,7 +34,7 @@ from tests.support.waiting import until
 
 pytestmark = needs_mosquitto
 
-MANUAL = Path(__file__).parents[4] / "docs" / "mqtt.md"
+MANUAL = Path(__file__).parents[4] / "docs" / "deployment.md"
 
 
 def block_of_manual(word: str) -> list[str]:
