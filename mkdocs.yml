@@ -80,11 +80,8 @@ nav:
       - Data: data.md
       - Table files: tables.md
       - Tasks: tasks.md
-      - Containers: containers.md
-      - Kubernetes: kubernetes.md
+      - Deployment: deployment.md
       - Security: security.md
-      - MQTT: mqtt.md
-      - Watching: watching.md
       - The coordinator: coordinator.md
       - Reliability: reliability.md
   - Topology experimenter:

@@ -66,10 +66,8 @@ def test_the_methods_that_privacy_refuses_are_documented() -> None:
 
 
 def test_every_setting_is_documented() -> None:
-    text = (ROOT / "docs" / "peers.md").read_text(encoding="utf-8")
-    part = text[text.index("## Settings") :]
-    keys = re.findall(r"^\| `([a-z0-9_]+)`", part[: part.index("## State")], flags=re.M)
-    assert set(keys) == set(PeerSettings.model_fields)
+    text = (ROOT / "docs" / "reference" / "peer.md").read_text(encoding="utf-8")
+    assert first_column(section(text, "## Settings")) == set(PeerSettings.model_fields)
 
 
 @pytest.mark.parametrize("table", ["", *TABLES])

@@ -26,6 +26,7 @@ from typer.models import ArgumentInfo, OptionInfo
 
 from peer.data_plan import ColumnEncoding, Encoding, Scale
 from peer.plan import Plan
+from peer.runtime.settings import PeerSettings
 from simulations.scenarios.spec.devices import DeviceClass
 from simulations.scenarios.spec.links import Between
 from simulations.scenarios.spec.scenario import Scenario
@@ -72,6 +73,7 @@ def main(*, check: bool) -> None:
 def pages() -> dict[str, str]:
     """Return the pages, by file name. Raises IncompleteError."""
     commands = {f"{name}.md": command_page(name) for name in COMMANDS}
+    commands["peer.md"] += f"\n{settings_section()}"
     return {"plan.md": plan_page(), "scenario.md": scenario_page(), **commands}
 
 
@@ -257,6 +259,20 @@ def command_page(name: str) -> str:
     return "\n".join([f"{NOTE}\n# `{name}`\n", *app_sections(app, name)])
 
 
+def settings_section() -> str:
+    """Return the section of a peer's settings. Raises IncompleteError."""
+    rows = []
+    for name, field in PeerSettings.model_fields.items():
+        if not field.description:
+            raise IncompleteError(f"PeerSettings.{name} has no description")
+        rows.append((f"`{name}`", default_of(field), field.description))
+    intro = (
+        "The keys of a `--config` file, and the fields of `PeerSettings`. As a variable, each is "
+        "`PANMESH_` and its name in capitals.\n"
+    )
+    return "\n".join(["## Settings\n", intro, *table(("setting", "default", "meaning"), rows)])
+
+
 def app_sections(app: Typer, path: str) -> Iterator[str]:
     """Yield the sections of a group of commands: its own options, commands and groups."""
     if app.registered_callback is not None and app.registered_callback.callback is not None:
@@ -282,7 +298,7 @@ def command_section(callback: Any) -> Iterator[str]:
     for name, parameter in inspect.signature(callback).parameters.items():
         annotation = hints[name]
         infos = [p for p in get_args(annotation) if isinstance(p, OptionInfo | ArgumentInfo)]
-        if not infos:  # the context
+        if not infos or infos[0].hidden:  # the context, or a former spelling
             continue
         info = infos[0]
         if not info.help:
