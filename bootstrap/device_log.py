@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
+FIRST_WORD: Final = 20.0
+"""Seconds after the redemption of its ticket within which a device is connected."""
 SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
 
@@ -101,6 +103,8 @@ class DeviceLog:
             told: dict[str, object] = {"name": own.name, "path": path_of(own)}
             if own.card is None or self._peers.get(own.index) != own.card.peer:
                 state = DeviceState.INVITED if own.card is None else DeviceState.JOINING
+                if own.card and not told["path"] and time.time() > own.changed + FIRST_WORD:
+                    state = DeviceState.DEAD  # it came, and ended before it had a model
                 is_late = own.is_spare(time.time())
                 reports[own.index] = DeviceReport(
                     index=own.index,

@@ -9,13 +9,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from bootstrap.results import front_in, plan_in
+from bootstrap.results import front_in
 from bootstrap.server import BootstrapNode
 from bootstrap.view import live_table
 from peer.errors import StateError, UserError, first_failure
 from peer.files.atomic import hold_directory
 from peer.network.address import WILDCARDS, HostPort, parse_address
-from peer.plan import ADJUSTABLE, Plan
+from peer.plan import Plan
 from peer.storage.run_directory import PLAN
 
 if TYPE_CHECKING:
@@ -58,9 +58,11 @@ async def serve_directory(
 ) -> None:
     """Serve a federation with tickets by the nodes that `make` returns, one for each plan that its
     plan file, or `file`, comes to hold. Raises UserError or StateError."""
+    from bootstrap.tickets.changes import check_change
+
     with hold_directory(directory.path):
         plan, shown = directory.plan(file), None
-        _admit(directory, plan)
+        check_change(directory, plan)
         try:
             async with asyncio.TaskGroup() as group:
                 while True:
@@ -72,7 +74,9 @@ async def serve_directory(
                             changed := await _serve_until_changed(node, directory, file, plan)
                         ) is None:
                             break
-                    log.info("the plan has changed; the devices go on by the new one")
+                    log.info(
+                        "the plan has changed: running devices follow; start finished ones again"
+                    )
                     plan = changed
                 if shown is not None:
                     shown.cancel()
@@ -96,6 +100,8 @@ async def _serve_until_changed(
 
 async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Plan) -> Plan:
     """Wait until the file holds another plan that can be served. One that cannot is logged."""
+    from bootstrap.tickets.changes import check_change
+
     seen = tried = None
     while True:
         await asyncio.sleep(LOOK)
@@ -107,41 +113,11 @@ async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Pl
             tried = stamp
             try:
                 if (changed := directory.plan(file)) != plan:
-                    _admit(directory, changed)
+                    check_change(directory, changed)
                     return changed
             except (UserError, StateError) as error:
                 log.error("%s; serving the plan of before", error)
         seen = stamp
-
-
-def _admit(directory: FederationDirectory, plan: Plan) -> None:
-    """Raise UserError for a plan that does not continue what the devices have learned."""
-    saved, run = directory.invitations.read(), directory.run
-    if any(own.index >= plan.places and not own.revoked for own in saved.invitations):
-        raise UserError(f"n = {plan.n} leaves no place for invited devices", "leave n out")
-    if not saved.plan or not front_in(run):
-        return
-    served = Plan.from_toml(saved.plan)
-    wanted = plan_in(run, plan)
-    if wanted.digest != served.digest:
-        keys = _differences(served.model_dump(), wanted.model_dump())
-        fixed = [key for key in keys if key not in ADJUSTABLE]
-        fixed = [key for key in fixed if key != "rounds"] or fixed
-        raise UserError(
-            f"the plan's file changes {', '.join(fixed[:4])}, but learning has begun",
-            "now only rounds may rise, and pace and renew change; to keep what was learned, found "
-            "a new federation: bootstrap init DIR --start-from model.safetensors",
-        )
-
-
-def _differences(one: dict[str, object], other: dict[str, object]) -> list[str]:
-    found = []
-    for key, value in one.items():
-        if isinstance(value, dict) and isinstance(theirs := other.get(key), dict):
-            found += [f"{key}.{name}" for name in _differences(value, theirs)]
-        elif value != other.get(key):
-            found.append(key)
-    return found
 
 
 def _clear_for(directory: FederationDirectory, plan: Plan) -> None:

@@ -9,6 +9,7 @@ import typer
 
 from bootstrap.device_log import DeviceLog
 from bootstrap.ticket_cli import State
+from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import ADMISSION
 
@@ -34,8 +35,20 @@ def status(
         log = _stored(directory)
     else:
         log = asyncio.run(look_once(FederationObserver.of_state(directory.path, brief=True)))
+        log.set_trouble(log.trouble or _refusal(directory))
     if not print_status(log, as_json=as_json):
         raise typer.Exit(1)
+
+
+def _refusal(directory: FederationDirectory) -> str:
+    """Return why the running node does not serve what the plan's file says now; "" if it does."""
+    from bootstrap.tickets.changes import check_change
+
+    try:
+        check_change(directory, directory.plan())
+    except UserError as error:
+        return f"{error}; the node serves the plan of before"
+    return ""
 
 
 def _stored(directory: FederationDirectory) -> FederationLog:

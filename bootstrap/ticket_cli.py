@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from peer.catalog import OWN
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.files.user_files import text_of
 from peer.periods import OPEN, seconds_of
+from peer.plan import Plan
 from peer.storage.run_directory import PLAN
 
 if TYPE_CHECKING:
@@ -91,6 +93,8 @@ def init(
             "leave them out, or name an empty directory without --plan",
         )
     text = plan_text(wishes) if plan is None else text_of(plan, "the plan")
+    if start_from is not None:
+        model.check(Plan.from_toml(text))
     made = FederationDirectory.found(
         directory, text, addresses(Addresses(), listen, advertise), content
     )
@@ -111,6 +115,8 @@ def addresses(stored: Addresses, listen: str | None, advertise: list[str] | None
 def tell_of_founding(made: FederationDirectory) -> None:
     """Print what a new directory holds, and the next step."""
     print(f"wrote {made.path / PLAN} and the node's secret key")
+    if (plan := made.plan()).data == OWN and not plan.table.labels:
+        print("for tables, name the column to predict there: label, under [table]")
     print("invite each device: bootstrap invite NAME", flush=True)
 
 
@@ -148,4 +154,4 @@ def revoke(context: typer.Context, name: Name, state: State = None) -> None:
     elif found.card is None:
         print(f"cancelled the ticket for {found.name}")
     else:
-        print(f"revoked {found.name}; the members hear of it as soon as the bootstrap node runs")
+        print(f"revoked {found.name}; the running bootstrap node tells the members")

@@ -101,9 +101,11 @@ class Admissions:
         return None if device is None or device.revoked else device.index
 
     def path_of(self, invitation: Invitation) -> str:
-        """Return `DeviceReport.path` of a device."""
-        card = invitation.card
-        routes = Routes() if card is None else self.overlay.board.routes_of(card.peer)
+        """Return `DeviceReport.path` of a device; empty while it has no reservation here."""
+        card, relay = invitation.card, self.overlay.relay
+        if card is None or relay is None or not relay.has(card.peer):
+            return ""
+        routes = self.overlay.board.routes_of(card.peer)
         return "direct" if routes.direct else "relayed" if routes.seen_at else ""
 
     async def start(self, request: FetchStart) -> tuple[Reply, Sequence[Buffer]]:

@@ -142,7 +142,12 @@ class FederationDirectory:
 
     def plan(self, file: Path | None = None) -> Plan:
         """Return its plan, or that of another file."""
-        return _checked(Plan.load(file or self.path / PLAN))
+        plan = _checked(Plan.load(file or self.path / PLAN))
+        if plan.start is not None:
+            from peer.storage.start import Start
+
+            Start.of(self.path / START).check(plan)
+        return plan
 
     def addresses(self) -> Addresses:
         """Return the stored addresses."""

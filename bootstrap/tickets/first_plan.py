@@ -32,7 +32,7 @@ _TEXT: Final = """\
 {min_peers}  # learning begins when so many are present
 
 {rounds}  # a number ends the federation there, and can be raised later
-{pace}  # from round to round; with open rounds, a device's first 40 run at once
+{pace}  # from round to round; with open rounds, all run 40 at once when a device is new
 # renew = 10  # open rounds between two usable models and verdicts
 
 # The first devices agree on columns and classes. List the classes if those devices may lack some:

@@ -143,6 +143,11 @@ def shown_address(address: str) -> str:
     return place(address) if is_key_address(address) else address
 
 
+def node_title(address: str) -> str:
+    """Return how a log calls a bootstrap node. One with tickets needs no address."""
+    return "bootstrap node" if is_key_address(address) else f"bootstrap node {address}"
+
+
 def key_address(key: bytes, name: str, port: int = CONTROL) -> str:
     """Return the key address of the holder of a CURVE key; its `name` is only for logs."""
     label = re.sub(r"[^A-Za-z0-9._-]", "_", name)[:40] or "device"

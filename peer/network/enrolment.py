@@ -18,8 +18,8 @@ from peer.network.address import (
     Answer,
     dial_address,
     is_key_address,
+    node_title,
     place,
-    shown_address,
     what_answers,
 )
 from peer.network.messages import Enrol, Enrolled, Reason
@@ -86,7 +86,7 @@ async def enrol(
                     not full or loop.time() - started > FULL_PATIENCE
                 ):
                     raise UserError(
-                        f"the bootstrap node {shown_address(address)} refuses: {refusal}",
+                        f"the {node_title(address)} refuses: {refusal}",
                         "start no more peers than the n of its plan" if full else "",
                     ) from None
                 kind = refusal.reason  # the rest of it counts seconds

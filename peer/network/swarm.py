@@ -25,7 +25,7 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.network.address import Answer, deserted, dial_address, parse_address, place, shown_address
+from peer.network.address import Answer, deserted, dial_address, node_title, parse_address, place
 from peer.network.counters import Fault
 from peer.network.description import describe, open_description, parting
 from peer.network.enrolment import GROWTH, NOT_ADMITTED, RENDEZVOUS_TIMEOUT
@@ -623,7 +623,7 @@ class Swarm:
     async def _announce(self, address: str) -> None:
         """Announce this peer to a bootstrap node at intervals, and take in whom the node knows."""
         pause, present, lost, refused = QUICK, 0, False, False
-        node = f"bootstrap node {shown_address(address)}"
+        node = node_title(address)
         while self.own.state is not State.LEFT:
             try:
                 known, _ = await self._transport.request(

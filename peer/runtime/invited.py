@@ -124,7 +124,11 @@ class Invited:
             addresses = node_addresses(settings, ticket.addresses)
             admission = await cls._redeemed(ticket, addresses, state)
             admission.keep(state.path)
-            log.info("joined as %s; %s now stands for the ticket", admission.name, state.path)
+            log.info(
+                "joined as %s; a restart with --state %s needs no ticket",
+                admission.name,
+                state.path,
+            )
         assert admission is not None
         addresses = node_addresses(settings, [*map(parse_address, admission.addresses)])
         update = {"addresses": tuple(map(str, addresses))}

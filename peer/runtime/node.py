@@ -226,6 +226,7 @@ class Peer:
         if plan.start is not None:
             transport.introduce(sender=identity.peer, plan=plan.digest)
             self._start = await fetch_start(transport, settings.bootstrap, state.path, plan.start)
+            self._start.check(plan)
         self._conclusions = Conclusions(transport, settings.bootstrap)
         transport.versions.plans = (plan.digest, *former_digests(plan))
         budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None

@@ -17,7 +17,9 @@ from peer.compat.cards import card_text, read_card
 from peer.errors import UserError
 from peer.files.tensor_file import tensor_file
 from peer.learning.learner import FINAL, LocalState, ModelCard
+from peer.plan import Plan
 from peer.storage.run_directory import MAX_START, START
+from peer.task_check import task_kind
 
 _HINT: Final = "peer export --out model.safetensors writes one"
 
@@ -42,6 +44,20 @@ class Start(NamedTuple):
                 return cls({name: file.get_tensor(name) for name in names}, card)
         except (OSError, SafetensorError, KeyError, TypeError, ValueError):
             raise UserError(f"{export} is not a safetensors file of peer export", _HINT) from None
+
+    def check(self, plan: Plan) -> None:
+        """Raise UserError when a plan asks for another task, model or classes than the start's."""
+        card, names = self.card, plan.class_names
+        for what, own, wanted in (
+            ("task", task_kind(card.task), plan.task.kind),
+            ("model", card.model, plan.model),
+            ("classes", ", ".join(card.schema.class_names or ()), names and ", ".join(names)),
+        ):
+            if wanted not in (None, own):
+                raise UserError(
+                    f"the model to start from has the {what} {own}, and the plan {wanted}",
+                    f"keep its {what}, or found a federation without --start-from",
+                )
 
     def content(self) -> bytes:
         """Return the file that the devices get."""

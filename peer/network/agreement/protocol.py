@@ -28,7 +28,7 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.learning.encoding.merging import merge
 from peer.learning.encoding.summary import Summary
 from peer.learning.schema import shown
-from peer.network.address import place
+from peer.network.address import is_key_address, place
 from peer.network.agreement.contacts import Contact, Contacts, wait_for
 from peer.network.agreement.requests import digest_of, download, is_greeting, shared
 from peer.network.counters import Fault
@@ -273,6 +273,8 @@ class Agreement:
 def _name(contact: Contact) -> str:
     if contact.record is not None:
         return f"peer {contact.record.index}"
+    if contact.is_bootstrap and is_key_address(contact.address):
+        return "the bootstrap node"
     return f"the {'bootstrap node' if contact.is_bootstrap else 'peer at'} {place(contact.address)}"
 
 

@@ -181,6 +181,9 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     plan = folder / "fed" / "plan.toml"
     plan.write_text(plan.read_text().replace('method = "auto"', 'method = "kith"'))
     terminal.wait(lambda: "changes method, but learning has begun" in terminal.log("node"))
+    assert "serves the plan of before" in " ".join(
+        terminal.run("bootstrap", "status", code=1).stdout.split()
+    )
     last = reached(terminal, "north") + 40
     text = plan.read_text().replace('"kith"', '"auto"')
     plan.write_text(text.replace('rounds = "open"', f"rounds = {last}"))

@@ -225,6 +225,12 @@ def test_a_start_has_nothing_of_a_site_but_its_network(tmp_path, sites):
         name.startswith("final/") for name in load_model(tmp_path / "model.safetensors").arrays
     )
     assert sorted(Start.of(tmp_path / "model.safetensors").tensors) == ["coef", "intercept"]
+    for keys, cause in (
+        ({"task": {"kind": "regression"}}, "the task classification, and the plan regression"),
+        ({"class_names": ["ill", "well", "new"]}, "classes ill, well, and the plan ill, well, new"),
+    ):
+        with pytest.raises(UserError, match=cause):
+            Start.of(tmp_path / "model.safetensors").check(table_plan(**keys))
     with pytest.raises(UserError, match="is not a safetensors file of peer export"):
         Start.of(tmp_path / "site-0.csv")
 

@@ -317,6 +317,8 @@ class TableData(LocalData):
                 f"{shown(names)}"
             )
             hint = f"list all class names in the plan: {plan_line([*known, *names])}"
+            if not self.plan.n:  # a newcomer finds the classes fixed long ago
+                hint = f"found a new federation, and {hint}"
             untrained = len(site.train) and (y[: len(site.train)] < 0).all()
             if len(lost) > max(1, len(rows) // 5) or untrained or self.plan.classes is not None:
                 raise UserError(found, hint)

@@ -48,6 +48,17 @@ async def test_a_device_finds_out_whether_it_can_be_dialled(tmp_path):
         assert [own.path for own in made.node.reports()] == ["direct", "relayed"]
 
 
+async def test_a_device_that_ends_before_it_has_a_model_does_not_stay_joining(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("bootstrap.device_log.FIRST_WORD", 0.0)
+    async with federation(tmp_path) as made:
+        await made.overlay("a")
+        assert made.node.reports()[0].state == "joining"
+        await made.stop("a")
+        await until(lambda: made.node.reports()[0].state == "dead", 10)
+
+
 async def test_ipv6(tmp_path):
     async with federation(tmp_path, host="::1") as made:
         a, b = [await made.overlay(name, HostPort("::1", 0)) for name in "ab"]
