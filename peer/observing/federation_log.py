@@ -121,7 +121,8 @@ class FederationLog:
             if topology is not None:
                 self._choices[i] = topology
         self.see_round(i, t, self.headline.of(metric))
-        self._see_verdict(t, verdict_in(self.plan, metric, topology))
+        # A peer writes its last row twice, the second time with its final traffic.
+        self._see_verdict(t, verdict_in(self.plan, metric, topology or self.topology(t).get(i)))
         if t >= self.plan.last:
             self.see(i, Presence.FINISHED, metric.time or None)
         self.version += 1

@@ -153,11 +153,13 @@ class Board:
             routes = Routes.model_validate_json(statement.text)
         except ValidationError:
             raise ProtocolError("routes that cannot be read") from None
-        if routes.serial > self.routes_of(peer).serial:
-            if peer == self.credentials.key.peer and self.on_own is not None:
-                self.on_own(routes)
-            else:
+        known = self.routes_of(peer)
+        if peer != self.credentials.key.peer or self.on_own is None:
+            if routes.serial > known.serial:
                 self._put(peer, routes, statement)
+        # Two processes with one key may choose the same serial, in the same millisecond.
+        elif routes.serial >= known.serial and routes.life != known.life:
+            self.on_own(routes)
         return True
 
     def take(self, news: News) -> None:

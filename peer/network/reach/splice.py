@@ -1,15 +1,20 @@
 """Passes bytes between two sockets without reading them.
 
 An idle splice holds no buffer: all splices of a thread read into one, and keep only what the
-receiver has not taken yet.
+receiver has not taken yet. On Linux that buffer is a pipe, so the kernel copies nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
+import os
 import socket
+import sys
 import threading
+import weakref
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final
 
 from peer.network.security.limits import TokenBucket
@@ -18,11 +23,61 @@ BLOCK: Final = 1 << 19
 _thread = threading.local()
 
 
-def _block() -> memoryview:
-    if not hasattr(_thread, "block"):
-        _thread.block = memoryview(bytearray(BLOCK))
-    block: memoryview = _thread.block
-    return block
+class Block:
+    """Holds the bytes of one read, until `empty`."""
+
+    def __init__(self) -> None:
+        self._bytes = memoryview(bytearray(BLOCK))
+
+    def fill(self, source: socket.socket) -> int:
+        """Read, and return how many bytes came. Raises OSError."""
+        return source.recv_into(self._bytes)
+
+    def empty(self, sink: socket.socket, size: int) -> bytes:
+        """Send them, and return those that the sink does not take now, for whatever reason."""
+        sent = 0
+        with suppress(OSError):
+            sent = sink.send(self._bytes[:size])
+        return bytes(self._bytes[sent:size])
+
+
+class Pipe:
+    """A `Block` in the kernel. Raises OSError where a socket cannot be spliced to a pipe."""
+
+    def __init__(self) -> None:
+        self._out, self._in = os.pipe()
+        for end in (self._out, self._in):
+            weakref.finalize(self, os.close, end)
+        fcntl.fcntl(self._in, fcntl.F_SETPIPE_SZ, 2 * BLOCK)
+        one, other = socket.socketpair()
+        with one, other:  # some sandboxes lack the call
+            one.send(b"?")
+            self.empty(other, self.fill(other))
+
+    def fill(self, source: socket.socket) -> int:
+        """See `Block.fill`."""
+        return os.splice(source.fileno(), self._in, BLOCK, flags=os.SPLICE_F_NONBLOCK)
+
+    def empty(self, sink: socket.socket, size: int) -> bytes:
+        """See `Block.empty`."""
+        with suppress(OSError):
+            size -= os.splice(self._out, sink.fileno(), size, flags=os.SPLICE_F_NONBLOCK)
+        rest = b""
+        while len(rest) < size:
+            rest += os.read(self._out, size - len(rest))
+        return rest
+
+
+def _buffer() -> Block | Pipe:
+    """Return this thread's buffer. A forked process must not share its parent's pipe."""
+    if getattr(_thread, "process", None) != os.getpid():
+        try:
+            _thread.buffer = Pipe() if sys.platform == "linux" else Block()
+        except OSError:
+            _thread.buffer = Block()
+        _thread.process = os.getpid()
+    buffer: Block | Pipe = _thread.buffer
+    return buffer
 
 
 class Splice:
@@ -66,9 +121,9 @@ class Splice:
             self._loop.remove_reader(source)
             self._loop.call_later(pause, self._listen, source, sink)
             return
-        block = _block()
+        buffer = _buffer()
         try:
-            size = source.recv_into(block)
+            size = buffer.fill(source)
         except BlockingIOError:
             return
         except OSError:
@@ -78,22 +133,18 @@ class Splice:
             return
         for bucket in self._buckets:
             bucket.take(size, now)
-        if rest := self._send(sink, block[:size]):
+        if rest := buffer.empty(sink, size):
             self._loop.remove_reader(source)
-            self._loop.add_writer(sink, self._drain, source, sink, [memoryview(bytes(rest))])
+            self._loop.add_writer(sink, self._drain, source, sink, [memoryview(rest)])
 
     def _drain(self, source: socket.socket, sink: socket.socket, held: list[memoryview]) -> None:
-        held[0] = self._send(sink, held[0])
-        if self._is_open and not held[0]:
-            self._loop.remove_writer(sink)
-            self._listen(source, sink)
-
-    def _send(self, sink: socket.socket, content: memoryview) -> memoryview:
-        """Return what the sink does not take now."""
         try:
-            return content[sink.send(content) :]
+            held[0] = held[0][sink.send(held[0]) :]
         except BlockingIOError:
-            return content
+            return
         except OSError:
             self.close()
-            return content[:0]
+            return
+        if not held[0]:
+            self._loop.remove_writer(sink)
+            self._listen(source, sink)

@@ -7,10 +7,9 @@ import pytest
 
 from peer.errors import ProtocolError, UnreachableError, UserError
 from peer.network.address import HostPort
-from peer.network.reach import beacon, dialer, overlay
+from peer.network.reach import beacon, dialer, overlay, splice
 from peer.network.reach.board import Routes
 from peer.network.reach.relay import RelayLimits
-from peer.network.reach.splice import Splice
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from peer.network.security.member_list import MemberList, Statement
 from tests.support.invited import HIDDEN, OPEN, federation, fetch, ways
@@ -67,13 +66,14 @@ async def test_ipv6(tmp_path):
 
 
 async def test_a_relay_sees_no_plain_text(tmp_path, monkeypatch):
-    passed, send = bytearray(), Splice._send
+    passed = bytearray()
 
-    def listen(splice, sink, content):
-        passed.extend(content)
-        return send(splice, sink, content)
+    class Tapped(splice.Block):
+        def empty(self, sink, size):
+            passed.extend(self._bytes[:size])
+            return super().empty(sink, size)
 
-    monkeypatch.setattr(Splice, "_send", listen)
+    monkeypatch.setattr(splice, "_buffer", Tapped)
     async with federation(tmp_path) as made:
         a = await made.overlay("a", HIDDEN)
         b = await made.overlay("b", HIDDEN, content=b"weights " * 10_000)

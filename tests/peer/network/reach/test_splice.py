@@ -6,8 +6,17 @@ import socket
 import numpy as np
 import pytest
 
+from peer.network.reach import splice as module
 from peer.network.reach.splice import Splice
 from peer.network.security.limits import TokenBucket
+from tests.support.waiting import until
+
+
+@pytest.fixture(autouse=True, params=["of this system", "in memory"])
+def _buffer(request, monkeypatch):
+    if request.param == "in memory":
+        block = module.Block()
+        monkeypatch.setattr(module, "_buffer", lambda: block)
 
 
 def spliced(buckets=()):
@@ -42,6 +51,18 @@ async def test_splices_that_share_a_buffer_keep_their_bytes_apart(seed):
         splice.close()
         assert ended == [splice]
         b.close()
+
+
+async def test_the_bytes_of_a_broken_splice_reach_no_other():
+    loop, (a, b, _, ended), (c, d, other, _) = asyncio.get_running_loop(), spliced(), spliced()
+    with a, c, d:
+        b.shutdown(socket.SHUT_RD)
+        a.send(b"lost")
+        await until(lambda: ended, 5)
+        c.send(b"mine")
+        assert await loop.sock_recv(d, 100) == b"mine"
+        b.close()
+        other.close()
 
 
 async def test_a_bucket_holds_the_rate_down():
