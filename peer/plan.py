@@ -601,6 +601,13 @@ class Plan(_Table):
             return {key: own for key, own in given.items() if key != "rounds"} | {"until": OPEN}
         return given
 
+    @field_validator("n")
+    @classmethod
+    def _several(cls, n: int) -> int:
+        if n == 1:
+            raise ValueError("Input should be greater than or equal to 2")
+        return n
+
     @field_validator("pace", mode="before")
     @classmethod
     def _duration(cls, given: object) -> object:
@@ -608,8 +615,6 @@ class Plan(_Table):
 
     @model_validator(mode="after")
     def _has_peers_and_rounds(self) -> Self:
-        if self.n == 1:
-            raise ValueError("n = 1 is no federation: write 2 or more")
         if not self.n and (self.data != OWN or self.partition.kind != "none"):
             raise ValueError('n is missing: only data = "own" without a partition needs none')
         if not self.n and self.traits.needs_n:

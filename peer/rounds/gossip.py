@@ -39,6 +39,7 @@ from peer.network.messages import (
     Status,
 )
 from peer.network.transport import Buffer
+from peer.periods import OPEN
 from peer.rounds import program, rules
 from peer.rounds.context import PeerContext
 from peer.rounds.exchange import Probed, Received, SnapshotExchange
@@ -138,6 +139,7 @@ class GossipRounds:
             t += 1
             if t <= self.plan.last:
                 await self._pace.rest(t, partial(self._is_begun, t))
+                await self._await_company(t)
             if self.plan.network.staleness != "async":  # those may be any number of rounds apart
                 t = await self._keep_up(t)
         await self._finish()
@@ -168,6 +170,18 @@ class GossipRounds:
     def _living(self) -> list[Status]:
         """Return the status of every live peer."""
         return self._statuses(self.swarm.known(self.plan.horizon))
+
+    async def _await_company(self, t: int) -> None:
+        """Return once another peer is present, if round t is an open one after round T.
+
+        [choice] Such rounds fade: a device that is offline for a night would replace all that it
+        has learned with others by what it can learn alone.
+        """
+        if self.plan.until != OPEN or t <= self.plan.rounds or self._alone or self._living():
+            return
+        log.info("no other device is present; resting until one is")
+        while not self._living():
+            await self.swarm.changed(1.0)
 
     def _is_begun(self, t: int) -> bool:
         """Tell whether another peer has begun round t, and needs this one for it."""

@@ -36,7 +36,7 @@ def test_the_end_the_pace_and_the_names_change_no_digest():
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ("n = 1", "n = 1 is no federation"),
+        ("n = 1", "n: Input should be greater than or equal to 2"),
         ('pace = "soon"', "pace: write a number with s, m, h or d"),
         ("until = 39", "until = 39 is less than rounds = 40"),
         ('rounds = "open"\n[privacy]\nnoise = 1.0', "needs a number of rounds"),

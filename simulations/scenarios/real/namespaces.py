@@ -50,6 +50,8 @@ class Namespaces:
     def __init__(self, n: int, nats: Sequence[Nat] = ()) -> None:
         check_possible(n)
         self._nats = {i: nat for i, nat in enumerate(nats) if nat != "none"}
+        if self._nats and shutil.which("sysctl") is None:
+            raise UserError("routers need the command sysctl", "the package procps has it")
         self._n = n
         self._owner = os.getpid()
         self.host, *self.addresses = map(str, islice(NETWORK.hosts(), n + 1))
@@ -127,7 +129,7 @@ class Namespaces:
         self._bring_up(router, "lan", ROUTER)
         self._bring_up(name, "eth0", BEHIND)
         _run(["ip", "-n", name, "route", "add", "default", "via", ROUTER])
-        _run([*inside, "tee", "/proc/sys/net/ipv4/ip_forward"], given="1")
+        _run([*inside, "sysctl", "--write", "net.ipv4.ip_forward=1"])
         _run([*inside, "nft", "-f", "-"], given=rules_of(self._nats[i]))
 
     def _outside(self, i: int) -> str:

@@ -173,6 +173,21 @@ async def test_a_device_that_has_left_is_no_partner_any_more(tmp_path, sites):
     assert gone not in read_topology(tmp_path / "a")[-1].bag
 
 
+async def test_a_device_rests_while_it_is_alone(tmp_path, sites, caplog):
+    caplog.set_level(logging.INFO)
+    async with federation(tmp_path, table_plan(until="open", pace=0.02)) as made:
+        for i, name in enumerate("ab"):
+            made.peer(name, data=sites.format(i))
+        await made.until(lambda: made.round_of("a") > 4)
+        await made.stop("b")
+        await made.until(lambda: "resting until one is" in caplog.text)
+        rested = made.round_of("a")
+        await asyncio.sleep(0.3)
+        assert made.round_of("a") == rested
+        made.peer("b", data=sites.format(1))
+        await made.until(lambda: min(map(made.round_of, "ab")) > rested + 3)
+
+
 async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
     keys = {"final": {"verdict": True}}
     async with federation(tmp_path, table_plan(until="open", pace="1h", **keys)) as made:

@@ -78,7 +78,7 @@ def test_a_scenario_is_what_its_file_says(tmp_path: Path) -> None:
         ("rounds = 12", "rouds = 12", "line 5: plan.rouds: there is no such key"),
         ("n = 10", "n = 1", "line 4: plan.n: Input should be greater than or equal to 2"),
         ("clusters = 2", "clusters = 3", "line 7: plan.partition: rotation knows clusters = 1, 2"),
-        ("n = 10\n", "", "line 3: plan.n: is missing"),
+        ("n = 10\n", "", "line 3: plan: n is missing"),
         ("latency = 0.1", "latency = -0.1", "line 15: links.latency: -0.1 is negative"),
         ("latency = 0.1", 'latency = "fast"', "line 15: links.latency: write a number, {"),
         (
@@ -206,7 +206,7 @@ def test_a_plan_of_its_own_file(tmp_path: Path) -> None:
     (tmp_path / "plans" / "p.toml").write_text("n = 4\n")
     path = write(tmp_path, '# mine\nplan = "plans/p.toml"\n')
     assert load(path).plan == Plan(n=4)
-    (tmp_path / "plans" / "p.toml").write_text("m = 4\n")
+    (tmp_path / "plans" / "p.toml").write_text("n = 1\nm = 4\n")
     with pytest.raises(UserError, match=r"own.toml, line 2: plan: .*p.toml: n: .*unknown key m"):
         load(path)
 
