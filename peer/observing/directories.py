@@ -15,7 +15,7 @@ from peer.errors import StateError, UserError
 from peer.metrics import MetricRow, TopologyRow
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
-from peer.observing.stored import is_deserted, member_list_in
+from peer.observing.stored import is_deserted, is_revoked, member_list_in
 from peer.plan import Plan
 from peer.storage.run_directory import (
     ADMISSION,
@@ -66,7 +66,7 @@ class _Directory:
         self._latest: dict[int, int] = {}
         self._told = False
         self._stamps = self._written(PLAN), self._written(ADMISSION)
-        self._revoked: set[int] = set()
+        self._is_revoked = False
         self._ended_at: float | None = None
         self.plan = self._read_plan()
 
@@ -90,7 +90,7 @@ class _Directory:
             )
         if members is None:
             return plan
-        self._revoked = {device.index for device in members.devices if device.revoked}
+        self._is_revoked = is_revoked(self.path)
         return plan.model_copy(update={"devices": members.names()})
 
     def read(self) -> _News:
@@ -121,7 +121,7 @@ class _Directory:
             done = bool(health["status"].get("done"))
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return None
-        if index in self._revoked:
+        if self._is_revoked:
             return _Life(index, Presence.REVOKED, None)
         if done:
             return _Life(index, Presence.FINISHED, None)
