@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import shlex
 import sys
 from pathlib import Path
@@ -77,11 +76,12 @@ def init(
     roles = roles if label else roles.model_copy(update={"label": None})
     start, content = None, None
     if start_from is not None:
+        from peer.network.agreement.requests import digest_of
         from peer.storage.start import Start
 
         model = Start.of(start_from)
         content = model.content()
-        start = model.card, hashlib.sha256(content).hexdigest()[:32]
+        start = model.card, digest_of(content)
     name, count = directory.resolve().name, OPEN if rounds == OPEN else int(rounds)
     wishes = Wishes(name, roles, task, count, pace, min_peers, start)
     has_own = plan is not None or (directory / PLAN).exists()

@@ -116,6 +116,22 @@ class MisdirectedError(UnreachableError):
         self.answered_by = answered_by
 
 
+class DeniedError(UnreachableError):
+    """The gateway that was meant has refused a call, for a `denial`; `detail` may name a device."""
+
+    def __init__(self, denial: str, detail: str = "") -> None:
+        super().__init__(denial)
+        self.denial, self.detail = denial, detail
+
+
+class OtherNodeError(UnreachableError):
+    """What answers at an address is not the gateway that was meant."""
+
+
+class PlanChanged(Exception):  # noqa: N818 - no error: the peer starts again
+    """The bootstrap node serves another plan than the one that this peer runs."""
+
+
 class StateError(PanmeshError):
     """A state directory whose contents cannot be trusted: damaged, of another plan, or in use.
 

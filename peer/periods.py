@@ -54,8 +54,8 @@ def seconds_of(text: str) -> float:
 def continued(wanted: Plan, before: Plan, t: int) -> Plan:
     """Return the plan by which a node goes on that has run `before` to round t.
 
-    That is `before` with the end and the pace of `wanted`. An end that has passed becomes round
-    t + 1, so that a last model is made. Where `wanted` differs in more, it is returned as it is.
+    That is `before` with the end and the pace of `wanted`. Where `wanted` differs in more, it is
+    returned as it is. [choice] An end that has passed becomes round t + 1, for a last model.
     """
     founded = wanted.model_copy(update={"rounds": before.rounds})
     shortened = wanted.last < before.rounds and before.until is None

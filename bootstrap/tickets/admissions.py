@@ -12,12 +12,12 @@ from typing import Final
 
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.invitations import Invitation
-from peer.errors import RefusedError, StateError, UserError
+from peer.errors import DeniedError, RefusedError, StateError, UserError
 from peer.network.agreement.requests import shared
 from peer.network.counters import Counters, Fault
 from peer.network.messages import MAX_SHARED, FetchStart, Reason, Reply
 from peer.network.reach.board import Routes
-from peer.network.reach.calls import Denial, DeniedError, Verb
+from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.gateway import Visit
 from peer.network.reach.overlay import Listening, Overlay
 from peer.network.reach.relay import RelayLimits

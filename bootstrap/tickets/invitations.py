@@ -18,11 +18,11 @@ from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
-from peer.errors import StateError, UserError
+from peer.errors import DeniedError, StateError, UserError
 from peer.files.checksummed import Checksummed
 from peer.learning.schema import shown
 from peer.network.messages import Index, PeerId
-from peer.network.reach.calls import Denial, DeniedError
+from peer.network.reach.calls import Denial
 from peer.network.security.member_list import Device, MemberList, ticket_key
 from peer.network.security.membership_file import Card
 from peer.network.ticket import SECRET_BYTES, is_ticket

@@ -63,7 +63,7 @@ def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Progra
     if isinstance(matcher, Local) or not rules.has_fallen_behind(plan, t, rumour):
         return Begin(t, {})
     known, reached = yield AskProgress()
-    # Without n, a single peer may be all that newcomers find of a federation that has begun.
+    # [choice] Without n, one peer may be all that newcomers find of a federation that has begun.
     confirmed = rules.confirmed if plan.n else rules.typical
     if not rules.has_fallen_behind(plan, t, front := confirmed(reached)):
         return Begin(t, {})

@@ -8,7 +8,9 @@ from enum import StrEnum
 from typing import Final, NamedTuple, Self
 
 from peer.errors import (
+    DeniedError,
     NotAdmittedError,
+    OtherNodeError,
     ProtocolError,
     RefusedError,
     StateError,
@@ -22,7 +24,7 @@ from peer.network.enrolment import RENDEZVOUS_TIMEOUT, why_silent
 from peer.network.messages import PROTOCOL, Reason, Reply, Request, ShownPlan, ShowPlan
 from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
-from peer.network.reach.calls import DeniedError, OtherNodeError, Verb
+from peer.network.reach.calls import Verb
 from peer.network.reach.gateway import Gateway
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.network.security.member_list import ListedCredentials, ticket_key

@@ -30,10 +30,6 @@ RETRY: Final = 5.0
 _FAILURES: Final = (UnreachableError, RefusedError, ProtocolError)
 
 
-class PlanChanged(Exception):  # noqa: N818 - no error: the peer starts again
-    """The bootstrap node serves another plan than the one that this peer runs."""
-
-
 async def served_plan(transport: Transport, bootstrap: Sequence[str], index: int) -> Plan | None:
     """Return the plan that a bootstrap node serves now; None if none answers at once."""
     for address in map(dial_address, bootstrap):

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Final, Self
 
 from pydantic import ValidationError
 
-from peer.errors import UnreachableError, UserError
+from peer.errors import DeniedError, OtherNodeError, PlanChanged, UnreachableError, UserError
 from peer.network.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
 from peer.network.counters import Counters
 from peer.network.emulation import Shaper
 from peer.network.reach import calls
 from peer.network.reach.board import News
-from peer.network.reach.calls import Denial, DeniedError, OtherNodeError, Verb
+from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.overlay import Listening, Overlay
 from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import IdentityKey
@@ -25,7 +25,6 @@ from peer.network.security.membership_file import Card
 from peer.network.ticket import Ticket
 from peer.network.transport import Handler
 from peer.plan import Plan
-from peer.runtime.errands import PlanChanged
 from peer.runtime.settings import PeerSettings
 from peer.storage.admission import Admission
 from peer.storage.run_directory import holds_rows

@@ -24,7 +24,14 @@ from peer.compat.digests import former_digests
 from peer.compat.frozen import HINT as FROZEN_HINT
 from peer.compat.frozen import follow_layout
 from peer.data_plan import Encoding
-from peer.errors import ModelMismatchError, PanmeshError, RefusedError, UserError, first_failure
+from peer.errors import (
+    ModelMismatchError,
+    PanmeshError,
+    PlanChanged,
+    RefusedError,
+    UserError,
+    first_failure,
+)
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Learner, ModelCard, digest, local_state, restore
@@ -71,7 +78,7 @@ from peer.rounds.hooks import Hooks
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.data_source import DataSource
-from peer.runtime.errands import Conclusions, PlanChanged, fetch_start, served_plan
+from peer.runtime.errands import Conclusions, fetch_start, served_plan
 from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.new_data import DataWatch, NewData, prior_of
 from peer.runtime.settings import PeerSettings

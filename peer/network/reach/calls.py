@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
-from peer.errors import ProtocolError, UnreachableError
+from peer.errors import DeniedError, OtherNodeError, ProtocolError, UnreachableError
 from peer.network.address import GATEWAY_NAME, HostPort, is_ip
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 
@@ -66,18 +66,6 @@ class Denial(StrEnum):
     USED = "used ticket"
     EXPIRED = "expired ticket"
     TAKEN = "a member by another name"
-
-
-class DeniedError(UnreachableError):
-    """The node that was meant has refused a call, for a `denial`; `detail` may name a device."""
-
-    def __init__(self, denial: str, detail: str = "") -> None:
-        super().__init__(denial)
-        self.denial, self.detail = denial, detail
-
-
-class OtherNodeError(UnreachableError):
-    """What answers at an address is not the gateway that was meant."""
 
 
 class Call(NamedTuple):

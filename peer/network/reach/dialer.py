@@ -15,11 +15,11 @@ from enum import StrEnum
 from functools import partial
 from typing import Final, NamedTuple
 
-from peer.errors import NotAdmittedError, UnreachableError
+from peer.errors import DeniedError, NotAdmittedError, UnreachableError
 from peer.network.address import CONTROL, DATA, HostPort, key_of, parse_address, place
 from peer.network.reach import calls
 from peer.network.reach.board import Board, Routes
-from peer.network.reach.calls import PATIENCE, Denial, DeniedError, Tasks, Verb
+from peer.network.reach.calls import PATIENCE, Denial, Tasks, Verb
 from peer.network.reach.gateway import Gateway
 from peer.network.reach.relay import Notice, Relay
 from peer.network.reach.splice import Splice

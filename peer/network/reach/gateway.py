@@ -17,11 +17,11 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
-from peer.errors import ProtocolError, UnreachableError, UserError
+from peer.errors import DeniedError, ProtocolError, UnreachableError, UserError
 from peer.network.address import CONTROL, LAST_PORT, HostPort, resolve, unmapped
 from peer.network.counters import Fault
 from peer.network.reach import calls
-from peer.network.reach.calls import PATIENCE, Call, Denial, DeniedError, Tasks, Verb
+from peer.network.reach.calls import PATIENCE, Call, Denial, Tasks, Verb
 from peer.network.reach.splice import Splice
 from peer.network.security.limits import Allowance, Limiter
 from peer.network.security.member_list import ListedCredentials

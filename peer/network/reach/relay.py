@@ -13,9 +13,10 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
+from peer.errors import DeniedError
 from peer.network.counters import Fault
 from peer.network.reach import calls
-from peer.network.reach.calls import PATIENCE, Denial, DeniedError, Verb
+from peer.network.reach.calls import PATIENCE, Denial, Verb
 from peer.network.reach.gateway import Gateway, Visit, channel_of
 from peer.network.reach.splice import BLOCK, Splice
 from peer.network.security.limits import TokenBucket

@@ -8,8 +8,7 @@ import pytest
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.first_plan import Wishes, plan_text
 from peer.data_plan import TablePlan
-from peer.errors import StateError, UserError
-from peer.network.reach.calls import DeniedError
+from peer.errors import DeniedError, StateError, UserError
 from peer.network.security.identity import IdentityKey
 from peer.network.security.member_list import ticket_key
 from peer.network.security.membership_file import Card

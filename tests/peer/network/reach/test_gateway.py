@@ -8,9 +8,9 @@ import msgpack
 import numpy as np
 import pytest
 
-from peer.errors import UnreachableError
+from peer.errors import DeniedError, OtherNodeError, UnreachableError
 from peer.network.reach import calls, gateway
-from peer.network.reach.calls import Denial, DeniedError, OtherNodeError, Verb
+from peer.network.reach.calls import Denial, Verb
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from tests.support.invited import HIDDEN, federation, fetch
 from tests.support.waiting import until
