@@ -32,7 +32,7 @@ import os
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -826,9 +826,12 @@ class Transport:
     def _close(self, socket: zmq.asyncio.Socket) -> None:
         """Close a socket; its receiver ends with it."""
         self._open.discard(socket)
+        _unmonitor(socket)
         socket.close()
 
     def _close_sockets(self) -> None:
+        for socket in self._open:  # before any of their monitors is closed
+            _unmonitor(socket)
         for socket in list(self._open):
             self._close(socket)
         self._links.clear()
@@ -852,6 +855,17 @@ class Transport:
         task = self._tasks.create_task(work, name=name)
         self._running.add(task)
         task.add_done_callback(self._running.discard)
+
+
+def _unmonitor(socket: zmq.asyncio.Socket) -> None:
+    """End a socket's reports, which must come before its monitor is closed.
+
+    libzmq ends a connection after `close` has returned, and may report a broken handshake
+    meanwhile. A report to a closed monitor blocks the I/O thread, and so all sockets, for ever.
+    """
+    with suppress(zmq.ZMQError):
+        if not socket.closed:
+            socket.disable_monitor()
 
 
 async def _receive(

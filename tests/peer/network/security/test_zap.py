@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -398,3 +399,46 @@ async def test_secrets_are_in_no_log(file: Path, caplog: pytest.LogCaptureFixtur
     for secret in (key.curve.secret, credentials.connecting.secret):
         assert secret.hex() not in said
         assert repr(secret) not in said
+
+
+@pytest.mark.parametrize("is_closed", [False, True], ids=["given up", "closed"])
+async def test_a_handshake_that_breaks_after_its_link_has_ended_blocks_nothing(
+    file: Path, monkeypatch: pytest.MonkeyPatch, is_closed: bool
+) -> None:
+    """libzmq closes a socket some time after `close`; here that is after the handshake broke."""
+    loop, close = asyncio.get_running_loop(), zmq.asyncio.Socket.close
+    ending: list[zmq.asyncio.Socket] = []
+
+    def close_later(own: zmq.asyncio.Socket, linger: int | None = None) -> None:
+        if not own.closed and own.type == zmq.DEALER:
+            ending.append(own)
+        else:
+            close(own, linger)
+
+    async with member(file) as server, member(file) as client:
+        with socket.create_server(("127.0.0.1", 0)) as listener, monkeypatch.context() as patch:
+            listener.setblocking(False)
+            silent = f"{server.control.rpartition(':')[0]}:{listener.getsockname()[1]}"
+            link, context = await client._link(silent), client._context
+            connection, _ = await loop.sock_accept(listener)
+            with connection, context.socket(zmq.PUSH) as push, context.socket(zmq.PULL) as pull:
+                push.linger = 0
+                await loop.sock_recv(connection, 1)
+                patch.setattr(zmq.asyncio.Socket, "close", close_later)
+                if is_closed:
+                    patch.setattr(client, "_open", {link.socket, link.monitor})
+                    patch.setattr(client, "_shared_context", context)
+                    client._close_sockets()
+                else:
+                    client.forget(silent)
+                await asyncio.sleep(0.1)  # the monitor is gone by now
+                connection.close()
+                await asyncio.sleep(0.1)
+                patch.undo()
+                try:
+                    port = pull.bind_to_random_port("tcp://127.0.0.1")
+                    push.connect(f"tcp://127.0.0.1:{port}")
+                    await push.send(b"alive")
+                    assert await pull.poll(1000 * PATIENCE)
+                finally:
+                    close(*ending)
