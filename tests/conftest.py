@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import inspect
+import logging
 import os
 import random
 import signal
@@ -62,6 +63,16 @@ def _ports_of_its_own() -> None:
 @pytest.fixture(autouse=True)
 def _no_warning_was_given():
     warn_once.cache_clear()
+
+
+@pytest.fixture(autouse=True)
+def _logging_as_before() -> Iterator[None]:
+    """Undo `configure_logging`: the stream of its handler is closed with the test's capture."""
+    root = logging.getLogger()
+    level = root.level
+    yield
+    root.handlers[:] = [own for own in root.handlers if type(own) is not logging.StreamHandler]
+    root.setLevel(level)
 
 
 @pytest.fixture(autouse=True)
