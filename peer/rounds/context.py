@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -11,6 +12,7 @@ from peer.learning.learner import Learner
 from peer.network.swarm import Swarm
 from peer.network.transport import Transport
 from peer.plan import Plan
+from peer.storage.peer_state import PeerState
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
 
@@ -45,3 +47,18 @@ class PeerContext:
             return learner
         newer: Learner | None = await self.in_worker(self.newer_learner, learner)
         return newer or learner
+
+    async def commit(self, state: Callable[[], PeerState]) -> None:
+        """Write the checkpoint of the round just recorded, then tell whoever watches.
+
+        A cancellation waits for both: else a watcher would miss a round that is never run again,
+        and the worker would write to a state directory that this peer has given up.
+        """
+        saving = asyncio.ensure_future(self.in_worker(lambda: self.recorder.save(state())))
+        try:
+            await asyncio.shield(saving)
+        except asyncio.CancelledError:
+            await saving
+            self.recorder.tell()
+            raise
+        self.recorder.tell()

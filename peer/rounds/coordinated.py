@@ -107,6 +107,7 @@ class Coordinated:
         self._transport = context.transport
         self._in_worker = context.in_worker
         self._refreshed = context.refreshed
+        self._commit = context.commit
         self._budget = context.budget
         self._coordinator = coordinator
         self._coordinator_peer = coordinator_peer
@@ -404,7 +405,7 @@ class Coordinated:
         if self._p_is_former:
             kept[_FORMER_P] = "f270cb2"
         state = PeerState(t, self._model, self._model, kept, local=local_state(self.learner))
-        await self._in_worker(self._recorder.save, state)
+        await self._commit(lambda: state)
         if self.plan.periods.ends(t) and t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._model)
             reopen(self.learner)

@@ -71,6 +71,7 @@ class GossipRounds:
         self.swarm = context.swarm
         self._recorder = context.recorder
         self._refreshed = context.refreshed
+        self._commit = context.commit
         self._pace = Pace(plan)
         self._in_worker = context.in_worker
         settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
@@ -361,7 +362,7 @@ class GossipRounds:
             **vars(self.exchange.tally),
         )
         self._notes, state = {}, self._work.state
-        await self._in_worker(lambda: self._recorder.save(self._work.saved()))
+        await self._commit(self._work.saved)
         if self.plan.periods.ends(end.t) and end.t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._exported)
             self._work.reopen()

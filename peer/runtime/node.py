@@ -127,7 +127,8 @@ class Peer:
     and the state directory holds the last finished round. `plan` replaces the settings' plan file,
     `make_learner` the learner of plan and settings (for data or models in memory). `on_listening`
     is called with the peer's address, `on_round` with the plan and the metrics of every finished
-    round. `hooks` are an experiment's; `surroundings` is their former name. `traces` has no effect.
+    round, once its checkpoint is written. `hooks` are an experiment's; `surroundings` is their
+    former name. `traces` has no effect.
     """
 
     def __init__(

@@ -199,7 +199,7 @@ class Recorder:
         missing: int = 0,
         diverged: bool = False,
     ) -> None:
-        """Write the rows of round t and tell whoever watches."""
+        """Write the rows of round t."""
         place = {"t": t, "index": self.index, "cluster": self.plan.true_cluster(self.index)}
         row = MetricRow(
             **place,
@@ -222,8 +222,11 @@ class Recorder:
         self._last = row, choice
         self._count(row)
         self.precision = row.precision
-        if self._on_round is not None:
-            self._on_round(self.plan, row)
+
+    def tell(self) -> None:
+        """Give whoever watches the row of the last round."""
+        if self._on_round is not None and self._last is not None:
+            self._on_round(self.plan, self._last[0])
 
     def write_model(self, learner: Learner, model: Vector) -> None:
         """Write the final model [e] by the names of its tensors, with those of the learner."""

@@ -27,7 +27,8 @@ import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import chdir
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+from unittest import mock
 
 import numpy as np
 from typer.testing import CliRunner
@@ -35,9 +36,8 @@ from typer.testing import CliRunner
 import peer
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, Result, export_model, load_model
-from peer.metrics import MetricRow
 from peer.storage.export import predict_file
-from peer.storage.recorder import OnRound
+from peer.storage.recorder import OnRound, Recorder
 from simulations.cli.main import app
 from simulations.running.launcher import free_port
 
@@ -176,12 +176,16 @@ def _write_inputs(release: Path) -> None:
 def _write_states(case: str) -> None:
     finished, interrupted = Path("finished", case), Path("interrupted", case)
 
-    def copy(_: Plan, row: MetricRow) -> None:
+    record = Recorder.record
+
+    def record_and_copy(recorder: Recorder, t: int, **row: Any) -> None:
+        record(recorder, t, **row)
         # What a power cut leaves: a peer has written the row of a round, but not its checkpoint.
-        if row.t == INTERRUPTED_IN and not interrupted.exists():
+        if t == INTERRUPTED_IN and not interrupted.exists():
             shutil.copytree(finished, interrupted)
 
-    asyncio.run(federate(case, finished, copy))
+    with mock.patch.object(Recorder, "record", record_and_copy):
+        asyncio.run(federate(case, finished))
 
 
 def _remove_from_program(file: Path, folders: list[bytes]) -> None:

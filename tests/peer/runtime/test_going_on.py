@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import logging
+import threading
 
 import numpy as np
 import pytest
@@ -20,6 +21,7 @@ from peer.storage import recorder, run_directory
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.run_directory import RowReader, read_metrics, read_plan, read_topology
 from peer.storage.start import Start
+from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
 from tests.support.bootstrapped import federate, power_cut
 from tests.support.invited import HIDDEN, federation, table_plan, write_site
@@ -157,6 +159,8 @@ async def test_a_coordinator_leads_hidden_devices_through_open_rounds(tmp_path, 
         await made.until(lambda: made.round_of("a") > 6)
         made.peer("late", data=sites.format(2), listen=str(HIDDEN))
         await made.until(lambda: any(row.verdict for row in made.rows["late"]))
+        together = made.round_of("late")
+        await made.until(lambda: made.round_of("a") >= together)
     assert [row.t for row in made.rows["a"] if row.verdict][:2] == [4, 6]
     assert any(2 in row.neighbours for row in read_topology(tmp_path / "a"))
 
@@ -210,11 +214,37 @@ async def test_newcomers_get_the_encoding_while_all_members_are_away(tmp_path, s
         for i, name in enumerate("ab"):
             made.peer(name, data=sites.format(i))
         await made.until((made.directory.run / "encoding.json").exists)
+        await made.until(lambda: made.round_of("a") and made.round_of("b"))  # one sufficed for that
         for i, (old, new) in enumerate(("ac", "bd"), start=2):
             await made.stop(old)
             made.peer(new, data=sites.format(i))
         await made.until(lambda: made.round_of("c") and made.round_of("d"))
     assert len({load_model(tmp_path / name).card.encoding for name in "abcd"}) == 1
+
+
+@pytest.mark.parametrize("method", ["panm-loss", "fedavg"])
+async def test_a_round_is_told_once_its_checkpoint_is_written_even_if_the_peer_is_stopped(
+    tmp_path, sites, monkeypatch, method
+):
+    save, saving, may_save = StateDirectory.save, threading.Event(), threading.Event()
+
+    def save_slowly(state, checkpoint):
+        if (checkpoint.index, checkpoint.t) == (0, 1):
+            saving.set()
+            may_save.wait(60)
+        save(state, checkpoint)
+
+    monkeypatch.setattr(StateDirectory, "save", save_slowly)
+    async with federation(tmp_path, table_plan(method=method)) as made:
+        task, _ = (made.peer(name, data=sites.format(i)) for i, name in enumerate("ab"))
+        await made.until(saving.is_set)
+        told_early = made.round_of("a")
+        stopping = asyncio.create_task(made.stop("a"))
+        ended_early, _ = await asyncio.wait([task], timeout=0.3)
+        may_save.set()
+        await stopping
+        assert (told_early, ended_early) == (0, set())
+        assert made.round_of("a") == load_model(tmp_path / "a").checkpoint.t == 1
 
 
 @pytest.mark.parametrize("model", ["sklearn-sgd", "mlp"])

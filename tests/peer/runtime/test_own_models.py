@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -13,11 +14,11 @@ from safetensors.torch import load_file
 
 from peer.errors import UserError
 from peer.learning.build import prepare
-from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.runtime.runner import run
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.export import export_model
-from peer.storage.state import newest_checkpoint
+from peer.storage.state import StateDirectory, newest_checkpoint
 from simulations.populations.stacked import StackedPopulation
 from tests.support import odd_models
 from tests.support.odd_models import REFUSED
@@ -50,12 +51,15 @@ def test_a_peer_that_is_killed_and_started_again_learns_the_same(name: str, tmp_
     plan, model = make_plan(), f"tests.support.odd_models:{name}"
     whole = run(plan, state=tmp_path / "whole", model=model)
 
-    def crash(_: Plan, row: MetricRow) -> None:
-        if (row.index, row.t) == (0, 4):  # its checkpoint is not written yet
-            raise CrashError
+    save = StateDirectory.save
 
-    with pytest.raises(CrashError):
-        run(plan, state=tmp_path / "killed", on_round=crash, model=model)
+    def crash(state: StateDirectory, checkpoint: Checkpoint) -> None:
+        if (checkpoint.index, checkpoint.t) == (0, 4):  # its row is written already
+            raise CrashError
+        save(state, checkpoint)
+
+    with mock.patch.object(StateDirectory, "save", crash), pytest.raises(CrashError):
+        run(plan, state=tmp_path / "killed", model=model)
     kept = newest_checkpoint(tmp_path / "killed" / "replica-0")
     assert kept is not None
     assert kept.t == 3
