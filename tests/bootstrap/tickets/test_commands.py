@@ -11,7 +11,7 @@ from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import load_model
 from peer.network.ticket import Ticket
 from peer.plan import Plan
-from peer.storage.run_directory import read_metrics
+from peer.storage.run_directory import read_metrics, read_plan
 from simulations.running.launcher import UNSEEN, free_port
 from tests.support.invited import Terminal, table_plan, write_site
 
@@ -184,6 +184,10 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     assert "serves the plan of before" in " ".join(
         terminal.run("bootstrap", "status", code=1).stdout.split()
     )
+    # While the newcomer hurries all, 40 rounds may be over before they hear of the new end.
+    served, first = read_plan(folder / "late"), read_metrics(folder / "late")[0].t
+    hurried = served.periods.end_of(first + served.rounds - 1)
+    terminal.wait(lambda: reached(terminal, "north") >= hurried)
     last = reached(terminal, "north") + 40
     text = plan.read_text().replace('"kith"', '"auto"')
     plan.write_text(text.replace('rounds = "open"', f"rounds = {last}"))
