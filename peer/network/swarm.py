@@ -85,6 +85,8 @@ CLASH_PATIENCE = 30.0
 """Seconds for which another may hold a new peer's index: its former self, not yet declared dead."""
 MEET_AT_ONCE = 64
 """Peers that have not answered yet that are asked at a time, before the start."""
+LAST_WORD = 5.0
+"""Seconds for which a peer tries to tell a bootstrap node that it has finished."""
 FAREWELLS = 64
 """Peers that are told of a departure at most; gossip tells the others."""
 
@@ -196,6 +198,8 @@ class Swarm:
         self._schema = schema
         self._description = None if schema is None else describe(schema)
         self._joined = False
+        self._lost: set[str] = set()
+        """The bootstrap nodes that have not answered the last announcement."""
         self._foreign: dict[str, str] = {}
         """Where those are that a broker tells of, and that have another schema, by peer id."""
         self._clash_since: float | None = None
@@ -351,6 +355,24 @@ class Swarm:
                 if isinstance(error, UserError):
                     raise error from None
             raise
+
+    async def report(self) -> None:
+        """Announce this peer's last status until the bootstrap nodes have it, or count as lost.
+
+        `leave` tries only once, and a node that misses the end shows the peer as left or dead.
+        """
+
+        async def tell(address: str) -> None:
+            while address not in self._lost:
+                with suppress(UnreachableError):
+                    message = Announce(update=self.own)
+                    await self._transport.request(address, message, timeout=RENDEZVOUS_TIMEOUT)
+                    return
+                await asyncio.sleep(QUICK / 4)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_WORD):
+                await asyncio.gather(*map(tell, self._bootstrap), return_exceptions=True)
 
     async def leave(self) -> None:
         """Tell the others that this peer leaves; takes a second at most.
@@ -657,6 +679,7 @@ class Swarm:
                 before, present = present, len(self._membership.living())
                 pause = STEADY if 0 < present == before else QUICK
                 lost = refused = False
+            (self._lost.add if lost else self._lost.discard)(address)
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._jittered(pause)):
                     await self._is_back.wait()

@@ -596,6 +596,7 @@ class Peer:
             start(self._conclusions.run(), "conclusions")
             try:
                 result = await rounds.run()
+                await swarm.report()
                 await self._conclusions.tell()
                 if self._observed and result.scores.verdict is not None:
                     await asyncio.sleep(LAST_LOOK)

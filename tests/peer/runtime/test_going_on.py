@@ -11,11 +11,13 @@ from safetensors.numpy import load_file
 
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, load_model, run
-from peer.errors import StateError, UserError
+from peer.errors import StateError, UnreachableError, UserError
 from peer.learning.datasets.sides import Sides
 from peer.metrics import MetricRow
 from peer.network import swarm
 from peer.network.agreement import protocol
+from peer.network.messages import Announce, Leave
+from peer.network.transport import Transport
 from peer.runtime import new_data
 from peer.storage import recorder, run_directory
 from peer.storage.checkpoint import newest_checkpoint
@@ -207,6 +209,25 @@ async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
         ]  # fmt: skip
         with pytest.raises(UserError, match="has finished; raise its rounds"):
             await made.peer("late", data=sites.format(2))
+
+
+async def test_the_node_hears_of_the_end_although_the_first_words_of_it_are_lost(
+    tmp_path, sites, monkeypatch
+):
+    monkeypatch.setattr(swarm, "STEADY", 600)
+    request, lost = Transport.request, set()
+
+    async def lossy(transport, address, message, **options):
+        is_word = isinstance(message, Announce | Leave) and message.update.status.done
+        if is_word and (isinstance(message, Leave) or transport not in lost):
+            lost.add(transport)
+            raise UnreachableError("the way broke")
+        return await request(transport, address, message, **options)
+
+    monkeypatch.setattr(Transport, "request", lossy)
+    async with federation(tmp_path) as made:
+        await asyncio.gather(*(made.peer(f"{i}", data=sites.format(i)) for i in range(2)))
+        assert [(own.state, own.round) for own in made.node.reports()] == [("finished", 4)] * 2
 
 
 async def test_newcomers_get_the_encoding_while_all_members_are_away(tmp_path, sites):
