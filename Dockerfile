@@ -17,7 +17,8 @@ COPY panmesh.py ./
 COPY peer peer
 COPY bootstrap bootstrap
 COPY simulations simulations
-RUN /opt/panmesh/bin/pip install --no-cache-dir --constraint constraints.txt '.[prometheus,web]' \
+ARG EXTRAS=prometheus,web
+RUN /opt/panmesh/bin/pip install --no-cache-dir --constraint constraints.txt ".[$EXTRAS]" \
     && /opt/panmesh/bin/pip uninstall --yes --quiet setuptools pip
 
 FROM ${PYTHON_IMAGE}

@@ -46,6 +46,11 @@ def init(
         str | None, typer.Option(help="Column that the devices predict.", metavar="COLUMN")
     ] = None,
     task: Annotated[str | None, typer.Option(help="classification or regression.")] = None,
+    model: Annotated[
+        str | None,
+        typer.Option(help="A pretrained model, for texts or photographs.", metavar="hf:NAME"),
+    ] = None,
+    text: table.Texts = None,
     positive: table.Positive = None,
     omit: table.Omit = None,
     rounds: Annotated[str, typer.Option(help="A number, or open.", metavar="N|open")] = OPEN,
@@ -72,18 +77,17 @@ def init(
         raise UserError(f"there is no task {task!r}", "write classification or regression")
     if not (rounds == OPEN or (rounds.isascii() and rounds.isdigit() and len(rounds) < 10)):
         raise UserError(f"--rounds {rounds} is no number", "write a number, or open")
-    roles = table.roles_of(label or "-", task, positive=positive, omit=omit)
-    roles = roles if label else roles.model_copy(update={"label": None})
+    roles = table.roles_of(label, task, positive=positive, omit=omit, text=text)
     start, content = None, None
     if start_from is not None:
         from peer.network.agreement.requests import digest_of
         from peer.storage.start import Start
 
-        model = Start.of(start_from)
-        content = model.content()
-        start = model.card, digest_of(content)
+        first = Start.of(start_from)
+        content = first.content()
+        start = first.card, digest_of(content)
     name, count = directory.resolve().name, OPEN if rounds == OPEN else int(rounds)
-    wishes = Wishes(name, roles, task, count, pace, min_peers, start)
+    wishes = Wishes(name, roles, task, count, pace, min_peers, start, model)
     has_own = plan is not None or (directory / PLAN).exists()
     if has_own and not FederationDirectory.is_at(directory) and (
         wishes != Wishes(name) or (plan is not None and (directory / PLAN).exists())
@@ -92,11 +96,11 @@ def init(
             f"the plan is {plan or directory / PLAN}, so options of a plan have no effect",
             "leave them out, or name an empty directory without --plan",
         )
-    text = plan_text(wishes) if plan is None else text_of(plan, "the plan")
+    toml = plan_text(wishes) if plan is None else text_of(plan, "the plan")
     if start_from is not None:
-        model.check(Plan.from_toml(text))
+        first.check(Plan.from_toml(toml))
     made = FederationDirectory.found(
-        directory, text, addresses(Addresses(), listen, advertise), content
+        directory, toml, addresses(Addresses(), listen, advertise), content
     )
     tell_of_founding(made)
     print(f"serve it: bootstrap --state {shlex.quote(str(directory))}")

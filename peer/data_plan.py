@@ -28,14 +28,16 @@ class PlanTable(BaseModel):
 class TaskPlan(PlanTable):
     """What is predicted, and how it is scored."""
 
-    kind: Literal["classification", "regression", "custom"] = Field(
-        default="classification", description="custom: every peer names its own with --task"
+    kind: Literal["classification", "regression", "language-model", "custom"] = Field(
+        default="classification",
+        description="language-model: the next token, by a pretrained model; custom: every peer "
+        "names its own with --task",
     )
     metric: str | None = Field(
         default=None,
         pattern=METRIC_NAME,
-        description="the headline metric; accuracy, rmse (regression) or loss (custom) if not "
-        "given",
+        description="the headline metric; accuracy, rmse (regression), perplexity "
+        "(language-model) or loss (custom) if not given",
     )
     direction: Literal["max", "min"] | None = Field(
         default=None, description="which way a metric of one's own is better; max if not given"
@@ -54,6 +56,11 @@ class TablePlan(PlanTable):
 
     label: Text | tuple[Text, ...] | None = Field(
         default=None, description="column of the label; a custom task may have several"
+    )
+    text: tuple[Text, ...] = Field(
+        default=(),
+        description="columns that a pretrained model reads, joined; the only one with sentences if "
+        "not given",
     )
     omit: tuple[Text, ...] = Field(default=(), description="columns that are no features")
     keep: tuple[Text, ...] = Field(
@@ -86,7 +93,7 @@ class TablePlan(PlanTable):
         return (self.label,) if isinstance(self.label, str) else self.label or ()
 
     @field_validator(
-        "label", "omit", "keep", "categorical", "positive", "split_by_time", mode="before"
+        "label", "text", "omit", "keep", "categorical", "positive", "split_by_time", mode="before"
     )
     @classmethod
     def _names(cls, value: object, info: ValidationInfo) -> object:

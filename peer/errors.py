@@ -34,6 +34,10 @@ class ModelMismatchError(UserError):
     """The federation refuses this peer's model."""
 
 
+class StreamedDataError(UserError):
+    """Inputs that are read batch by batch, where all would have to be in memory."""
+
+
 def install(extra: str) -> str:
     """Return the command that installs an extra of panmesh for this interpreter.
 

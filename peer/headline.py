@@ -149,9 +149,15 @@ _BUILT_IN = {
         Headline("rmse", "RMSE", maximise=False),
         Headline("mae", "MAE", maximise=False),
         Headline("loss", "loss", maximise=False),
+        Headline("perplexity", "perplexity", maximise=False),
     )
 }
-_DEFAULTS = {"classification": "accuracy", "regression": "rmse", "custom": "loss"}
+_DEFAULTS = {
+    "classification": "accuracy",
+    "regression": "rmse",
+    "language-model": "perplexity",
+    "custom": "loss",
+}
 
 
 def headline_named(name: str, direction: str | None = None) -> Headline:

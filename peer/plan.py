@@ -15,7 +15,7 @@ import tomli_w
 from pydantic import Field, ValidationError, field_validator, model_validator
 from pydantic_core import ErrorDetails
 
-from peer.catalog import OWN, model_of
+from peer.catalog import HUB, HUB_NAME, LANGUAGE_MODEL, OWN, model_of
 from peer.compat.digests import digest_of, without_new_defaults
 from peer.compat.formats import RUN
 from peer.data_plan import METRIC_NAME, Encoding, TablePlan, TaskPlan
@@ -24,6 +24,7 @@ from peer.errors import UserError
 from peer.files.user_files import parse_toml, text_of
 from peer.methods import USUAL_GATE, Gate, MethodTraits, traits_of
 from peer.periods import ENDLESS, OPEN, Periods, seconds_of
+from peer.pretrained_plan import REVISION, USUAL_RANK, LoraPlan, PretrainedPlan
 
 MAX_PEERS = 100_000
 OPEN_PLACES = 1000
@@ -43,9 +44,13 @@ _OPTIONAL_KEYS = (
 """Keys that are no part of a plan's digest while they are off: older plans keep their digests."""
 ClassName = Annotated[str, Field(min_length=1, max_length=200)]
 _NAME, _DIGEST = r"^[a-z0-9][a-z0-9_-]{0,63}$", r"^[0-9a-f]{32}$"
+_MODEL = rf"{_NAME}|^{HUB}{HUB_NAME}$"
 Name = Annotated[str, Field(pattern=_NAME)]
 _IN_WORDS = {
     _NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
+    _MODEL: f"the name of a built-in model, custom, or {HUB}OWNER/NAME; a folder or a "
+    "function goes into --model",
+    REVISION: "a commit, a tag or a branch of at most 64 letters, digits, ., - and _",
     _DIGEST: "32 hexadecimal digits in small letters",
     r"^[a-z0-9][a-z0-9_-]{0,31}$": "at most 32 small letters, digits, - and _, not - or _ first",
     r"^[0-9a-f]{64}$": "64 hexadecimal digits in small letters",
@@ -560,8 +565,11 @@ class Plan(_Table):
         description="digest of the model that replaces w_0; bootstrap init --start-from sets it",
     )
     method: Name = Field(default="panm-grad", description="how peers choose whom to learn with")
-    model: Name = Field(
-        default="mlp", description="a built-in model, or custom: every peer names its own factory"
+    model: str = Field(
+        default="mlp",
+        pattern=_MODEL,
+        description="a built-in model; hf:NAME, a pretrained one; or custom: every peer names its "
+        "own with --model",
     )
     model_digest: str | None = Field(
         default=None, pattern=_DIGEST, description="digest of the model's layout and w_0"
@@ -584,6 +592,8 @@ class Plan(_Table):
     task: TaskPlan = TaskPlan()
     table: TablePlan = TablePlan()
     encoding: Encoding = Encoding()
+    pretrained: PretrainedPlan = PretrainedPlan()
+    lora: LoraPlan = LoraPlan()
     matching: MatchingPlan = MatchingPlan()
     partition: PartitionPlan = PartitionPlan()
     central: CentralPlan = CentralPlan()
@@ -834,12 +844,21 @@ class Plan(_Table):
         return bool(self.ema or self.proximal)
 
     @property
+    def adapter(self) -> LoraPlan | None:
+        """The LoRA adapter with its rank and alpha; None where a base is frozen, or there is
+        none."""
+        rank = self.lora.rank or (USUAL_RANK if self.task.kind == LANGUAGE_MODEL else 0)
+        if not rank:
+            return None
+        return self.lora.model_copy(update={"rank": rank, "alpha": self.lora.alpha or 2.0 * rank})
+
+    @property
     def prior(self) -> bool:
         """Whether peers have a personal prior. A method's own is off where none can be."""
         if self.training.prior is not None:
             return self.training.prior
         can = self.task.kind == "classification" and model_of(self.model).library != "sklearn"
-        return self.traits.prior and can and not self.privacy.enabled
+        return self.traits.prior and can and not (self.privacy.enabled or self.adapter)
 
     @property
     def blends(self) -> bool:
@@ -847,7 +866,7 @@ class Plan(_Table):
         where none can be."""
         if self.final.blend is not None:
             return self.final.blend or self.final.single_network
-        can = self.task.kind != "custom" and not self.privacy.enabled
+        can = self.task.kind != "custom" and not (self.privacy.enabled or self.adapter)
         return self.final.single_network or (self.traits.blend and can)
 
     @property

@@ -8,11 +8,12 @@ from __future__ import annotations
 import logging
 from functools import cache
 
-from peer.catalog import CUSTOM, DATA_SETS, MODELS, OWN, model_of
+from peer.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
 from peer.errors import UserError
 from peer.matching.registry import check_method
 from peer.plan import MatchingPlan, Plan, PrivacyPlan
-from peer.task_check import check_learning
+from peer.pretrained_plan import LoraPlan
+from peer.task_check import check_learning, check_without_base
 
 log = logging.getLogger(__name__)
 
@@ -41,10 +42,11 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     # NSMC adds the last neighbours to its l candidates; PENS has the l alone to choose k of.
     if plan.traits.search == "pens" and k > l:
         raise UserError(f"matching: {plan.method} cannot choose k = {k} of l = {l} candidates")
-    if plan.model not in (*MODELS, CUSTOM):
-        known = ", ".join((*MODELS, CUSTOM))
+    if plan.model not in (*MODELS, CUSTOM) and not plan.model.startswith(HUB):
+        known = ", ".join((*MODELS, CUSTOM, f"{HUB}NAME"))
         raise UserError(f"model: there is no built-in model {plan.model!r}", f"there are {known}")
     check_learning(plan)
+    _check_pretrained(plan)
     _check_final(plan)
     if plan.proximal and model_of(plan.model).library == "sklearn":
         raise UserError(
@@ -57,6 +59,26 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         _warn("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
     if data is None and plan.data != OWN:
         _check_data(plan)
+
+
+def _check_pretrained(plan: Plan) -> None:
+    if plan.model in MODELS:
+        check_without_base(plan)
+    if plan.adapter is None:
+        if plan.lora != LoraPlan():
+            raise UserError(
+                "lora: rank is missing, so nothing is adapted", "set lora.rank = 8, say"
+            )
+        return
+    if plan.privacy.enabled:
+        raise UserError(
+            "privacy: an adapter cannot be trained by DP-SGD", "a head on the frozen base can"
+        )
+    if plan.prior or plan.blends:
+        raise UserError(
+            f"{_final_keys(plan)[0]}: an exported adapter could hold neither a prior nor a blend",
+            "leave it out; training.fine_tune and final.verdict work with LoRA",
+        )
 
 
 def _final_keys(plan: Plan) -> list[str]:
@@ -204,7 +226,7 @@ def _check_data(plan: Plan) -> None:
             f"task: regression needs numbers as labels, and {plan.data} has classes",
             'set data = "own"; give it --data csv:FILE#label=COLUMN',
         )
-    if model_of(plan.model).text:
+    if model_of(plan.model).text or plan.task.kind == LANGUAGE_MODEL:
         raise UserError(
             f"model: {plan.model} needs text, and {plan.data} has images",
             'set data = "own"; give it --data text:FILE',

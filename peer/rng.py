@@ -47,6 +47,7 @@ class Purpose(IntEnum):
     CONSULTED = 27
     VERDICT = 28
     PRIVACY = 30
+    AUGMENTATION = 31
 
 
 def generator(

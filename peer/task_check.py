@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from peer.catalog import CUSTOM, ESTIMATORS
+from peer.catalog import CUSTOM, ESTIMATORS, HUB, LANGUAGE_MODEL
 from peer.errors import UserError
 from peer.metrics import METRICS
 from peer.plan import Plan
+from peer.pretrained_plan import LoraPlan, PretrainedPlan
 
 TASK_METRICS = {
     "classification": ("accuracy", "balanced_accuracy", "auc", "f1"),
     "regression": ("rmse", "mae", "r2"),
+    LANGUAGE_MODEL: ("perplexity",),
 }
 """The built-in tasks, and the names of their metrics."""
 
@@ -70,13 +72,25 @@ def check_without_classes(plan: Plan) -> None:
             )
 
 
+def check_without_base(plan: Plan) -> None:
+    """Raise UserError for a key that needs a pretrained model, where there is none."""
+    keys = {
+        f'task.kind = "{LANGUAGE_MODEL}"': plan.task.kind == LANGUAGE_MODEL,
+        "[lora]": plan.lora != LoraPlan(),
+        "[pretrained]": plan.pretrained != PretrainedPlan(),
+        "table.text": bool(plan.table.text),
+    }
+    if key := next((key for key, given in keys.items() if given), None):
+        raise UserError(f"{key} needs a pretrained model", f'name one: model = "{HUB}OWNER/NAME"')
+
+
 def check_learning(plan: Plan) -> None:
     """Raise UserError where task, optimiser, model and privacy do not go together."""
     if plan.task.kind != CUSTOM:
         check_metric(plan, TASK_METRICS[plan.task.kind])
     elif plan.model in ESTIMATORS:
         raise UserError(f"model: {plan.model} cannot train by a custom loss", "take mlp or custom")
-    if plan.task.kind == "regression":
+    if plan.task.kind in ("regression", LANGUAGE_MODEL):
         check_without_classes(plan)
     if plan.model == "sklearn-sgd" and plan.training.optimiser != "sgd":
         raise UserError(

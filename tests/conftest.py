@@ -28,6 +28,9 @@ settings.register_profile(
 settings.register_profile("panmesh", settings.get_profile("explore"), derandomize=True)
 settings.load_profile("panmesh")
 
+# Only the tests of the examples download a model, and say so.
+os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
+
 # Before the product is imported: its classes take `time.monotonic` as a default argument.
 time.monotonic = CLOCK = UnloadedClock()
 

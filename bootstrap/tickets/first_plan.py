@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import tomli_w
 
@@ -47,7 +47,7 @@ _TEXT: Final = """\
 
 [training]
 {training}
-[network]
+{base}[network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
 probe_timeout = 2.0
 suspicion = 6.0
@@ -65,6 +65,7 @@ class Wishes(NamedTuple):
     pace: str | None = None
     min_peers: int = 2
     start: tuple[ModelCard, str] | None = None
+    model: str | None = None
 
 
 def plan_text(wishes: Wishes) -> str:
@@ -77,7 +78,7 @@ def plan_text(wishes: Wishes) -> str:
         "name": re.sub("[^a-z0-9_-]+", "-", wishes.name.lower()).strip("-_")[:64] or "panmesh",
         "method": AUTO,
         "data": OWN,
-        "model": "mlp" if card is None else card.model,
+        "model": wishes.model or ("mlp" if card is None else card.model),
         "min_peers": wishes.min_peers,
         "rounds": wishes.rounds,
         "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
@@ -86,6 +87,16 @@ def plan_text(wishes: Wishes) -> str:
     return _TEXT.format(
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
+        base=tomli_w.dumps(_tables_of_base(card)),
         roles=tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict',
         training=tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
     )
+
+
+def _tables_of_base(card: ModelCard | None) -> dict[str, Any]:
+    """Return the plan's tables by which a model to start from has used its pretrained base."""
+    if card is None or card.base is None:
+        return {}
+    tables = {"pretrained": card.base.options, "lora": card.base.lora}
+    keys = {name: own.model_dump(exclude_defaults=True) for name, own in tables.items() if own}
+    return {name: own for name, own in keys.items() if own}

@@ -10,6 +10,7 @@ import logging
 import sys
 import time
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Self, TextIO
 
 from peer.formatting import (
@@ -26,6 +27,7 @@ from peer.formatting import (
 from peer.headline import BALANCED_ACCURACY, balanced_beside, headline_of
 from peer.metrics import MetricRow
 from peer.plan import Plan
+from peer.progress import bars, drawn_by_view
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -51,6 +53,7 @@ class LiveView:
     def __init__(self, stream: TextIO | None = None) -> None:
         self._stream = stream or sys.stdout
         self._live: Live | None = None
+        self._drawing = ExitStack()
 
     @property
     def live(self) -> bool:
@@ -71,7 +74,8 @@ class LiveView:
             from rich.live import Live
 
             console = Console(file=self._stream)
-            self._live = Live(get_renderable=self._render, console=console, refresh_per_second=4)
+            self._live = Live(get_renderable=self._with_bars, console=console, refresh_per_second=4)
+            self._drawing.enter_context(drawn_by_view())
             self._live.start()
         elif line := self.first_line():
             print(line, file=self._stream, flush=True)
@@ -80,8 +84,14 @@ class LiveView:
     def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if self._live is not None:
             self._live.stop()
+            self._drawing.close()
         elif error is None and (line := self.last_line()):
             print(line, file=self._stream, flush=True)
+
+    def _with_bars(self) -> RenderableType:
+        from rich.console import Group
+
+        return Group(bars(), self._render()) if bars().tasks else self._render()
 
     def _render(self) -> RenderableType:
         raise NotImplementedError

@@ -51,12 +51,16 @@ def _data(settings: PeerSettings, served: Plan | None) -> Finding:
             return _without_plan(settings.data)
         card = stored_card(settings.state) if any(settings.state.glob(CHECKPOINTS)) else None
         targets = task_for(plan, settings.task).targets
-        local = read_data(settings.data, plan, targets, dealt=settings.dealt, card=card)
+        local = read_data(
+            settings.data, plan, targets, dealt=settings.dealt, card=card, model=settings.model
+        )
         dataset = local.dataset(quiet=True)
     except (UserError, StateError) as error:
         return Finding.of("data", error)
     rows = f"{len(dataset.train_y):,} training and {len(dataset.test_y):,} test samples"
     kind = f"{dataset.classes} classes" if targets == "classes" else "a number as the label"
+    if dataset.base is not None:
+        kind = f"{dataset.base.reads} for {dataset.base.title} (digest {dataset.base.digest})"
     return Finding("data", Level.OK, f"{rows}, {kind}")
 
 

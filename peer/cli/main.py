@@ -18,8 +18,7 @@ from peer.cli.process import VERSION_HELP, Commands, end_on_signal, harmless, ru
 from peer.compat.entry_points import make_callable
 from peer.errors import UserError
 from peer.files.environment import CONFIG
-from peer.files.spreadsheet import csv_text
-from peer.files.user_files import write_output
+from peer.files.user_files import user_path, write_output
 from peer.formatting import round_of
 from peer.headline import score_fields
 from peer.learning.local_import import import_module
@@ -61,6 +60,10 @@ HEALTHY_AGE = 15.0
 
 Strings = list[str] | None
 StateOption = Annotated[Path | None, typer.Option(help="Directory of this peer's state.")]
+BaseOption = Annotated[
+    str | None,
+    typer.Option(help="The pretrained model: hf:FOLDER, or hf:NAME to allow its download."),
+]
 BrokerOption = Annotated[
     str | None,
     typer.Option(
@@ -119,7 +122,8 @@ def run(
         float | None, _option(NETWORK, "Megabytes per second that it carries at most.")
     ] = None,
     model: Annotated[
-        str | None, _option(LEARNING, "Factory of the model.", "MODULE:FUNCTION")
+        str | None,
+        _option(LEARNING, "hf:NAME (may download it), hf:FOLDER or MODULE:FUNCTION.", "MODEL"),
     ] = None,
     task: Annotated[
         str | None, _option(LEARNING, "Loss and metrics of a custom task.", "MODULE:NAME")
@@ -128,7 +132,7 @@ def run(
         Strings,
         _option(LEARNING, "Module with methods or metrics; repeatable.", "MODULE", "--import"),
     ] = None,
-    device: Annotated[str | None, _option(LEARNING, "cpu or cuda.")] = None,
+    device: Annotated[str | None, _option(LEARNING, "cpu, cuda or auto.")] = None,
     threads: Annotated[int | None, _option(LEARNING, "Threads of one training step.")] = None,
     secret_file: Annotated[
         Path | None, _option(LEARNING, "File with the secret that permutes updates.")
@@ -316,6 +320,7 @@ def doctor(
         Strings, typer.Option(help="The ticket, its file, or HOST:PORT.", metavar="TICKET")
     ] = None,
     data: Annotated[str | None, typer.Option(help="This peer's own data.", metavar="SPEC")] = None,
+    model: BaseOption = None,
     state: StateOption = None,
     listen: Annotated[
         str | None, typer.Option(help="Address that the peer listens on.", metavar="HOST:PORT")
@@ -330,7 +335,7 @@ def doctor(
 
     given = {
         "bootstrap": bootstrap, "data": data, "state": state, "listen": listen,
-        "federation": federation,
+        "federation": federation, "model": model,
     }  # fmt: skip
     settings = _observing(context, given)
     for module in settings.imports:
@@ -342,31 +347,38 @@ def doctor(
 @app.command()
 def export(
     context: typer.Context,
-    out: Annotated[Path, typer.Option(help="File to write.")],
+    out: Annotated[Path, typer.Option(help="File to write, or a folder for a LoRA adapter.")],
     state: StateOption = None,
     form: Annotated[
         str | None,
-        typer.Option("--format", help="safetensors, torch or onnx; by the file's ending."),
+        typer.Option("--format", help="safetensors, torch, onnx or peft; by the ending."),
     ] = None,
+    model: BaseOption = None,
 ) -> None:
     """Write the model of a state directory's last finished round for use elsewhere."""
     from peer.storage.export import format_of, load_model
 
-    kind = format_of(out, form)
-    model = load_model(_state_of(context, state))
-    model.export(out, kind)
+    if out.suffix:  # a mistake here is told before a large model is loaded
+        format_of(out, form)
+    learned = load_model(_state_of(context, state), model=model)
+    kind = format_of(out, form, adapter=learned.has_adapter)
+    learned.export(out, kind)
     print(f"wrote {out} ({kind})")
     if kind != "safetensors":
-        print(harmless(f"it {model.inputs_text()}"))
-        if model.columns:
+        print(harmless(f"it {learned.inputs_text()}"))
+        if learned.columns:
             print("panmesh.load_model(STATE).cells(TABLE) makes these inputs of a table")
 
 
 @app.command()
 def predict(
     context: typer.Context,
-    file: Annotated[Path, typer.Argument(help="A table, npz (key x), or an image.")],
+    file: Annotated[
+        list[Path] | None,
+        typer.Argument(help="Tables, npz (key x), images, texts, or folders of images or texts."),
+    ] = None,
     *,
+    text: Annotated[Strings, typer.Option(help="A text to predict; repeatable.")] = None,
     state: Annotated[
         Path | None, typer.Option(help="A peer's state directory, or its safetensors export.")
     ] = None,
@@ -375,6 +387,7 @@ def predict(
         bool,
         typer.Option("--csv", "--probabilities", help="Write CSV with a header and probabilities."),
     ] = False,
+    model: BaseOption = None,
     task: Annotated[
         str | None, typer.Option(help="The custom task of an export, to allow its import.")
     ] = None,
@@ -389,37 +402,35 @@ def predict(
     header: table.Header = None,
     sheet: table.Sheet = None,
 ) -> None:
-    """Apply the model of a state directory to the samples in FILE: a prediction a line."""
-    from peer.learning.datasets.prediction import read_inputs
+    """Apply the model of a state directory to the samples in FILE: a prediction a line.
+
+    With several files, or a folder, each line begins with its file.
+    """
+    from peer.cli.predictions import predictions
     from peer.learning.datasets.tabular.new_rows import Given
     from peer.learning.tables.table import Dialect
-    from peer.storage.export import load_model, predict_file
+    from peer.storage.export import load_model
 
-    if out is not None and out.is_file() and file.exists() and out.samefile(file):
+    paths = [*map(user_path, file or ())]
+    if not (paths or text):
+        raise UserError("there is nothing to predict", "name a file or a folder, or give --text")
+    if out is not None and out.is_file() and any(p.exists() and out.samefile(p) for p in paths):
         raise UserError(f"--out {out} is the file to predict", "name another file")
     if out is not None and out.suffix.lower() in (".xlsx", ".xls", ".ods", ".parquet"):
         raise UserError(f"predictions are not written as {out.suffix}", "name a .csv file")
     state = _state_of(context, state)
     dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
     with table.in_terms_of_flags():
-        if as_csv:
-            model = load_model(state, task=task)
-            inputs = read_inputs(file, model.card, Given(label, omit or (), dialect=dialect))
-            text, count = csv_text(model.records(inputs)), len(inputs)
-        else:
-            lines = predict_file(
-                state, file, label=label, omit=omit or (), dialect=dialect, task=task
-            )
-            count = len(lines)
-            if out is not None and out.suffix.lower() == ".csv":
-                text = csv_text([line] for line in lines)
-            else:
-                text = "".join("\\n".join(line.splitlines()) + "\n" for line in lines)
+        written, count = predictions(
+            load_model(state, task=task, model=model), paths, text or (),
+            Given(label, omit or (), dialect=dialect),
+            scores=as_csv, as_csv=out is not None and out.suffix.lower() == ".csv",
+        )  # fmt: skip
     if out is None:
         # Programs get the names of classes exactly, a terminal what cannot command it.
-        sys.stdout.write(harmless(text) if sys.stdout.isatty() else text)
+        sys.stdout.write(harmless(written) if sys.stdout.isatty() else written)
     else:
-        write_output(out, text)
+        write_output(out, written)
         print(f"wrote {count} predictions to {out}")
 
 

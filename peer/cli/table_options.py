@@ -48,6 +48,7 @@ Label = Annotated[
     ),
 ]
 Omit = Annotated[list[str] | None, _columns("No features")]
+Texts = Annotated[list[str] | None, _columns("Text for a pretrained model, joined")]
 Keep = Annotated[list[str] | None, _columns("Features that look like identifiers")]
 Categorical = Annotated[list[str] | None, _columns("Numbers that are codes of categories")]
 SplitByTime = Annotated[list[str] | None, _columns("Test on each site's last rows by these")]
@@ -65,7 +66,7 @@ TableTask = Annotated[
 ]
 
 
-def roles_of(label: str, task: str | None, **flags: Any) -> TablePlan:
+def roles_of(label: str | None, task: str | None, **flags: Any) -> TablePlan:
     """Return the plan's [table] for the flags. A name with a comma is written a\\,b, and a custom
     task's labels a|b. Raises UserError."""
     keys = {
@@ -75,9 +76,11 @@ def roles_of(label: str, task: str | None, **flags: Any) -> TablePlan:
         for key, value in flags.items()
         if value is not None
     }
-    several = task is not None and ":" in task and "|" in label
+    several = label is not None and ":" in (task or "") and "|" in label
     try:
-        return TablePlan.model_validate({"label": label.split("|") if several else label, **keys})
+        return TablePlan.model_validate(
+            {"label": str(label).split("|") if several else label, **keys}
+        )
     except ValidationError as error:
         raise UserError(describe(error).removeprefix("plan: ").replace("_", "-")) from None
 
@@ -94,6 +97,13 @@ def table_spec(
             options[key] = "|".join(map(encoded, names))
     tail = "&".join(f"{key}={value}" for key, value in options.items())
     return f"table:{'|'.join(encoded(str(file)) for file in files)}{'#' if tail else ''}{tail}"
+
+
+def images_spec(folders: Sequence[Path]) -> str:
+    """Return the spec of some folders of images."""
+    from peer.learning.datasets.spec import encoded
+
+    return f"images:{'|'.join(encoded(str(folder)) for folder in folders)}"
 
 
 def _as_flags(text: str) -> str:

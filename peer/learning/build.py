@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from peer.catalog import CUSTOM, model_of
+from peer.catalog import CUSTOM, LANGUAGE_MODEL, model_of
 from peer.errors import UserError
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset, is_text
@@ -18,13 +18,15 @@ from peer.learning.datasets.loading import data_key, read_data
 from peer.learning.final.access import with_verdict
 from peer.learning.final.finishing import Finishing
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState, ModelCard
-from peer.learning.partition import PeerData, Poison, blank_inputs, deal
+from peer.learning.partition import PeerData, Poison, blank_inputs, deal, is_coded
 from peer.learning.personal import with_personal
+from peer.learning.pretrained.base import Base, check_base, uses_base
 from peer.learning.training import sklearn_learner
 from peer.learning.training.tasks import output_count, task_of
 from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
 from peer.learning.trial import try_learner
 from peer.plan import Plan
+from peer.task_check import check_without_base
 
 if TYPE_CHECKING:
     from torch import nn
@@ -67,12 +69,12 @@ def prepare(
     """Return the learner of peer `index`, and what is needed to build its model again.
 
     `data`: a spec of the peer's own data, or, if `dealt`, of data that are dealt to all peers
-    instead of the plan's. `model`: import path of a module factory, for plans with model `custom`.
-    `device`: cpu or cuda. `threads`: torch's, in this process. `poison`, `cluster`, `part`: an
-    experiment's, see `deal`. `budget`: the spent privacy budget, none spent by default. `task`:
-    what --task says. `dataset`: what `data` names, if it is loaded already. `verdict`: make
-    one where the plan says nothing, unless the model is large. `start`: the tensors of w_0 by name,
-    if the plan names a model to start from. Raises UserError when something is missing or does not
+    instead of the plan's. `model`: what --model says, a module factory or a pretrained model.
+    `device`: cpu, cuda or auto. `threads`: torch's, in this process. `poison`, `cluster`, `part`:
+    an experiment's, see `deal`. `budget`: the spent privacy budget, none spent by default. `task`:
+    what --task says. `dataset`: what `data` names, if it is loaded already. `verdict`: make one
+    where the plan says nothing, unless the model is large. `start`: the tensors of w_0 by name, if
+    the plan names a model to start from. Raises UserError when something is missing or does not
     fit, or a trial step fails.
 
     [choice] One thread by default: small models gain little from a second, lose tenfold when peers
@@ -84,12 +86,29 @@ def prepare(
         raise UserError("the plan wants each peer's own data", "name them: --data SPEC")
     own = (data is not None or plan.data == "own") and not dealt
     if dataset is None:
-        dataset = load_data(plan, data, shared=not own, task=task, index=index)
+        dataset = load_data(
+            plan, data, shared=not own, task=task, index=index, model=model, device=device
+        )
     check_inputs(plan.model, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
-    card = ModelCard(
+    card = card_of(plan, dataset, model, task)
+    make = partial(_learner, card, index, device=device, threads=threads, start=start)
+    learner: Learner = (whole := make(plan, share, budget=budget))
+    if start is None:
+        _check_factory(card, learner)
+    try_learner(learner, plan)
+    if verdict and _size(learner) <= _TRAINED_TWICE and plan.adapter is None:
+        plan = with_verdict(plan)
+    if plan.blends or plan.has_verdict:
+        learner = Finishing(whole, plan, index, share, task=task_of(card.task), make=make)
+    return with_personal(learner, plan), card
+
+
+def card_of(plan: Plan, dataset: Dataset, model: str | None, task: str | None) -> ModelCard:
+    """Return the card of the plan's model of a data set; `model` and `task` as in `prepare`."""
+    return ModelCard(
         model=plan.model,
-        factory=model,
+        factory=model if dataset.base is None else None,
         seed=plan.seed,
         schema=dataset.schema,
         left_out=dataset.left_out,
@@ -100,17 +119,9 @@ def prepare(
         dialect=dataset.dialect,
         labels=dataset.labels,
         task=task or plan.task.kind,
+        base=dataset.base,
+        fields=dataset.fields,
     )
-    make = partial(_learner, card, index, device=device, threads=threads, start=start)
-    learner: Learner = (whole := make(plan, share, budget=budget))
-    if start is None:
-        _check_factory(card, learner)
-    try_learner(learner, plan)
-    if verdict and _size(learner) <= _TRAINED_TWICE:
-        plan = with_verdict(plan)
-    if plan.blends or plan.has_verdict:
-        learner = Finishing(whole, plan, index, share, task=task_of(card.task), make=make)
-    return with_personal(learner, plan), card
 
 
 _FACTORIES_SEEN: set[tuple[object, ...]] = set()
@@ -135,7 +146,7 @@ def _check_factory(card: ModelCard, learner: Learner) -> None:
     from peer.learning.training.torch_learner import TorchLearner
 
     if isinstance(learner, TorchLearner):
-        learner.check_same(_module(card))
+        learner.check_same(module_of(card))
     _FACTORIES_SEEN.add(seen)
 
 
@@ -147,19 +158,22 @@ def load_data(
     dealt: bool = False,
     task: str | None = None,
     index: int | None = None,
+    model: str | None = None,
+    device: str = "cpu",
 ) -> Dataset:
     """Return the data of the spec `data`, else of the plan, with labels for the plan's `task`.
 
     `dealt`: they are all peers' data, not those of peer `index`. `shared`: they are dealt, and one
-    copy serves all callers in this process. Raises UserError.
+    copy serves all callers in this process. `model`, `device`: as in `prepare`. Raises UserError.
     """
     spec, targets = data or plan.data, task_for(plan, task).targets
+    read = partial(read_data, spec, plan, targets, model=model, device=device)
     if not (shared or dealt or data is None):
-        return read_data(spec, plan, targets, index=index).dataset()
-    key = data_key(spec, plan, targets)
+        return read(index=index).dataset()
+    key = data_key(spec, plan, targets, model)
     dataset = _provided.get(key) or (_shared.get(key) if shared else None)
     if dataset is None:
-        dataset = read_data(spec, plan, targets, dealt=True).dataset()
+        dataset = read(dealt=True).dataset()
         if shared:
             _shared.clear()
             _shared[key] = dataset
@@ -174,11 +188,15 @@ def provide(key: tuple[object, ...], dataset: Dataset) -> None:
 
 
 def check_model(plan: Plan, model: str | None) -> None:
-    """Raise UserError unless `model`, an import path, is given just where the plan wants one."""
+    """Raise UserError unless `model`, what --model says, fits the plan."""
+    if uses_base(plan, model):
+        check_base(plan, model)
+        return
     if (plan.model == CUSTOM) != (model is not None):
         if model is None:
             raise UserError("the plan's model is custom", "name it: --model module:function")
         raise UserError(f"the plan's model is {plan.model}, not custom", "leave out --model")
+    check_without_base(plan)
 
 
 def check_inputs(model: str, dataset: Dataset) -> None:
@@ -198,7 +216,16 @@ def rebuild(card: ModelCard, state: Iterable[str] = ()) -> Learner:
     blank = blank_inputs(2, schema.shape, text=schema.text)
     labels = np.zeros(2, dtype=np.int64)  # nothing is trained or evaluated on them
     target = None if card.encoding is None else card.encoding.target
-    data = PeerData(blank, labels, blank, labels, schema.classes, schema.shape, target=target)
+    data = PeerData(
+        blank,
+        labels,
+        blank,
+        labels,
+        schema.classes,
+        schema.shape,
+        target=target,
+        coded=is_coded(card),
+    )
     plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0)
     if any(name.startswith((FINAL, MAKING)) for name in state):
         return Finishing(make(plan, data), plan, 0, data, task=task_of(card.task), make=make)
@@ -228,7 +255,7 @@ def _learner(
         return learner
     task = task_of(card.task)
     if model_of(card.model).library == "sklearn":
-        if device != "cpu":
+        if device not in ("cpu", "auto"):
             raise UserError(f"the model {card.model} runs on the cpu only, not on {device}")
         return sklearn_learner.EstimatorLearner(card.model, data, plan, index, task=task)
 
@@ -237,11 +264,21 @@ def _learner(
     from peer.learning.training.torch_learner import TorchLearner
 
     torch.set_num_threads(threads)
-    return TorchLearner(_module(card), data, plan, index, device=device, budget=budget, task=task)
+    return TorchLearner(module_of(card), data, plan, index, device=device, budget=budget, task=task)
 
 
-def _module(card: ModelCard) -> nn.Module:
-    from peer.learning.training.models import build_model
+def module_of(card: ModelCard) -> nn.Module:
+    """Return the torch module of a card, with w_0. Raises UserError."""
+    from peer.learning.training import calling, models
 
-    outputs = output_count(task_of(card.task), card.schema.classes)
-    return build_model(card.model, card.schema.shape, outputs, card.seed, factory=card.factory)
+    shape, outputs = card.schema.shape, output_count(task_of(card.task), card.schema.classes)
+    if card.base is not None and card.base.lora is not None:
+        from peer.learning.pretrained.lora import Adapted
+
+        classifies = card.task != LANGUAGE_MODEL
+        return Adapted(Base.of_card(card.base), outputs if classifies else None, card.seed)
+    if card.base is not None:
+        return models.instantiate(models.head, shape, outputs, card.seed)
+    shape = calling.factory_shape(card.fields) if card.fields else shape
+    module = models.build_model(card.model, shape, outputs, card.seed, factory=card.factory)
+    return calling.unpacking(module, card.fields) if card.fields else module

@@ -20,6 +20,8 @@ import numpy.typing as npt
 
 from peer.data_plan import Encoding
 from peer.errors import UserError
+from peer.learning.datasets.fields import Field
+from peer.learning.pretrained.card import BaseCard
 from peer.learning.schema import Schema, Statistics
 from peer.learning.tables.table import Dialect
 from peer.learning.user_code import user_code_errors
@@ -140,7 +142,8 @@ class ModelCard:
     the training's file was written. `labels`: its label columns. `task`: classification,
     regression, or the import path of a custom task. `with_identifiers`: the columns of an array
     that still holds the identifiers which training left out. `data_version`: 1 where inputs are
-    read as release f270cb2 read them.
+    read as release f270cb2 read them. `base`: the pretrained model. `fields`: the inputs that a
+    sample of a torch Dataset is packed of.
     """
 
     model: str
@@ -155,6 +158,8 @@ class ModelCard:
     task: str = "classification"
     with_identifiers: tuple[str, ...] = ()
     data_version: int | None = None
+    base: BaseCard | None = None
+    fields: tuple[Field, ...] = ()
 
 
 class _ScoreFields(NamedTuple):

@@ -6,7 +6,7 @@ All functions depend on the data set, the plan and a peer's index only: every pe
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -16,8 +16,11 @@ from peer.catalog import OWN
 from peer.data_plan import Scale
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset, is_text
+from peer.learning.datasets.lazy_rows import as_rows, unread
 from peer.learning.datasets.splits import stratified
+from peer.learning.learner import ModelCard
 from peer.learning.schema import shown
+from peer.logs import warn_once
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 
@@ -30,7 +33,8 @@ Indices = npt.NDArray[np.int64]
 class PeerData:
     """One peer's data: inputs [m, *shape], scaled float32 or token ids int32; labels as
     `peer.data_plan.Targets` says. Where they are numbers, `classes` counts the label columns, and
-    `target` is the scale by which they were standardised. The test set may be empty."""
+    `target` is the scale by which they were standardised. The test set may be empty. Large inputs
+    are `LazyRows`."""
 
     train_x: Array
     train_y: Array
@@ -40,6 +44,8 @@ class PeerData:
     shape: tuple[int, ...]
     class_names: tuple[str, ...] | None = None
     target: Scale | None = None
+    coded: bool = False
+    """Whether the inputs may be codes, such as token ids, whose size means nothing."""
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
@@ -74,7 +80,7 @@ def deal(
 
     train_x, train_y = transform(dataset.train_x[train], dataset.train_y[train], kind)
     if poison is not None:
-        train_x, train_y = poison(train_x, train_y, dataset.classes)
+        train_x, train_y = poison(np.asarray(train_x), train_y, dataset.classes)
     test_x, test_y = transform(dataset.test_x[test], dataset.test_y[test], kind)
     return PeerData(
         to_inputs(train_x, dataset.scale),
@@ -85,6 +91,14 @@ def deal(
         dataset.shape,
         dataset.class_names,
         dataset.target,
+        is_coded(dataset),
+    )
+
+
+def is_coded(described: Dataset | ModelCard) -> bool:
+    """Return `PeerData.coded` of a data set, or of a model's."""
+    return bool(described.fields) or (
+        described.base is not None and described.base.lora is not None
     )
 
 
@@ -95,7 +109,13 @@ def thinned(dealt: Indices, part: float) -> Indices:
 
 
 def to_inputs(x: Array, scale: float) -> Array:
-    """Return inputs as models take them: stored values times `scale`, but token ids as they are."""
+    """Return inputs as models take them: stored values times `scale`, but token ids as they are.
+
+    `LazyRows` are read now, unless they are to be read batch by batch.
+    """
+    if rows := unread(x):
+        rows = replace(rows, scale=scale)
+        return as_rows(rows.spooled()) if rows.is_streamed else rows.read()
     if is_text(x):
         return np.ascontiguousarray(x)
     return np.multiply(x, np.float32(scale), dtype=np.float32, order="C")
@@ -386,9 +406,13 @@ def rotate(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels]:
 
     Raises UserError when the inputs are not square images.
     """
-    if x.ndim != 4 or x.shape[2] != x.shape[3]:
+    turns = 4 // cluster.count * cluster.number
+    rows = unread(x)
+    if not (rows and rows.source.pictures) and (x.ndim != 4 or x.shape[2] != x.shape[3]):
         raise UserError(f"the partition rotation needs square images, not shape {x.shape[1:]}")
-    return np.rot90(x, k=4 // cluster.count * cluster.number, axes=(2, 3)), y
+    if rows:
+        return as_rows(replace(rows, turns=turns)), y
+    return np.rot90(x, k=turns, axes=(2, 3)), y
 
 
 SWAPS: dict[int, tuple[tuple[int, int], ...]] = {
@@ -402,14 +426,17 @@ SWAPS: dict[int, tuple[tuple[int, int], ...]] = {
 def swap_labels(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels]:
     """Exchange the cluster's pair of labels.
 
-    Raises UserError when there are fewer than 8 classes.
+    [choice] Of fewer than the paper's 8 classes, cluster c exchanges 2 c and 2 c + 1. Raises
+    UserError when there are fewer than 2 K.
     """
     pairs = SWAPS[cluster.count]
     if not pairs:
         return x, y
-    if cluster.classes < 8:
-        raise UserError(f"the partition label-swap needs 8 classes or more, not {cluster.classes}")
-    a, b = pairs[cluster.number]
+    if cluster.classes < (least := 2 * cluster.count):
+        raise UserError(
+            f"the partition label-swap needs {least} classes or more, not {cluster.classes}"
+        )
+    a, b = (pairs if cluster.classes >= 8 else SWAPS[4])[cluster.number]
     renamed = np.arange(cluster.classes)
     renamed[[a, b]] = b, a
     return x, renamed[y]
@@ -420,8 +447,17 @@ def permute_labels(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels
 
     As in CFL, Section VI. Permutations are drawn one by one: two may agree, or one change nothing.
     """
-    rng = generator(cluster.seed, Purpose.LABELS, index=cluster.number)
-    return x, rng.permutation(cluster.classes)[y]
+
+    def drawn(number: int) -> Labels:
+        return generator(cluster.seed, Purpose.LABELS, index=number).permutation(cluster.classes)
+
+    own = drawn(cluster.number)
+    if cluster.classes < 8 and any((drawn(other) == own).all() for other in range(cluster.number)):
+        warn_once(
+            f"with seed {cluster.seed}, two clusters draw the same permutation of the "
+            "labels, and are one; take another seed, or label-swap"
+        )
+    return x, own[y]
 
 
 TRANSFORMS: dict[str, Transform] = {

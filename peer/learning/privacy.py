@@ -24,6 +24,7 @@ from torch import nn
 
 from peer.errors import UserError
 from peer.learning.budget import Budget
+from peer.learning.training.calling import logits_of
 from peer.learning.training.optimisation import Loss
 from peer.learning.trial import not_finite
 from peer.learning.user_code import user_code_errors
@@ -136,7 +137,7 @@ class PrivateSgd:
             first.append(parts[0].clone())
         self.clear()
         before = _generator_state(x.device)
-        loss = self._loss(self._module(x[:1]), y[:1], reduction="sum")
+        loss = self._loss(logits_of(self._module(x[:1])), y[:1], reduction="sum")
         drawn = not torch.equal(before, _generator_state(x.device))
         loss.backward()  # type: ignore[no-untyped-call]
         alone = torch.cat([_by_sample(p, 1)[0] for p in self._trained])
@@ -152,7 +153,8 @@ class PrivateSgd:
             size = sum(p.numel() for p in self._trained)
             return torch.zeros(size, device=x.device)
         self.clear()
-        self._loss(self._module(x), y, reduction="sum").backward()  # type: ignore[no-untyped-call]
+        loss = self._loss(logits_of(self._module(x)), y, reduction="sum")
+        loss.backward()  # type: ignore[no-untyped-call]
         parts = [_by_sample(p, len(y)) for p in self._trained]
         self.clear()
         norms = torch.linalg.vector_norm(

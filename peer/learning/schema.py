@@ -32,7 +32,8 @@ class Schema:
     images (grey, rgb, rgba), None for other inputs. `class_names` names the `classes` in their
     order, None where labels are numbers. Of a `text`, inputs are token ids, and `class_names` is
     the vocabulary. `standardised` says whether inputs are centred and scaled. `encoding` is the
-    digest of the federation's encoding, None where that changes nothing.
+    digest of the federation's encoding, None where that changes nothing. `base` is that of the
+    pretrained model which makes or takes the inputs.
     """
 
     shape: tuple[int, ...]
@@ -44,13 +45,15 @@ class Schema:
     text: bool = False
     standardised: bool = False
     encoding: str | None = None
+    base: str | None = None
 
     @property
     def canonical(self) -> bytes:
         """The one JSON text of this schema; ASCII."""
         fields = dict(vars(self))
-        if self.encoding is None:  # as peers have it that know no encodings
-            del fields["encoding"]
+        for name in ("encoding", "base"):
+            if fields[name] is None:  # as peers have it that know neither
+                del fields[name]
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @property
@@ -73,6 +76,11 @@ def difference(theirs: Schema, ours: Schema) -> Difference | None:
 
 
 def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
+    if theirs.base != ours.base:
+        yield Difference(
+            _base(theirs), _base(ours),
+            "give all peers the same files of one model; the plan's pretrained.revision pins them",
+        )  # fmt: skip
     if theirs.text != ours.text:
         yield Difference(_kind(theirs), _kind(ours), "give every peer data of one kind")
     if theirs.features != ours.features:
@@ -110,6 +118,10 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
             _encoding(theirs), _encoding(ours),
             "upgrade a peer that has no encoding; give one that began with others a new --state",
         )  # fmt: skip
+
+
+def _base(schema: Schema) -> str:
+    return "no pretrained model" if schema.base is None else f"the pretrained model {schema.base}"
 
 
 def _encoding(schema: Schema) -> str:

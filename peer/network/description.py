@@ -38,6 +38,7 @@ class _Described(BaseModel):
     text: bool
     standardised: bool
     encoding: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
+    base: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
 
 
 def describe(schema: Schema) -> bytes | None:

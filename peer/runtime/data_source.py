@@ -80,7 +80,16 @@ class DataSource:
             return None  # `prepare` loads them, once for all peers of the process
         if card is None and checkpoint is not None and checkpoint.is_version_1:
             spec += "&version=1" if "#" in spec else "#version=1"
-        local = read_data(spec, plan, targets, dealt=not self.is_own, index=index, card=card)
+        local = read_data(
+            spec,
+            plan,
+            targets,
+            dealt=not self.is_own,
+            index=index,
+            card=card,
+            model=settings.model,
+            device=settings.device,
+        )
         if (summary := local.summary()) is None:
             self.dataset = local.dataset()
             if card is not None and checkpoint is not None and checkpoint.is_version_1:
@@ -109,9 +118,15 @@ class DataSource:
         plan, settings = self._plan, self._settings
         assert settings.data is not None
         targets = task_for(plan, settings.task).targets
-        dataset = read_data(settings.data, plan, targets, index=index, card=card).dataset(
-            quiet=True
-        )
+        dataset = read_data(
+            settings.data,
+            plan,
+            targets,
+            index=index,
+            card=card,
+            model=settings.model,
+            device=settings.device,
+        ).dataset(quiet=True)
         check_schema(card.schema, dataset.schema, self._state.path)
         return keep_sides(dataset, self._state.sides())
 

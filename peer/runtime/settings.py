@@ -100,7 +100,8 @@ class PeerSettings(BaseSettings):
     )
     model: str | None = Field(
         default=None,
-        description="module:function that makes the model, for plans with model = custom",
+        description="module:function that makes the model, for plans with model = custom; or a "
+        "pretrained model: hf:FOLDER, or hf:NAME, which allows its download",
     )
     task: str | None = Field(
         default=None, description="module:name of the task, for plans with task.kind = custom"
@@ -137,7 +138,9 @@ class PeerSettings(BaseSettings):
         default=None, description="the secret itself; rather not on a command line"
     )
     replicas: int = Field(default=1, ge=1, le=1000, description="peers in this process")
-    device: Literal["cpu", "cuda"] = Field(default="cpu", description="where to train")
+    device: Literal["cpu", "cuda", "auto"] = Field(
+        default="cpu", description="where to train; auto: on a GPU if there is one"
+    )
     threads: int = Field(default=1, ge=1, le=1024, description="threads of one training step")
     share_frozen: bool = Field(
         default=False,

@@ -10,9 +10,10 @@ import io
 import json
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 import numpy.typing as npt
@@ -20,6 +21,7 @@ from pydantic import ValidationError
 from safetensors import SafetensorError, safe_open
 from safetensors.numpy import save
 
+from peer.catalog import LANGUAGE_MODEL
 from peer.compat.cards import card_text, read_card
 from peer.compat.checkpoints import completed
 from peer.compat.frozen import follow_layout
@@ -40,14 +42,20 @@ from peer.learning.learner import (
 )
 from peer.learning.partition import blank_inputs
 from peer.learning.personal import PartlyPersonal
+from peer.learning.pretrained.adapter_inputs import predicted_tokens
+from peer.learning.pretrained.base import Base
 from peer.learning.schema import printable
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
+from peer.progress import counted
 from peer.storage.checkpoint import Checkpoint, usable_checkpoint
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 from peer.task_check import TASK_METRICS
+
+if TYPE_CHECKING:
+    from peer.learning.pretrained.lora import Adapted
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
 _OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
@@ -71,14 +79,25 @@ class LearnedModel:
         """Return the class number [m] of each input, or its value in the label's unit.
 
         Inputs are a data frame of raw rows, or [m, *shape] as the training's data were: bytes, or
-        numbers that are scaled already.
+        numbers that are scaled already. A pretrained model takes texts, or images as paths, images
+        of Pillow or an array. A language model returns how each text goes on.
 
         Raises UserError when the inputs have another shape or scale, or are not finite numbers.
         """
         return self.classes_of(model_inputs(inputs, self.card))
 
-    def classes_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
+    def inputs(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return what `predict` takes as the model takes it, [m, *shape]: of a frozen base, the
+        features. Raises UserError."""
+        return model_inputs(inputs, self.card)
+
+    def classes_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the class [m] of each input [m, *shape] as the model takes it."""
+        if self.card.task == LANGUAGE_MODEL:
+            import torch
+
+            adapted, texts = self._adapted(), counted(torch.tensor(inputs), len(inputs), "writing")
+            return np.array([*map(adapted.continuation, texts)], dtype=object)
         return self._learner.predict(self.checkpoint.exported, inputs)
 
     def labels(self, classes: npt.NDArray[Any]) -> list[str]:
@@ -89,12 +108,14 @@ class LearnedModel:
 
     def scores(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the task's scores of inputs as in `predict`: probabilities [m, classes], or values
-        [m] in the label's unit. Raises UserError."""
+        [m] in the label's unit, or a language model's perplexity [m, 1]. Raises UserError."""
         return self.scores_of(model_inputs(inputs, self.card))
 
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the `scores` of inputs [m, *shape] as the model takes them."""
         outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
+        if self.card.task == LANGUAGE_MODEL:
+            return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         encoding = self.card.encoding
         with user_code_errors("the task's scores failed"):
             return task_of(self.card.task).scores(outputs, encoding.target if encoding else None)
@@ -111,7 +132,14 @@ class LearnedModel:
 
     def inputs_text(self) -> str:
         """Say in a line what an exported module takes, which cannot notice a wrong order."""
-        schema = self.card.schema
+        schema, base = self.card.schema, self.card.base
+        if base is not None and base.lora is not None:
+            return f"is an adapter: {self._adapted().how_to_load()}"
+        if base is not None:
+            return (
+                f"is a head, and takes the features [rows, {schema.shape[0]}] of {base.title}: "
+                "panmesh.load_model(STATE).inputs(...) makes them"
+            )
         if not self.columns:
             shape = ", ".join(map(str, ("rows", *schema.shape)))
             return f"takes {'token ids' if schema.text else 'scaled inputs'} [{shape}]"
@@ -136,12 +164,14 @@ class LearnedModel:
         if scores.ndim != 2 or np.array_equal(scores, predicted):
             scores = np.empty((len(inputs), 0))
         word = "probability" if card.task == "classification" else "score"
-        yield header + headings(word, scores.shape[1], names or card.labels)
+        scored = headings(word, scores.shape[1], names or card.labels)
+        yield header + (["perplexity"] if card.task == LANGUAGE_MODEL else scored)
         for row, cells in enumerate(prediction_cells(predicted, names)):
             yield [str(row), *cells, *(f"{score:.7g}" for score in scores[row])]
 
     def export(self, out: Path, form: str) -> None:
-        """Write the model as safetensors, torch (torch.export) or onnx. Raises UserError.
+        """Write the model as safetensors, torch (torch.export) or onnx, or a LoRA adapter as the
+        folder of peft. Raises UserError.
 
         Each holds the model's card, as JSON: what inputs and classes mean. A module takes inputs
         that are scaled, but not standardised yet: it does that itself. That of a table takes its
@@ -152,6 +182,7 @@ class LearnedModel:
             "safetensors": self._write_safetensors,
             "torch": self._write_torch,
             "onnx": self._write_onnx,
+            "peft": lambda folder: self._adapted().save(folder, self._card),
         }
         if form not in writers:
             raise UserError(f"there is no format {form!r}", f"there are {', '.join(writers)}")
@@ -211,10 +242,22 @@ class LearnedModel:
     def _card(self) -> str:
         return card_text(self.card)
 
-    def _traceable(self) -> tuple[Any, Any, Any]:
-        """Return a torch module with the weights, an example batch, and its free dimension."""
-        import torch
+    @property
+    def has_adapter(self) -> bool:
+        """Whether it is a pretrained model with a LoRA adapter."""
+        return self.card.base is not None and self.card.base.lora is not None
 
+    def _adapted(self) -> Adapted:
+        if not self.has_adapter:
+            raise UserError(
+                "the model is no LoRA adapter, which alone is exported as a folder",
+                f"name a file that ends in {', '.join(FORMATS)}",
+            )
+        return cast("Adapted", self._module())
+
+    def _module(self) -> Any:
+        """Return a torch module with the weights. Raises UserError."""
+        from peer.learning.final.module import final_module
         from peer.learning.training.torch_learner import TorchLearner
 
         learner, model = self._learner, self.checkpoint.exported
@@ -227,11 +270,23 @@ class LearnedModel:
             learner = learner.whole
         if not isinstance(learner, TorchLearner):
             raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
+        return final_module(learner, model, blend, classifies=self.card.task == "classification")
+
+    def _traceable(self) -> tuple[Any, Any, Any]:
+        """Return a torch module with the weights, an example batch, and its free dimension."""
+        import torch
+
         from peer.learning.encoding.module import Encoded, Unscaled
-        from peer.learning.final.module import final_module
         from peer.learning.training.models import Standardised
 
-        module = final_module(learner, model, blend, classifies=self.card.task == "classification")
+        if self.has_adapter:
+            raise UserError("an adapter is not exported as a program", "use --format peft")
+        if len(self.card.fields) > 1:
+            raise UserError(
+                "a model with several inputs is not exported as a program",
+                "use --format safetensors, and load_state_dict",
+            )
+        module = self._module()
         schema, encoding = self.card.schema, self.card.encoding
         shape = schema.shape
         if encoding is not None and schema.features is not None:
@@ -255,18 +310,20 @@ def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -
     return [[str(int(c)) if names is None else names[c] for c in row] for row in rows]
 
 
-def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
+def load_model(
+    state: Path | str, *, task: str | None = None, model: str | None = None
+) -> LearnedModel:
     """Return the model of a state directory's last finished round, or of a safetensors export.
 
     Where rounds go on after T, it is the model of the last renewal. An export's custom task is
-    imported only if `task` names it. Raises UserError when there is none, StateError when it is
-    damaged.
+    imported only if `task` names it. `model` says where a pretrained base is: hf:FOLDER, or hf:NAME
+    to allow its download. Raises UserError when there is none, StateError when it is damaged.
     """
     from peer.learning.build import rebuild
 
     state = user_path(state)
     if state.is_file():
-        return _load_export(state, task)
+        return _load_export(state, task, model)
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):
@@ -289,6 +346,7 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
         raise UserError(
             f"{state / MODEL_CARD} does not say what the model is: {_line(error)}"
         ) from None
+    card = _with_base(card, model)
     learner = rebuild(card, checkpoint.local)
     follow_layout(learner, checkpoint)
     checkpoint = completed(checkpoint, learner)
@@ -305,7 +363,14 @@ def load_model(state: Path | str, *, task: str | None = None) -> LearnedModel:
     return LearnedModel(learner, card, checkpoint)
 
 
-def _load_export(path: Path, task: str | None) -> LearnedModel:
+def _with_base(card: ModelCard, model: str | None) -> ModelCard:
+    """Return the card with its base where `model` says that it is. Raises UserError."""
+    if card.base is None or model is None:
+        return card
+    return replace(card, base=Base.of_card(card.base, model).card)
+
+
+def _load_export(path: Path, task: str | None, model: str | None) -> LearnedModel:
     try:
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
@@ -319,7 +384,9 @@ def _load_export(path: Path, task: str | None) -> LearnedModel:
                 if card.factory
                 else f"if you trust it: peer predict --task {card.task!r}",
             )
-        return model_of_tensors(card, arrays, metadata["plan"], int(metadata["round"]))
+        return model_of_tensors(
+            _with_base(card, model), arrays, metadata["plan"], int(metadata["round"])
+        )
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         hint = "give one, or a state directory"
         if opener := _OPENERS.get(path.suffix):
@@ -346,14 +413,18 @@ def export_model(state: Path | str, out: Path | str, form: str | None = None) ->
     Raises UserError.
     """
     out = user_path(out)
-    chosen = format_of(out, form)
-    load_model(state).export(out, chosen)
+    if out.suffix:  # a mistake here is told before a large model is loaded
+        format_of(out, form)
+    model = load_model(state)
+    chosen = format_of(out, form, adapter=model.has_adapter)
+    model.export(out, chosen)
     return chosen
 
 
-def format_of(out: Path, form: str | None = None) -> str:
-    """Return `form`, or else the format that the ending of `out` names. Raises UserError."""
-    chosen = form or FORMATS.get(out.suffix)
+def format_of(out: Path, form: str | None = None, *, adapter: bool = False) -> str:
+    """Return `form`, or else the format that the ending of `out` names; an `adapter` is a folder
+    without one. Raises UserError."""
+    chosen = form or FORMATS.get(out.suffix) or ("peft" if adapter and not out.suffix else None)
     if chosen is None:
         raise UserError(
             f"the ending of {out} names no format", f"use {', '.join(FORMATS)}, or --format"

@@ -57,6 +57,14 @@ def bench(
     large_k: Annotated[
         str, typer.Option(help="With --large: k, several separated by commas.")
     ] = "1",
+    images: Annotated[
+        int | None,
+        typer.Option(
+            "--images",
+            min=10,
+            help="Measure instead the memory of real peers with so many images of 224 px.",
+        ),
+    ] = None,
     tables: Annotated[
         bool,
         typer.Option("--tables", help="Measure instead how CSV files are read, beside pandas."),
@@ -72,25 +80,21 @@ def bench(
     if tables or relay:
         (_bench_tables if tables else _bench_relay)(repeats, table)
         return
+    if images is not None:
+        _bench_images(images, _built_in(models), table)
+        return
     if large is not None:
         _bench_peers(large, large_k, large_method, table)
         return
     if ray is not None:
         _bench_ray(ray, ray_cores, ray_wait, table)
         return
-    from peer.catalog import model_of
-    from peer.learning.training.models import MODELS
     from peer.storage.run_directory import write_json
     from simulations.experiments.bench.end_to_end import end_to_end_line, run_end_to_end
     from simulations.experiments.bench.engine_speed import bench_data, bench_table, run_bench
     from simulations.experiments.bench.rule_speed import rules_table, run_rules
 
-    names = models.split(",")
-    known = [name for name in MODELS if not model_of(name).text]
-    if unknown := set(names) - set(known):
-        raise UserError(
-            f"no built-in model of images {sorted(unknown)[0]!r}", f"there are {', '.join(known)}"
-        )
+    names = _built_in(models)
     try:
         numbers = [int(size) for size in sizes.split(",")]
     except ValueError:
@@ -112,7 +116,7 @@ def bench(
         chosen,
         repeats=repeats,
         workers=workers,
-        device=device.value,
+        device=device.resolved,
         progress=lambda what: print(what, file=sys.stderr, flush=True),
     ):
         rows.append(row)
@@ -121,7 +125,7 @@ def bench(
     of_rules = run_rules(repeats=repeats)
     if rules is not None:
         write_json(rules, of_rules)
-    whole = end_to_end_line(run_end_to_end()) if device is ComputeDevice.CPU else ""
+    whole = end_to_end_line(run_end_to_end()) if device.resolved == "cpu" else ""
     print(bench_table(rows), rules_table(of_rules), whole, sep="\n\n")
 
 
@@ -164,6 +168,37 @@ def _bench_ray(address: str, cores: int, wait: int, table: Path | None) -> None:
     if table is not None:
         write_json(table, rows)
     print(scaling_table(rows))
+
+
+def _built_in(models: str) -> list[str]:
+    """Return the names that --models lists. Raises UserError."""
+    from peer.catalog import model_of
+    from peer.learning.training.models import MODELS
+
+    names = models.split(",")
+    known = [name for name in MODELS if not model_of(name).text]
+    if unknown := set(names) - set(known):
+        raise UserError(
+            f"no built-in model of images {sorted(unknown)[0]!r}", f"there are {', '.join(known)}"
+        )
+    return names
+
+
+def _bench_images(count: int, models: list[str], table: Path | None) -> None:
+    """Print what real peers with a large folder of images need."""
+    from peer.storage.run_directory import write_json
+    from simulations.experiments.bench.image_memory import measure_images
+
+    rows = []
+    for row in measure_images(count, models):
+        rows.append(row)
+        print(
+            f"{row['model']}, {count:,} images: {row['peak_mb']:,.0f} MB at the peak, "
+            f"{row['multiple']:.2f} times the pixels' bytes",
+            flush=True,
+        )
+        if table is not None:
+            write_json(table, rows)
 
 
 def _bench_peers(megabytes: int, ks: str, method: str, table: Path | None) -> None:

@@ -39,6 +39,16 @@ class ComputeDevice(StrEnum):
 
     CPU = "cpu"
     CUDA = "cuda"
+    AUTO = "auto"
+
+    @property
+    def resolved(self) -> str:
+        """cpu or cuda: auto is a GPU if this machine has one."""
+        if self is not ComputeDevice.AUTO:
+            return self.value
+        from peer.learning.training.torch_learner import resolved_device
+
+        return resolved_device(self.value)
 
 
 class Precision(StrEnum):
@@ -60,11 +70,16 @@ DataSpec = Annotated[
 ]
 ModelPath = Annotated[
     str | None,
-    typer.Option(help="Factory of the model of a custom plan.", metavar="MODULE:FUNCTION"),
+    typer.Option(
+        help="hf:NAME (may download it) or hf:FOLDER, instead of the plan's; or "
+        "MODULE:FUNCTION, the factory of a custom plan."
+    ),
 ]
 TaskName = Annotated[
     str | None,
-    typer.Option(help="classification, regression or MODULE:NAME, instead of the plan's task."),
+    typer.Option(
+        help="classification, regression, language-model or MODULE:NAME, instead of the plan's."
+    ),
 ]
 Exact = Annotated[
     bool,
@@ -178,7 +193,8 @@ def ray_options(
 
     if address is None:
         return None
-    own = [*(modules or []), *(path.partition(":")[0] for path in (model, task) if path)]
+    paths = (None if model_option(model) else model, task)
+    own = [*(modules or []), *(path.partition(":")[0] for path in paths if path)]
     return RayOptions(address, cores, gpus=int(gpu), modules=tuple(own), wait=wait)
 
 
@@ -196,6 +212,13 @@ def task_option(task: str | None) -> tuple[str | None, str | None]:
 
     kind = None if task is None else task_kind(task)
     return kind, task if kind == "custom" else None
+
+
+def model_option(model: str | None) -> str | None:
+    """Return the plan's model that --model sets: that of a pretrained one. Raises UserError."""
+    from peer.learning.pretrained.base import planned_model
+
+    return planned_model(model)
 
 
 def import_methods(modules: list[str] | None) -> None:

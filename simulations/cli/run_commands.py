@@ -49,6 +49,7 @@ from simulations.cli.options import (
     Track,
     app,
     import_methods,
+    model_option,
     plan_argument,
     ray_options,
     task_option,
@@ -141,16 +142,19 @@ def run(
     targets = [Target.parse(text) for text in track or []]
     threat = threat_of(attack, attackers, attack_scale, feign)
     kind, task = task_option(task)
-    compute = ComputeOptions(False, exact, device.value, data, model, threat, precision.value, task)
+    compute = ComputeOptions(
+        False, exact, device.resolved, data, model, threat, precision.value, task
+    )
     plain = compute == ComputeOptions(data=data, model=model, task=task)
     usual = compute == ComputeOptions() and not modules
     changes = {"method": method, "seed": seed, "rounds": rounds, "n": peers, "task.kind": kind}
+    changes["model"] = model_option(model)
     changes["data"] = None if data is None else OWN  # no run says that it had the plan's
     cluster = ray_options(
         ray,
         ray_cores,
         wait=ray_wait,
-        gpu=device is ComputeDevice.CUDA,
+        gpu=device.resolved == "cuda",
         modules=modules,
         model=model,
         task=task,

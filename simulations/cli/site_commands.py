@@ -8,20 +8,49 @@ from typing import Annotated
 import typer
 
 from peer.cli import table_options as table
-from simulations.cli.options import Modules, Overrides, Overwrite, Seeds, app, import_methods
+from peer.errors import UserError
+from peer.files.user_files import user_path
+from simulations.cli.options import (
+    ComputeDevice,
+    Modules,
+    OnDevice,
+    Overrides,
+    Overwrite,
+    Seeds,
+    app,
+    import_methods,
+    model_option,
+)
 
 
 @app.command()
 def sites(
     files: Annotated[
-        list[Path], typer.Argument(help="Tables; each is a site, unless --site is given.")
+        list[Path],
+        typer.Argument(
+            help="Tables, or folders of images; each is a site, unless --site is given."
+        ),
     ],
     *,
-    label: table.Label,
+    label: Annotated[
+        str | None,
+        typer.Option(
+            help="Column to predict; its number without a header; 'A|B' for a custom task.",
+            metavar="COLUMN",
+        ),
+    ] = None,
     out: Annotated[Path, typer.Option(help="Directory of report, plan and predictions.")],
     site: Annotated[
         str | None, typer.Option(help="Column that names the site of a row.", metavar="COLUMN")
     ] = None,
+    model: Annotated[
+        str | None,
+        typer.Option(
+            help="A pretrained model for texts or images: hf:NAME (may download it) or hf:FOLDER."
+        ),
+    ] = None,
+    text: table.Texts = None,
+    device: OnDevice = ComputeDevice.CPU,
     omit: table.Omit = None,
     keep: table.Keep = None,
     categorical: table.Categorical = None,
@@ -49,7 +78,7 @@ def sites(
     header: table.Header = None,
     sheet: table.Sheet = None,
 ) -> None:
-    """Run one peer per site of your tables, and compare with training alone and with pooling."""
+    """Run one peer per site of your data, and compare with training alone and with pooling."""
     from peer.learning.tables.table import Dialect
     from simulations.experiments.compare import parse_seeds, parse_single
     from simulations.experiments.sites.experiment import check_out, run_sites
@@ -61,14 +90,33 @@ def sites(
     check_methods(names)
     numbers = list(dict.fromkeys(parse_seeds(seeds)))
     changes = {"seed": numbers[0], "rounds": rounds, "task.metric": metric}
+    changes["model"] = model_option(model)
+    if model is not None and changes["model"] is None:
+        raise UserError(f"--model {model} is no pretrained model", "write hf:NAME or hf:FOLDER")
     changes |= dict(map(parse_single, overrides or []))
     check_out(out, overwrite=overwrite)
     roles = table.roles_of(
         label, task, group=site, omit=omit, keep=keep, categorical=categorical, positive=positive,
-        split_column=split_column, split_by_time=split_by_time, test=test,
+        split_column=split_column, split_by_time=split_by_time, test=test, text=text,
     )  # fmt: skip
     dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
     spec = table.table_spec(files, dialect, roles)
+    if model is not None and label is None and all(user_path(file).is_dir() for file in files):
+        spec, task = table.images_spec(files), task or "classification"
+    elif label is None:
+        raise UserError(
+            "which column is the label?",
+            "give --label COLUMN; folders of images need none, but --model hf:NAME",
+        )
     with table.in_terms_of_flags() as notes:
-        planned = plan_sites(spec, roles, task, names, changes)
-        run_sites(spec, planned, names, numbers, out, modules=modules or (), notes=notes)
+        planned = plan_sites(spec, roles, task, names, changes, model=model)
+        run_sites(
+            spec,
+            planned,
+            names,
+            numbers,
+            out,
+            modules=modules or (),
+            notes=notes,
+            device=device.resolved,
+        )

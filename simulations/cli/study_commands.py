@@ -36,6 +36,7 @@ from simulations.cli.options import (
     Track,
     app,
     import_methods,
+    model_option,
     plan_argument,
     ray_options,
     task_option,
@@ -105,7 +106,9 @@ def compare(
     targets = [Target.parse(text) for text in track or []]
     threat = threat_of(attack, attackers, attack_scale, feign)
     kind, task = task_option(task)
-    compute = ComputeOptions(False, exact, device.value, data, model, threat, precision.value, task)
+    compute = ComputeOptions(
+        False, exact, device.resolved, data, model, threat, precision.value, task
+    )
     if is_scenario(found := find(plan)):
         if targets:
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
@@ -125,7 +128,8 @@ def compare(
         )  # fmt: skip
         return
     chosen = changed(
-        plan_argument(plan), {"data": None if data is None else OWN, "task.kind": kind}
+        plan_argument(plan),
+        {"data": None if data is None else OWN, "task.kind": kind, "model": model_option(model)},
     )
     run_comparison(
         chosen,
@@ -143,7 +147,7 @@ def compare(
             ray,
             ray_cores,
             wait=ray_wait,
-            gpu=device is ComputeDevice.CUDA,
+            gpu=device.resolved == "cuda",
             modules=modules,
             model=model,
             task=task,
@@ -213,10 +217,10 @@ def attacks(
     run_matrix(
         matrix,
         out or Path("runs") / f"{chosen.name}-attacks",
-        compute=ComputeOptions(device=device.value, data=data, precision=precision.value),
+        compute=ComputeOptions(device=device.resolved, data=data, precision=precision.value),
         evaluate_every=evaluate_every,
         overwrite=overwrite,
-        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device is ComputeDevice.CUDA),
+        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device.resolved == "cuda"),
     )
 
 
@@ -260,7 +264,7 @@ def paper(
         only=only or [],
         seeds=None if seeds is None else parse_seeds(seeds),
         overrides=overrides or [],
-        compute=ComputeOptions(False, exact, device.value, precision=precision.value),
+        compute=ComputeOptions(False, exact, device.resolved, precision=precision.value),
         overwrite=overwrite,
-        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device is ComputeDevice.CUDA),
+        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device.resolved == "cuda"),
     )

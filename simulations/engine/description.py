@@ -11,14 +11,13 @@ from torch import nn
 
 from peer.catalog import model_of
 from peer.errors import UserError
-from peer.learning.build import check_inputs
+from peer.learning.build import check_inputs, module_of
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import Manifest, Vector, digest
+from peer.learning.learner import Manifest, ModelCard, Vector, digest
 from peer.learning.partition import deal
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
-from peer.learning.training.models import build_model
-from peer.learning.training.tasks import Task, output_count
+from peer.learning.training.tasks import Task
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
 from simulations.engine.layers import NotStackableError, Stack, compose
@@ -36,7 +35,7 @@ class Described(NamedTuple):
 def describe(
     plan: Plan,
     dataset: Dataset,
-    model: str | None,
+    card: ModelCard,
     device: str,
     counts: Sequence[int],
     *,
@@ -58,8 +57,7 @@ def describe(
         estimator.try_step(counts)
         learner = with_personal(estimator, plan)
         return Described(learner.manifest, learner.initial(), digest(learner), None)
-    outputs = output_count(task, dataset.classes)
-    module = build_model(plan.model, dataset.shape, outputs, plan.seed, factory=model)
+    module = module_of(card)
     torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task)
     torch_learner.try_step(counts)
     learner = with_personal(torch_learner, plan)
@@ -67,7 +65,7 @@ def describe(
     # Stacks have cross-entropy and SGD fused into their backward pass.
     plain = plan.task.kind == "classification" and plan.task.class_weights is None
     stack = None
-    if plain and plan.training.optimiser == "sgd":
+    if plain and plan.adapter is None and plan.training.optimiser == "sgd":
         stack = stackable(module, manifest, dataset.shape, mixed=mixed)
     elif mixed:
         raise UserError(

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
-
-import psutil
 
 from peer.errors import UserError
 from peer.learning.training.schedule import samples_per_round
+from peer.memory import free_memory
 from peer.plan import Plan
 
 PRODUCTS_PER_SECOND = 2e10
@@ -17,7 +15,6 @@ _PEER = 8_000
 """Bytes of a peer beside its models: matcher, rows, indices."""
 _WORKER = 250_000_000
 """Bytes of a process with torch."""
-_CGROUP = Path("/sys/fs/cgroup/memory.max")
 
 
 def check_memory(plan: Plan, e: int, shared: int, workers: int, here: int | None = None) -> None:
@@ -58,16 +55,6 @@ def least_time(plan: Plan, e: int, cores: int) -> timedelta:
     samples = plan.partition.train_per_peer or 1
     products = 6.0 * e * samples_per_round(plan, samples) * plan.n * plan.rounds
     return timedelta(seconds=round(products / (PRODUCTS_PER_SECOND * cores)))
-
-
-def free_memory() -> int:
-    """Return the bytes that this process may still take: the machine's, or its container's."""
-    free: int = psutil.virtual_memory().available
-    try:
-        limit = int(_CGROUP.read_text())
-    except (OSError, ValueError):
-        return free
-    return min(free, limit - psutil.Process().memory_info().rss)
 
 
 def _gigabytes(size: float) -> str:

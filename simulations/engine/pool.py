@@ -16,7 +16,7 @@ import numpy.typing as npt
 
 from peer.errors import UserError
 from peer.learning.budget import spent_by
-from peer.learning.build import load_data
+from peer.learning.build import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
 from peer.learning.training.tasks import task_for
 from peer.learning.trial import check_samples
@@ -61,6 +61,7 @@ class Engine:
         holdings: Sequence[Holding] | None = None,
         shard: range | None = None,
         task: str | None = None,
+        most: int | None = None,
     ) -> None:
         """Load and deal the data, and start the workers.
 
@@ -70,26 +71,26 @@ class Engine:
         operands where models are stacked, float32 or bfloat16. `holdings` say what each peer
         holds, and what else some may `hold` later. `shard`: the peers of the plan that this engine
         has, with what they deal; all other methods count from its first. `task`: what --task says.
-        Raises UserError.
+        `most`: see `Shares.check_held`. Raises UserError.
         """
         self.plan = plan
         self.peers = range(plan.n) if shard is None else shard
         if shard is not None:
             holdings = [Holding(i, plan.cluster_of(i)) for i in shard]
         learned = task_for(plan, task)
-        dataset = load_data(plan, data, dealt=True, task=task)
-        shares = Shares.deal(dataset, plan, holdings)
+        dataset = load_data(plan, data, dealt=True, task=task, model=model, device=device)
+        card, shares = card_of(plan, dataset, model, task), Shares.deal(dataset, plan, holdings)
+        shares.check_held(most)
         mixed = precision == "bfloat16"
         if mixed and plan.privacy.enabled:
             raise UserError("gradients by sample are in float32 only", "leave out --precision")
         counts = [len(own) for own in shares.train.rows]
         for samples in counts:
             check_samples(plan, samples)
-        described = describe(plan, dataset, model, device, counts, mixed=mixed, task=learned)
+        described = describe(plan, dataset, card, device, counts, mixed=mixed, task=learned)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
         # Gradients by sample are the device's own affair.
         self.stacked = stack is not None and not exact and not plan.privacy.enabled
-        self.exact = exact
         channels_last = self.stacked and stack is not None and stack.images
         n, e, trainable = len(self.peers), self.manifest.size, self.manifest.trainable
         fields = shares.fields(channels_last=channels_last) | {
@@ -118,14 +119,14 @@ class Engine:
         self.samples: list[int] = self._arena["train_counts"][:n].tolist()
         self.sketches, self.norms = self._arena["sketches"], self._arena["norms"]
 
-        self.workers = workers
+        self.workers, self.exact = workers, exact
         count = max(1, workers)
         peers = _ranges(np.array(self.samples), count)
         self._columns = _ranges(np.ones(e), count)
         modules = tuple(dict.fromkeys(own.__module__ for own in METRICS.values()))
         jobs = [
             Job(
-                plan, dataset.shape, dataset.classes, dataset.scale, model, self.stacked, exact,
+                plan, dataset.shape, dataset.classes, dataset.scale, card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
                 self.peers.start, own, part, modules, task, dataset.class_names, dataset.target,
             )

@@ -8,6 +8,7 @@ so the system frees it with the last process that uses it, however that ends.
 
 from __future__ import annotations
 
+import math
 import mmap
 import os
 import tempfile
@@ -18,7 +19,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from peer.errors import StreamedDataError
 from peer.learning.datasets.dataset import Dataset
+from peer.learning.datasets.lazy_rows import unread
 from peer.learning.partition import (
     TRANSFORMS,
     Cluster,
@@ -170,6 +173,19 @@ class Shares:
         )
         return cls(dataset, plan, train, test, poisoned)
 
+    def check_held(self, most: int | None) -> None:
+        """Raise StreamedDataError for inputs that must be read batch by batch: those that change at
+        random, and unread ones of over `most` values."""
+        if not (x := unread(self.dataset.train_x)) or x.source.compact:
+            return
+        values = sum(map(len, (*self.train.rows, *self.test.rows))) * math.prod(x.shape[1:])
+        if x.source.draws or (most is not None and values > most):
+            why = "change at random" if x.source.draws else "are too large for shared memory"
+            raise StreamedDataError(
+                f"the inputs {why}, so every peer must read its own, batch by batch",
+                "use --backend processes",
+            )
+
     def fields(self, *, channels_last: bool) -> dict[str, tuple[tuple[int, ...], str]]:
         """Return the shape and dtype of every array that `fill` writes."""
         shape = self.dataset.shape
@@ -193,6 +209,7 @@ class Shares:
             start = 0
             for number, picked in enumerate(split.picked):
                 x, y = self._made(stored_x[picked], stored_y[picked], number)
+                x = np.asarray(x)
                 stop = start + len(y)
                 arrays[f"{name}_x"][start:stop] = np.moveaxis(x, 1, -1) if channels_last else x
                 arrays[f"{name}_y"][start:stop] = y
@@ -210,7 +227,7 @@ class Shares:
         )
         if own is None or own.poison is None:
             return x, y
-        return own.poison(x, y, self.dataset.classes)
+        return own.poison(np.asarray(x), y, self.dataset.classes)
 
     def _parts(self) -> list[tuple[str, Split, Array, Array]]:
         data = self.dataset

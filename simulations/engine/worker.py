@@ -19,12 +19,14 @@ from torch import Tensor, nn
 from peer.aggregation.mean import average
 from peer.catalog import model_of
 from peer.data_plan import Scale
+from peer.learning.build import module_of
 from peer.learning.datasets.dataset import is_text
 from peer.learning.final.finishing import Finishing, is_table
 from peer.learning.final.progress import Progress, tracks
 from peer.learning.learner import (
     Learner,
     Manifest,
+    ModelCard,
     Scores,
     Vector,
     digest,
@@ -32,14 +34,13 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.partition import PeerData, blank_inputs
+from peer.learning.partition import PeerData, blank_inputs, is_coded
 from peer.learning.personal import with_personal
-from peer.learning.training.models import build_model
 from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.schedule import judging, loss_sample
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.sklearn_learner import EstimatorLearner
-from peer.learning.training.tasks import output_count, task_for
+from peer.learning.training.tasks import task_for
 from peer.learning.training.torch_learner import TorchLearner, find_device
 from peer.learning.trial import check_same_model
 from peer.matching.sketch import CountSketch
@@ -82,7 +83,7 @@ class Job:
     shape: tuple[int, ...]
     classes: int
     scale: float
-    model: str | None
+    card: ModelCard
     stacked: bool
     exact: bool
     """Whether peers are mixed one at a time, as on a device."""
@@ -592,7 +593,9 @@ class Worker(Gauges):
         job, plan = self._job, self._plan
         place, index = self._held.get(i, i), job.first + i
         data = peer_data(self._arena.arrays, place, scale=job.scale, classes=job.classes)
-        data = replace(data, class_names=job.class_names, target=job.target)
+        data = replace(
+            data, class_names=job.class_names, target=job.target, coded=is_coded(job.card)
+        )
         if job.stacked and self._stack.images:  # the arena has them with their channels last
             first = [
                 np.ascontiguousarray(np.moveaxis(x, 3, 1)) for x in (data.train_x, data.test_x)
@@ -615,17 +618,14 @@ class Worker(Gauges):
         if model_of(plan.model).library == "sklearn":
             return EstimatorLearner(plan.model, data, plan, index)
         device = self._job.device
-        return TorchLearner(self._made(), data, plan, index, device=device, task=self._task)
-
-    def _made(self) -> nn.Module:
-        job, plan = self._job, self._plan
-        outputs = output_count(self._task, job.classes)
-        return build_model(plan.model, job.shape, outputs, plan.seed, factory=job.model)
+        return TorchLearner(
+            module_of(self._job.card), data, plan, index, device=device, task=self._task
+        )
 
     def _module(self) -> nn.Module:
         """Return a module with all that lazy layers lack at first."""
         job = self._job
-        module = self._made().to(torch.float32)
+        module = module_of(job.card).to(torch.float32)
         with torch.random.fork_rng(devices=[]), torch.no_grad():
             blank = blank_inputs(2, job.shape, text=is_text(self._arena["train_x"]))
             module.eval()(torch.from_numpy(blank))  # creates what lazy layers lack

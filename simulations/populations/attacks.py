@@ -428,7 +428,7 @@ def backdoor_success(
     from peer.learning.build import load_data, prepare
     from peer.learning.partition import deal
 
-    dataset = load_data(plan, data, dealt=True, task=task)
+    dataset = load_data(plan, data, dealt=True, task=task, model=model)
     learner, _ = prepare(plan, peers[0], data=data, dealt=True, model=model, task=task)
     rates: list[Any] = []
     for i in peers:

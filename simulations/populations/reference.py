@@ -32,6 +32,7 @@ def make_learners(
     model: str | None = None,
     threat: Threat | None = None,
     task: str | None = None,
+    device: str = "cpu",
 ) -> list[Learner]:
     """Return every peer's learner.
 
@@ -42,7 +43,16 @@ def make_learners(
 
     poisons = {} if threat is None else threat.poisons(plan)
     learners = [
-        prepare(plan, i, data=data, dealt=True, model=model, task=task, poison=poisons.get(i))[0]
+        prepare(
+            plan,
+            i,
+            data=data,
+            dealt=True,
+            model=model,
+            task=task,
+            device=device,
+            poison=poisons.get(i),
+        )[0]
         for i in range(plan.n)
     ]
     first = digest(learners[0])

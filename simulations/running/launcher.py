@@ -78,13 +78,20 @@ class ProcessInputs:
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when peers with these could not run the plan."""
-        from peer.learning.build import check_model, task_for
+        from peer.learning.build import check_model, load_data, task_for
+        from peer.learning.partition import deal
+        from peer.learning.pretrained.base import uses_base
 
         check_plan(plan, central=True, data=self.data)
         check_model(plan, self.model)
         task_for(plan, self.task)
         if plan.data == OWN and self.data is None:
             raise UserError("the plan wants each peer's own data", "name some to deal: --data SPEC")
+        if uses_base(plan, self.model):
+            # Else every process would download the base, and compute the common test features.
+            data = load_data(plan, self.data, shared=True, task=self.task, model=self.model)
+            for index in range(plan.n if plan.adapter is None else 0):
+                deal(data, plan, index, own=False)
 
 
 NO_INPUTS = ProcessInputs()

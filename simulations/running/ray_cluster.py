@@ -29,6 +29,7 @@ from peer.errors import FederationError, UserError, install
 from peer.files.atomic import write_atomically
 from peer.learning.build import load_data, provide, task_for
 from peer.learning.datasets.dataset import Dataset
+from peer.learning.datasets.lazy_rows import unread
 from peer.learning.datasets.loading import data_key
 from peer.learning.local_import import import_module
 from peer.learning.user_code import first_line
@@ -74,7 +75,7 @@ class RemoteRun:
     """A run on a cluster.
 
     `name`: unique, for progress. `work` makes the run in a directory of a node; it must be
-    importable there. `plan`, `data` and `task` name the data set to send.
+    importable there. `plan`, `data`, `task` and `model` name the data set to send.
     """
 
     name: str
@@ -83,6 +84,7 @@ class RemoteRun:
     plan: Plan
     data: str | None = None
     task: str | None = None
+    model: str | None = None
 
 
 class Failure(NamedTuple):
@@ -231,14 +233,19 @@ class RayCluster:
 
     def _submit(self, run: RemoteRun, counter: Any, options: Mapping[str, Any]) -> Any:
         remote = self.ray.remote(_make).options(**options)
-        dataset = self.send(run.plan, run.data, run.task)
+        dataset = self.send(run.plan, run.data, run.task, run.model)
         return remote.remote(run, dataset, self.options.modules, versions(), counter)
 
-    def send(self, plan: Plan, data: str | None, task: str | None = None) -> Any:
+    def send(
+        self, plan: Plan, data: str | None, task: str | None = None, model: str | None = None
+    ) -> Any:
         """Put the data set of a run into the cluster's store, equal ones once."""
-        key = repr(key_of(plan, data, task))
+        key = repr(key_of(plan, data, task, model))
         if key not in self._sent:
-            dataset = load_data(plan, data, shared=True, task=task)
+            dataset = load_data(plan, data, shared=True, task=task, model=model)
+            if (rows := unread(dataset.train_x)) and rows.source.draws:
+                raise UserError("inputs that change at random cannot be sent", "leave out --ray")
+            dataset = dataset.in_memory()
             digest = _digest(dataset)
             if digest not in self._sent:
                 self._sent[digest] = self.ray.put(dataset)
@@ -299,7 +306,7 @@ def _make(
 ) -> dict[str, bytes] | Failure:
     """Make a run on a node, and return its files by their paths in the run directory."""
     try:
-        prepare_node(run.plan, run.data, dataset, modules, expected, task=run.task)
+        prepare_node(run.plan, run.data, dataset, modules, expected, task=run.task, model=run.model)
         with tempfile.TemporaryDirectory(prefix="panmesh-run-") as directory:
             folder = Path(directory) / "run"
             run.work(folder, lambda rows: counter.report.remote(run.name, rows))
@@ -317,6 +324,7 @@ def prepare_node(
     expected: Mapping[str, str],
     *,
     task: str | None = None,
+    model: str | None = None,
 ) -> None:
     """Give this process of a node the modules and the data set of a run. Raises UserError when its
     versions are not those `expected`."""
@@ -324,12 +332,14 @@ def prepare_node(
         raise UserError(f"a node of the cluster has {here}, this machine {dict(expected)}")
     for module in modules:
         import_module(module, "--import")
-    provide(key_of(plan, data, task), dataset)
+    provide(key_of(plan, data, task, model), dataset)
 
 
-def key_of(plan: Plan, data: str | None, task: str | None = None) -> tuple[Any, ...]:
+def key_of(
+    plan: Plan, data: str | None, task: str | None = None, model: str | None = None
+) -> tuple[Any, ...]:
     """Return the key of a plan's data set, or of that of the spec `data`."""
-    return data_key(data or plan.data, plan, task_for(plan, task).targets)
+    return data_key(data or plan.data, plan, task_for(plan, task).targets, model)
 
 
 def versions() -> dict[str, str]:

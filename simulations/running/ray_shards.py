@@ -53,7 +53,7 @@ class RayShards:
         self.count = count
         self._ray, options = cluster.ray, cluster.options
         cluster.check_resources(count)
-        dataset = cluster.send(plan, compute.data, compute.task)
+        dataset = cluster.send(plan, compute.data, compute.task, compute.model)
         engine = {
             "data": compute.data,
             "model": compute.model,
@@ -119,7 +119,15 @@ class _Actor:
         expected: Mapping[str, str],
     ) -> Failure | None:
         try:
-            prepare_node(plan, options["data"], dataset, modules, expected, task=options["task"])
+            prepare_node(
+                plan,
+                options["data"],
+                dataset,
+                modules,
+                expected,
+                task=options["task"],
+                model=options["model"],
+            )
             self._shard = Shard(plan, peers, options)
         except UserError as error:
             return Failure(error.message, error.hint)

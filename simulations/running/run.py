@@ -18,10 +18,11 @@ from bootstrap.coordinator.store import FILE as COORDINATOR
 from bootstrap.index_registry import FILE as REGISTRY
 from peer.catalog import OWN
 from peer.cli.display import FederationView
-from peer.errors import FederationError, UserError
+from peer.errors import FederationError, StreamedDataError, UserError
 from peer.headline import headline_of
 from peer.learning.learner import LocalState, Manifest, Vector
 from peer.learning.training.tasks import task_for
+from peer.logs import warn_once
 from peer.metrics import MetricRow, TopologyRow
 from peer.plan import (
     UNDEFENDED,
@@ -67,6 +68,8 @@ STATES = (IDENTITY, COORDINATOR, REGISTRY)
 """Files by which the state directory of a peer, a coordinator or a bootstrap node is known."""
 MAX_MODELS = 100
 """Peers of a run up to which it leaves their final models, unless told otherwise."""
+MOST_SHARED = 1 << 28
+"""[choice] Values of images or Datasets that the engine holds at most: 1 GB as float32."""
 START_SECONDS = 120.0
 ROUND_SECONDS = 60.0
 """A federation is given up after the time for its start and so much for each round."""
@@ -299,18 +302,7 @@ class PopulationMaker:
         plan = simulated(plan)
         threat = self.compute.threat_to(plan)
         if self.compute.reference:
-            from simulations.populations.reference import ReferencePopulation, make_learners
-
-            learners = make_learners(
-                plan,
-                data=self.compute.data,
-                model=self.compute.model,
-                task=self.compute.task,
-                threat=threat,
-            )
-            if plan.traits.is_central:
-                return _coordinated(plan, LearnerClients(learners), threat)
-            return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
+            return self._of_learners(plan, threat, "cpu")
         from simulations.engine.estimate import check_memory
         from simulations.populations.stacked import StackedPopulation
 
@@ -318,13 +310,30 @@ class PopulationMaker:
             self.close()
             self._engine = self._sharded(plan)
             return StackedPopulation(plan, plan.method, engine=self._engine)
-        engine = self._engine_for(plan, threat)
+        try:
+            engine = self._engine_for(plan, threat)
+        except StreamedDataError as error:
+            if self.compute.precision != "float32":
+                raise UserError(error.message, "leave out --precision") from None
+            warn_once(f"{error.message}: one peer is trained at a time, in this process")
+            return self._of_learners(plan, threat, self.compute.device)
         check_memory(plan, engine.manifest.size, 0, 0)  # its matrices are there already
         if plan.traits.is_central:
             return _coordinated(plan, EngineClients(engine), threat)
         return StackedPopulation(
             plan, plan.method, exact=self.compute.exact, engine=engine, threat=threat
         )
+
+    def _of_learners(self, plan: Plan, threat: Threat | None, device: str) -> PopulationRounds:
+        from simulations.populations.reference import ReferencePopulation, make_learners
+
+        own = self.compute
+        learners = make_learners(
+            plan, data=own.data, model=own.model, task=own.task, threat=threat, device=device
+        )
+        if plan.traits.is_central:
+            return _coordinated(plan, LearnerClients(learners), threat)
+        return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
 
     @property
     def crossing(self) -> dict[str, int]:
@@ -400,6 +409,7 @@ class PopulationMaker:
                 device=self.compute.device,
                 precision=self.compute.precision,
                 holdings=holdings,
+                most=MOST_SHARED,
             )
             self._serves = serves
         return self._engine

@@ -200,6 +200,7 @@ def remote_runs(
             plan=task.plan,
             data=task.compute.data,
             task=task.compute.task,
+            model=task.compute.model,
         )
         for number, task in enumerate(tasks)
     ]

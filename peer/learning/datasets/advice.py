@@ -9,6 +9,7 @@ import numpy as np
 
 from peer.catalog import DATA_SETS
 from peer.learning.datasets.dataset import Dataset, is_text
+from peer.learning.datasets.lazy_rows import unread
 from peer.learning.encoding.summarising import LARGE, SMALL
 from peer.learning.schema import printable, shown
 from peer.logs import warn_once
@@ -20,7 +21,7 @@ IMBALANCED = 0.9
 """[choice] Share of the largest class from which accuracy says little."""
 SCALES_SEEN: set[str] = set()
 """Sources of data whose scale this process has looked at."""
-_SAMPLES = 2048
+_SAMPLES, _VALUES = 2048, 1 << 23
 
 
 def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
@@ -66,13 +67,16 @@ def _warn_of_classes(dataset: Dataset, source: str, plan: Plan) -> None:
 def far_from_unit(dataset: Dataset) -> str | None:
     """Return in words which training input is farthest from unit scale; None where none is far.
 
-    [choice] Evenly spaced samples, some 2,000, tell as much as all of them.
+    [choice] Evenly spaced samples, some 2,000 or fewer large ones, tell as much as all of them.
     """
-    if is_text(dataset.train_x) or dataset.statistics is not None:
+    if is_text(dataset.train_x) or dataset.statistics or dataset.base or dataset.fields:
+        return None
+    if unread(dataset.train_x):
         return None
     if dataset.encoding is not None and dataset.features and not dataset.encoding.is_identity:
         return None
-    samples = dataset.train_x[:: -(-len(dataset.train_x) // _SAMPLES)]
+    count = min(_SAMPLES, max(1, _VALUES * len(dataset.train_x) // dataset.train_x.size))
+    samples = dataset.train_x[:: -(-len(dataset.train_x) // count)]
     x = samples.reshape(len(samples), -1) * float(dataset.scale)
     mean, deviation = x.mean(axis=0, dtype=np.float64), x.std(axis=0, dtype=np.float64)
     reach = np.maximum(np.abs(mean), deviation)

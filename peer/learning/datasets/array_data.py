@@ -11,6 +11,7 @@ from peer.data_plan import MAX_COLUMNS, Encoding, Targets
 from peer.errors import UserError
 from peer.learning.datasets.classes import MAX_CLASSES, one_class
 from peer.learning.datasets.dataset import Array, Dataset, Labels, Samples, is_text
+from peer.learning.datasets.lazy_rows import as_rows, unread
 from peer.learning.datasets.local_data import (
     LocalData,
     Reading,
@@ -43,10 +44,16 @@ class ArrayData(LocalData):
             )
         if self.targets != "classes" and (samples.text or samples.class_names is not None):
             raise UserError(f"{name} has classes, but the task takes numbers", "see docs/tasks.md")
+        if self.standardise and (samples.base or samples.fields):
+            raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
         share = fraction(request.options.get("test"))
         data = _parted(samples, name, seed, share, request.classes.count, targets=self.targets)
         if (part := shard(request.options.get("shard"))) is not None:
             data = _sharded(data, shard_indices(len(data.train_y), part, seed, name))
+        if self.standardise or all(map(_is_small, (data.train_x, data.test_x))):
+            data = data.in_memory()
+        elif not reading.dealt and data.base is None:  # its pixels identify an image
+            data = replace(data, train_x=_spooled(data.train_x), test_x=_spooled(data.test_x))
         self._data = data
 
     @cached_property
@@ -97,6 +104,15 @@ class ArrayData(LocalData):
             scaled_target(y, self.targets, encoding, self.name) for y in (data.train_y, data.test_y)
         )
         return replace(data, train_y=train_y, test_y=test_y)
+
+
+def _is_small(x: Array) -> bool:
+    """Tell whether inputs are best read at once. A base computes only what is dealt."""
+    return not (rows := unread(x)) or not (rows.is_streamed or rows.source.pictures)
+
+
+def _spooled(x: Array) -> Array:
+    return as_rows(rows.spooled()) if (rows := unread(x)) else x
 
 
 def _parted(
@@ -151,6 +167,8 @@ def _parted(
         features=samples.features,
         colour=samples.colour,
         drawn=samples.test is None,
+        base=samples.base,
+        fields=samples.fields,
     )
 
 
@@ -179,7 +197,7 @@ def _checked(
         raise UserError(f"{what}: {len(x)} inputs, but labels of shape {y.shape}")
     if x.dtype.kind not in "biuf":
         raise UserError(f"{what}: inputs are of type {x.dtype}, not numbers")
-    if x.dtype != np.uint8 and not (text and is_text(x)):
+    if x.dtype != np.uint8 and not (unread(x) or (text and is_text(x))):
         with np.errstate(over="ignore"):
             x = np.asarray(x, dtype=np.float32)
         finite = np.isfinite(x).all(axis=tuple(range(1, x.ndim)))

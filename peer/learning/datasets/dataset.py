@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.data_plan import Encoding, Scale
+from peer.learning.datasets.fields import Field
+from peer.learning.pretrained.card import BaseCard
 from peer.learning.schema import Schema, Statistics
 from peer.learning.tables.table import Dialect
 
@@ -26,8 +28,9 @@ class Dataset:
     and `colour` are those of a `Schema`. `groups`: sorted names of natural groups (sites, writers,
     topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
     table's columns that are no features. `statistics`: of the standardisation, if any. Byte inputs
-    may be mapped from the disk. `encoding`, `dialect` and `labels` are those of a `ModelCard`.
-    `drawn`: the test set was drawn by the seed. Labels that are numbers are as `PeerData` has them.
+    may be mapped from the disk; what panmesh reads itself may be `LazyRows`. `encoding`, `dialect`
+    and `labels` are those of a `ModelCard`. `drawn`: the test set was drawn by the seed. Labels
+    that are numbers are as `PeerData` has them.
     """
 
     train_x: Array
@@ -53,6 +56,14 @@ class Dataset:
     """See `ModelCard`."""
     data_version: int | None = None
     """See `ModelCard`."""
+    base: BaseCard | None = None
+    """See `ModelCard`."""
+    fields: tuple[Field, ...] = ()
+    """See `ModelCard`."""
+
+    def in_memory(self) -> Dataset:
+        """Return the data set with arrays as its inputs. Raises UserError."""
+        return replace(self, train_x=np.asanyarray(self.train_x), test_x=np.asanyarray(self.test_x))
 
     @property
     def target(self) -> Scale | None:
@@ -75,6 +86,7 @@ class Dataset:
             text=is_text(self.train_x),
             standardised=self.statistics is not None,
             encoding=None if encoding is None else encoding.digest,
+            base=None if self.base is None else self.base.digest,
         )
 
 
@@ -98,6 +110,8 @@ class Samples(NamedTuple):
     features: tuple[str, ...] | None = None
     colour: str | None = None
     classes: int | None = None
+    base: BaseCard | None = None
+    fields: tuple[Field, ...] = ()
 
 
 def is_text(x: Array) -> bool:

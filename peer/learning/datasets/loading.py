@@ -20,17 +20,26 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from peer.catalog import CUSTOM
+from peer.catalog import CUSTOM, LANGUAGE_MODEL
 from peer.compat.sources import former_reader
 from peer.data_plan import Encoding, Targets
+from peer.errors import UserError
 from peer.learning.datasets.array_data import ArrayData
 from peer.learning.datasets.classes import ClassPlan
 from peer.learning.datasets.dataset import Dataset, Samples
+from peer.learning.datasets.input_size import check_image_size
+from peer.learning.datasets.lazy_rows import unread
 from peer.learning.datasets.local_data import LocalData, Reading
 from peer.learning.datasets.registry import parse_spec
+from peer.learning.datasets.sources.tables import Tables
 from peer.learning.datasets.spec import flag, fraction, shard
+from peer.learning.datasets.tabular.item_data import ItemData
 from peer.learning.datasets.tabular.table_data import TableData
 from peer.learning.learner import ModelCard
+from peer.learning.pretrained.base import Base, check_same_base, uses_base
+from peer.learning.pretrained.card import Reads
+from peer.learning.pretrained.items import ArrayImages
+from peer.logs import warn_once
 from peer.plan import Plan
 
 __all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
@@ -44,10 +53,13 @@ def read_data(
     dealt: bool = False,
     index: int | None = None,
     card: ModelCard | None = None,
+    model: str | None = None,
+    device: str = "cpu",
 ) -> LocalData:
     """Read the data that `spec` names, for a task that takes `targets`; see `Reading` for the rest.
 
-    Raises UserError, in one line, for whatever cannot be used.
+    `model` is what --model says; a pretrained one computes its features on `device`. Raises
+    UserError, in one line, for whatever cannot be used.
     """
     names = plan.class_names
     read, request = parse_spec(spec, ClassPlan(len(names) if names else plan.classes, names))
@@ -58,22 +70,61 @@ def read_data(
     flag(options, "standardise")
     planned = None if plan.encoding == Encoding() else plan.encoding
     encoding = planned if card is None else card.encoding
-    request = replace(request, roles=plan.table, targets=targets, encoding=encoding)
+    request = replace(
+        request, roles=plan.table, targets=targets, encoding=encoding, seed=plan.seed,
+        model=plan.model, pretrained=uses_base(plan, model),
+        labelled=plan.task.kind != LANGUAGE_MODEL,
+    )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
     if "version" in request.options:
         read = former_reader(read, request)
     found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
-    return ArrayData(found, reading) if isinstance(found, Samples) else TableData(found, reading)
+    if request.pretrained:
+        return _for_base(found, reading, model, device)
+    if not isinstance(found, Samples):
+        return TableData(found, reading)
+    if (x := unread(found.train[0])) and x.ndim == 4:
+        check_image_size(request.text, x.shape[1:], len(x), plan)
+    return ArrayData(found, reading)
 
 
-def data_key(spec: str, plan: Plan, targets: Targets) -> tuple[object, ...]:
+def _for_base(
+    found: Samples | Tables, reading: Reading, model: str | None, device: str
+) -> LocalData:
+    """Return the texts or images that were read as the inputs of a pretrained model."""
+
+    def base_for(reads: Reads) -> Base:
+        base = Base.of_plan(reading.plan, model, reads, device)
+        if reading.card is not None and reading.card.base is not None:
+            check_same_base(reading.card.base, base.card)
+        return base
+
+    name = reading.request.text
+    if not isinstance(found, Samples):
+        return ItemData(found, reading, base_for("images" if found.images else "text"))
+    if not reading.request.labelled:
+        raise UserError(f"{name}: a language model takes text, not arrays", "give --data text:FILE")
+    parts = [(ArrayImages(x, found.scale, name), y) for x, y in filter(None, found[:2])]
+    if (first := unread(found.train[0])) and first.source.draws:
+        warn_once(f"{name}: a pretrained model sees one fixed draw of each sample's random changes")
+    base = base_for("images")
+    train, *test = ((base.inputs(images), y) for images, y in parts)
+    found = found._replace(train=train, test=test[0] if test else None)
+    return ArrayData(found._replace(scale=1.0, colour=None, base=base.card), reading)
+
+
+def data_key(
+    spec: str, plan: Plan, targets: Targets, model: str | None = None
+) -> tuple[object, ...]:
     """Return all that dealt data depend on: equal keys give equal data sets."""
     partition = plan.partition
+    base = (plan.model, model, plan.pretrained, plan.adapter, plan.task.kind)
     return (
         spec, targets, plan.seed, plan.classes, plan.class_names, plan.table, plan.encoding,
         plan.describes_data, plan.model == CUSTOM, plan.privacy.enabled,
         partition.kind == "sites", partition.kind == "natural", partition.names,
+        base if uses_base(plan, model) else None,
     )  # fmt: skip
 
 
@@ -88,4 +139,4 @@ def load_dataset(
     """
     given = {"seed": seed, "classes": classes, "class_names": class_names}
     plan = Plan(n=2, model=CUSTOM).model_copy(update=given)
-    return read_data(spec, plan, dealt=True).dataset(quiet=True)
+    return read_data(spec, plan, dealt=True).dataset(quiet=True).in_memory()

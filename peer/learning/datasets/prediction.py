@@ -10,9 +10,11 @@ from pathlib import Path
 
 import numpy as np
 
+from peer.catalog import LANGUAGE_MODEL
 from peer.compat import sources as version_1
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array
+from peer.learning.datasets.fields import packed_batch
 from peer.learning.datasets.sources.arrays import channels_first, read_npz_inputs
 from peer.learning.datasets.sources.texts import read_prompts
 from peer.learning.datasets.tabular.advice import warn_of_units
@@ -20,6 +22,9 @@ from peer.learning.datasets.tabular.new_rows import NOTHING_GIVEN, Given, read_c
 from peer.learning.encoding.inputs import inputs_of
 from peer.learning.learner import ModelCard
 from peer.learning.partition import to_inputs
+from peer.learning.pretrained.base import Base
+from peer.learning.pretrained.items import Items
+from peer.learning.pretrained.new_items import items_in, items_of
 from peer.learning.schema import Schema, shown
 from peer.learning.tables.reading import is_frame, is_table
 from peer.logs import warn_once
@@ -36,6 +41,8 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
     """
     try:
         match file.suffix.lower():
+            case _ if card.base is not None:
+                return _base_inputs(items_in(file, card, given), card)
             case ".npz":
                 _check_unnamed(file, card)
                 return model_inputs(read_npz_inputs(file), card, what=str(file))
@@ -46,15 +53,30 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
             case _ if card.schema.features is not None or is_table(file):
                 return model_inputs(read_cells(file, card, given), card, what=str(file))
             case _:
-                # Pillow is imported only where it is needed.
-                from peer.learning.datasets.sources.images import SCALE, read_image_inputs
-
-                return to_inputs(read_image_inputs(file, card.schema), SCALE)
+                return image_inputs([file], card)
     except OSError as error:
         raise UserError(f"cannot read {file}: {error.strerror or error}") from None
     except (UnicodeDecodeError, csv.Error) as error:
         kind = "text" if card.schema.text else "CSV"
         raise UserError(f"cannot read {file} as {kind}: {error}") from None
+
+
+def image_inputs(files: list[Path], card: ModelCard) -> Array:
+    """Return images as the model takes them, [m, *shape]; many as `LazyRows`. Raises UserError."""
+    # Pillow is imported only where it is needed.
+    from peer.learning.datasets.sources.images import SCALE, read_image_inputs
+
+    if card.base is not None:
+        return _base_inputs(files, card)
+    if card.data_version == 1:
+        return np.concatenate([read_inputs(file, card) for file in files])
+    return to_inputs(read_image_inputs(files, card.schema), SCALE)
+
+
+def _base_inputs(items: Items, card: ModelCard) -> Array:
+    assert card.base is not None
+    inputs = Base.of_card(card.base).inputs(items, language_model=card.task == LANGUAGE_MODEL)
+    return to_inputs(inputs, 1.0)
 
 
 def _inputs_of_version_1(file: Path, card: ModelCard, given: Given) -> Array:
@@ -89,12 +111,17 @@ def _check_unnamed(file: Path, card: ModelCard) -> None:
 def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") -> Array:
     """Return inputs [m, ...] as the model takes them [m, *shape], as they were in training.
 
-    A model of a table takes a data frame, or the numbers of `read_cells`.
+    A model of a table takes a data frame, or the numbers of `read_cells`; a pretrained one what
+    `items_of` does; one of a torch Dataset with several inputs a dict or a tuple of them.
     Bytes are scaled where the training's were, other numbers are then taken as scaled already; all
     are standardised where the training's were. `what` names them in messages. Raises UserError when
     they have another shape or scale, or are not finite numbers.
     """
     schema = card.schema
+    if card.base is not None:
+        return _base_inputs(items_of(inputs, card), card)
+    if card.fields:
+        inputs = packed_batch(inputs, card.fields, what)
     if schema.features is not None and is_frame(inputs):
         inputs = read_cells(inputs, card)
     x = np.asarray(inputs)

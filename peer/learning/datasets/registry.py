@@ -24,10 +24,10 @@ from peer.learning.datasets.spec import (
 _TABLE = Source(tables.read_tables, (*tables.ROLES, *tables.DIALECT, "standardise"))
 
 
-def _read_images(request: Request) -> Samples:
-    from peer.learning.datasets.sources.images import read_images  # Pillow, only where it is needed
+def _read_images(request: Request) -> Samples | tables.Tables:
+    from peer.learning.datasets.sources import images  # Pillow, only where it is needed
 
-    return read_images(request)
+    return images.list_images(request) if request.pretrained else images.read_images(request)
 
 
 def standard_sources(data_sets: Mapping[str, DataSet]) -> dict[str, Source]:

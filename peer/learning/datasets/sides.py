@@ -11,6 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.learning.datasets.dataset import Array, Dataset
+from peer.learning.datasets.lazy_rows import concatenated, unread
 
 log = logging.getLogger(__name__)
 
@@ -57,7 +58,7 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     train, test = order[~held[order]], order[held[order]]
     for name in ("x", "y", "group"):
         if (first := getattr(dataset, f"train_{name}")) is not None:
-            both = np.concatenate([first, getattr(dataset, f"test_{name}")])
+            both = concatenated([first, getattr(dataset, f"test_{name}")])
             parts |= {f"train_{name}": both[train], f"test_{name}": both[test]}
     # A sample that is gone may come back.
     trained = np.concatenate([keys[train], stored.train[gone[: len(stored.train)]]])
@@ -66,7 +67,8 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
 
 
 def _hashes(x: Array) -> Keys:
-    digests = b"".join(hashlib.blake2b(row.tobytes(), digest_size=8).digest() for row in x)
+    keys = rows.keys() if (rows := unread(x)) else (row.tobytes() for row in x)
+    digests = b"".join(hashlib.blake2b(key, digest_size=8).digest() for key in keys)
     return np.frombuffer(digests, dtype="<u8").astype(np.uint64)
 
 

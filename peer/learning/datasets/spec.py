@@ -44,7 +44,8 @@ def split_list(text: str) -> tuple[str, ...]:
 class Request:
     """A parsed spec: `text` before the options, `argument` after the colon, its `parts` between
     `|`, the options, the plan's classes and `roles` of columns, the labels that the task takes,
-    and the `encoding` where it is known already."""
+    the `encoding` where it is known already, and the plan's `seed` and `model`. `pretrained`: a
+    base reads the samples. Those of a language model are not `labelled`."""
 
     text: str
     argument: str
@@ -54,6 +55,10 @@ class Request:
     roles: TablePlan = field(default_factory=TablePlan)
     targets: Targets = "classes"
     encoding: Encoding | None = None
+    seed: int = 0
+    model: str = ""
+    pretrained: bool = False
+    labelled: bool = True
 
 
 Reader = Callable[[Request], "Samples | Tables"]
@@ -68,7 +73,7 @@ class Source:
 
 
 COMMON_OPTIONS = ("shard", "test", "version")
-LISTS = ("omit", "keep", "categorical", "positive", "split_by_time")
+LISTS = ("text", "omit", "keep", "categorical", "positive", "split_by_time")
 """Options that take several values, between `|`; `split_list` takes them apart."""
 
 

@@ -12,7 +12,7 @@ from peer.headline import MAX_SCORE, headline_of
 from peer.learning.datasets.dataset import Array
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer
-from peer.learning.training.tasks import CLASSIFICATION, HUBER, REGRESSION
+from peer.learning.training.tasks import CLASSIFICATION, HUBER, REGRESSION, loss_units
 from peer.learning.user_code import user_code_errors
 from peer.metrics import MetricRow
 from peer.plan import Plan
@@ -48,6 +48,7 @@ def evaluate(scorer: Scorer, outputs: Array, labels: Array) -> Scores:
     if not len(labels):
         return UNTESTED
     loss = float(sample_losses(scorer, outputs, labels).mean())
+    loss *= len(labels) / loss_units(scorer.task, labels)
     return scorer.scores(labels, scorer.reduce(outputs), loss)
 
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from peer.learning.datasets.dataset import Array, is_text
+from peer.learning.datasets.lazy_rows import unread
 from peer.learning.final import alone, comparison, weights
 from peer.learning.final.alone import NETWORK, MakeLearner
 from peer.learning.final.blend import (
@@ -95,7 +96,9 @@ class Finishing:
         self._plan, self._index, self._data, self._make = plan, index, data, make
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
         self._classifies = task is CLASSIFICATION
-        self._is_table = is_table(data.shape, task, text=self._scorer.text)
+        self._is_table = is_table(data.shape, task, text=self._scorer.text) and not (
+            data.coded or unread(data.train_x)
+        )
         self._tracks = tracks(plan, is_table=self._is_table)
         self._candidates = CANDIDATES if self._is_table else CANDIDATES[:3]
         self._initial_integers = self._integers()

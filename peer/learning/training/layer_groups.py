@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from peer.learning.personal import HEAD, NORMALISATION
+from peer.learning.training.calling import logits_of
 from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.untouched import traceless
 from peer.learning.user_code import user_code_errors
@@ -45,7 +46,7 @@ def _nearest_to_output(module: nn.Module, blank: Tensor) -> str:
     """
     names = {id(tensor): name for name, tensor in module.named_parameters()}
     with GLOBAL_RNG, traceless(module), torch.enable_grad(), user_code_errors("the model failed"):
-        outputs = module.eval()(blank.clone())
+        outputs = logits_of(module.eval()(blank.clone()))
     waiting, seen = deque[Any]([outputs.grad_fn]), set[Any]()
     while waiting:
         if (node := waiting.popleft()) is None or node in seen:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -15,10 +15,12 @@ from torch import nn
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.learning.privacy import UNTRAINABLE, PrivateSgd
+from peer.learning.training.calling import logits_of
 from peer.learning.training.flat import IN_PLACE, FlatModule, Layout
 from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.schedule import batches
+from peer.learning.training.streamed import Inputs
 from peer.learning.training.untouched import kept_buffers, untouched
 from peer.learning.trial import MADE_ANEW, not_finite
 from peer.learning.user_code import user_code_errors
@@ -33,11 +35,13 @@ class ModelTrial:
     module: nn.Module
     flat: FlatModule
     initial: Vector
-    train: tuple[torch.Tensor, torch.Tensor]
+    train: tuple[Inputs, torch.Tensor]
     plan: Plan
     loss: Loss
     width: int
     private: PrivateSgd | None
+    at_once: int | None = None
+    """The most inputs of a forward pass, where a batch is trained in parts."""
 
     def run(self, order: npt.NDArray[np.int64], others: Iterable[int]) -> None:
         """Try batches of the samples `order`, as `TorchLearner.try_step` says. The caller seeds
@@ -47,7 +51,11 @@ class ModelTrial:
         with untouched(self.module):
             for size in sizes:
                 with self.flat.momentum():
-                    self._try_batch(torch.from_numpy(np.resize(order, size)).to(device))
+                    self._try_batch(
+                        torch.from_numpy(np.resize(order, min(size, self.at_once or size))).to(
+                            device
+                        )
+                    )
             outputs = [self._output_of_one(), self._output_of_one()]
             trained = self.flat.local_state()
         self.flat.restore(trained)
@@ -58,7 +66,7 @@ class ModelTrial:
         self.module.eval()
         torch.manual_seed(0)
         with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
-            output = self.module(self.train[0][:1].clone())
+            output = logits_of(self.module(self.train[0][:1].clone()))
         _check_logits(output, 1, self.width)
         return output.clone()  # type: ignore[no-any-return]
 
@@ -87,7 +95,7 @@ class ModelTrial:
             for each in (self.module, self.module, module):
                 torch.manual_seed(0)
                 with torch.no_grad(), user_code_errors("the model failed in evaluation"):
-                    outputs.append(each.eval()(self.train[0][:2].clone()))
+                    outputs.append(logits_of(each.eval()(self.train[0][:2].clone())))
         if _close(outputs[0], outputs[1]) and not _close(outputs[0], outputs[2]):
             raise UserError(
                 "the model factory makes another model every time: it computes other outputs",
@@ -116,13 +124,13 @@ class ModelTrial:
         what, hint = "the model cannot be trained", ""
         if private is not None:
             what, hint = UNTRAINABLE
-        elif len(y) < min(self.plan.training.batch, len(self.train[1])):
+        elif self.at_once is None and len(y) < min(self.plan.training.batch, len(self.train[1])):
             hint = f"the smallest batch of a round is of {len(y)}: change training.batch"
         if private is not None:
             private.clear()
         self.module.train()
         with user_code_errors(what, hint):
-            logits = self.module(x.clone())
+            logits = logits_of(self.module(x.clone()))
         _check_logits(logits, len(y), self.width, " in training")
         if not logits.requires_grad:
             raise UserError(
@@ -217,11 +225,20 @@ class ModelTrial:
             )
 
 
-def check_output(module: nn.Module, x: torch.Tensor, width: int, seed: int) -> tuple[bool, bool]:
+class Conduct(NamedTuple):
+    """Whether a module alters its inputs or its buffers in evaluation, and whether it returns more
+    than its logits."""
+
+    alters_inputs: bool
+    alters_state: bool
+    wraps_logits: bool
+
+
+def check_output(module: nn.Module, x: torch.Tensor, width: int, seed: int) -> Conduct:
     """Run two inputs through; this also creates the parameters of torch's lazy layers.
 
-    The buffers that there are stay as they were. Returns whether evaluation alters the inputs, and
-    whether it alters buffers. Raises UserError unless the outputs are [2, width].
+    The buffers that there are stay as they were. Raises UserError unless the outputs are [2,
+    width].
     """
     module.eval()
     put_back = kept_buffers(module)
@@ -231,8 +248,8 @@ def check_output(module: nn.Module, x: torch.Tensor, width: int, seed: int) -> t
         torch.manual_seed(integer_seed(seed, Purpose.INITIAL_WEIGHTS))
         with user_code_errors(f"the model cannot take inputs of shape {shape}"):
             output = module(x)
-    _check_logits(output, 2, width)
-    return x._version != version, put_back()
+    _check_logits(logits_of(output), 2, width)
+    return Conduct(x._version != version, put_back(), not isinstance(output, torch.Tensor))
 
 
 def _check_logits(output: Any, inputs: int, width: int, when: str = "") -> None:
@@ -245,7 +262,9 @@ def _check_logits(output: Any, inputs: int, width: int, when: str = "") -> None:
         raise UserError(
             f"the model gives {given} for {few.get(inputs, f'{inputs} inputs')}{when}, not "
             f"logits of shape {wanted}",
-            "squeeze() and the like must keep the axis of the samples"
+            "return a tensor, a tuple that begins with it, or a dict with the key logits"
+            if not is_tensor
+            else "squeeze() and the like must keep the axis of the samples"
             if inputs == 1
             else "its last layer must have 1 output, whose axis stays"
             if width == 1

@@ -11,7 +11,14 @@ from torch import Tensor, nn
 
 from peer.learning.training.flat import FlatModule
 from peer.learning.training.schedule import ADAM_BETA2, ADAM_EPS
-from peer.learning.training.tasks import CLASSIFICATION, HUBER, REGRESSION, Task
+from peer.learning.training.tasks import (
+    CLASSIFICATION,
+    HUBER,
+    NEXT_TOKEN,
+    REGRESSION,
+    Task,
+    loss_units,
+)
 from peer.plan import Plan
 
 
@@ -32,6 +39,8 @@ class Loss:
         each = self.task.loss(outputs, labels)
         if self.weights is not None:
             each = each * self.weights[labels]
+        if reduction == "mean" and self.task is NEXT_TOKEN:
+            return each.sum() / loss_units(self.task, labels)
         return each.mean() if reduction == "mean" else each.sum()
 
 

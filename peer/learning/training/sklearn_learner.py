@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Iterable
+from dataclasses import replace
 from typing import Any, Self
 
 import numpy as np
@@ -50,7 +51,10 @@ class EstimatorLearner:
         if kind not in ESTIMATORS:
             raise UserError(f"there is no estimator {kind!r}", f"there are {', '.join(ESTIMATORS)}")
         self._kind = kind
-        self._data = data
+        # scikit-learn takes arrays only.
+        self._data = data = replace(
+            data, train_x=np.asarray(data.train_x), test_x=np.asarray(data.test_x)
+        )
         self._plan = plan
         self._index = index
         self._train_x = data.train_x.reshape(len(data.train_y), -1)

@@ -5,6 +5,7 @@ torch and scikit-learn are imported when a loss or a metric is first computed.
 
 from __future__ import annotations
 
+import math
 import operator
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING, Any, get_args
 import numpy as np
 import numpy.typing as npt
 
+from peer.catalog import LANGUAGE_MODEL
 from peer.data_plan import Scale, Targets
 from peer.errors import UserError
 from peer.learning.local_import import import_module
@@ -163,6 +165,26 @@ class Regression(Task):
             }
 
 
+class LanguageModel(Task):
+    """Every token of a text, from those before it. A model's one output is the negative
+    log-likelihood of the text, and its label is the number of tokens that it predicts."""
+
+    def loss(self, outputs: Tensor, labels: Tensor) -> Tensor:  # noqa: ARG002
+        """Return each text's loss [m], summed over its tokens; see `loss_units`."""
+        return outputs[:, 0]
+
+    def metrics(self, labels: Array, scores: Array) -> Metrics:
+        """Return the perplexity of all tokens together."""
+        if not len(labels):
+            return {"perplexity": None}
+        return {"perplexity": math.exp(min(scores.sum(dtype=float) / labels.sum(), 700.0))}
+
+
+def loss_units(task: Task, labels: Array | Tensor) -> float:
+    """Return what a sum of losses is divided by: the samples, or a language model's tokens."""
+    return float(labels.sum()) if task is NEXT_TOKEN else len(labels)
+
+
 def output_count(task: Task, classes: int) -> int:
     """Return `task.outputs(classes)`. Raises UserError unless that is a positive whole number."""
     with user_code_errors("the task's outputs(classes) failed"):
@@ -187,8 +209,8 @@ def _unchecked() -> AbstractContextManager[None]:
     return context
 
 
-CLASSIFICATION, REGRESSION = Classification(), Regression()
-_BUILT_IN = {"classification": CLASSIFICATION, "regression": REGRESSION}
+CLASSIFICATION, REGRESSION, NEXT_TOKEN = Classification(), Regression(), LanguageModel()
+_BUILT_IN = {"classification": CLASSIFICATION, "regression": REGRESSION, LANGUAGE_MODEL: NEXT_TOKEN}
 
 
 def task_of(name: str) -> Task:

@@ -20,9 +20,11 @@ from torch import nn
 from peer.errors import UserError
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import is_text
+from peer.learning.datasets.lazy_rows import unread
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
 from peer.learning.partition import PeerData
 from peer.learning.privacy import PrivateSgd, Sampling
+from peer.learning.training.calling import InParts, Logits, logits_of
 from peer.learning.training.flat import FlatModule, to_device
 from peer.learning.training.frozen import FrozenTensors
 from peer.learning.training.layer_groups import layer_groups
@@ -44,15 +46,19 @@ from peer.learning.training.schedule import (
     loss_sample,
 )
 from peer.learning.training.scoring import Scorer, class_weights
-from peer.learning.training.tasks import Task, output_count, task_for
+from peer.learning.training.streamed import Inputs, Streamed, on_device
+from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.learning.training.untouched import untouched
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
 from peer.rng import Purpose, integer_seed
 from peer.task_check import check_metric
 
-_CHUNK = 200
-"""Samples a forward pass when nothing is trained: bounds the memory of activations."""
+_CHUNK, _CHUNK_VALUES = 200, 1 << 22
+"""Samples, and their values, of a forward pass when nothing is trained: they bound the memory of
+activations."""
+_STEPS = 1 << 24
+"""More than the steps of any round."""
 
 
 class TorchLearner:
@@ -84,7 +90,12 @@ class TorchLearner:
         self._module = to_device(module, self._device)
         self._plan = plan
         self._index = index
-        self._damping = damping(plan, data.train_x)
+        self._damping = 1.0
+        if not data.coded and len(data.shape) == 1:
+            first = data.train_x[:_CHUNK] if unread(data.train_x) else data.train_x
+            self._damping = damping(plan, np.asarray(first))
+        self._at_once = module.at_once if isinstance(module, InParts) else None
+        self._chunk = self._at_once or max(1, min(_CHUNK, _CHUNK_VALUES // math.prod(data.shape)))
         task = task or task_for(plan)
         self._width = output_count(task, data.classes)
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
@@ -97,7 +108,7 @@ class TorchLearner:
             shift = log_prior(data.train_y, data.classes, weights)
             self._prior = torch.from_numpy(shift).to(self._device)
         self._train = self._tensors(data.train_x, data.train_y)
-        self._alters_inputs, self._alters_state = check_output(
+        self._alters_inputs, self._alters_state, self._wraps_logits = check_output(
             self._module, self._train[0].new_zeros(2, *data.shape), self._width, plan.seed
         )
         self._test = self._tensors(data.test_x, data.test_y)
@@ -190,10 +201,14 @@ class TorchLearner:
             add: Callable[[torch.Tensor, torch.Tensor], None] = self._add_gradient
             if self._written_out:
                 add = MlpGradient(self._module, self._loss, self._prior)
-            for batch in self._batches(t):
+            x, y = self._train
+            for draw, batch in enumerate(self._batches(t), t * _STEPS):
                 rows = torch.from_numpy(batch).to(self._device)
                 optimiser.prepare()
-                add(_rows(self._train[0], rows), _rows(self._train[1], rows))
+                add(
+                    x.read(rows, draw) if isinstance(x, Streamed) else _rows(x, rows),
+                    _rows(y, rows),
+                )
                 optimiser.step(anchor)
         if self._frozen is not None:
             self._frozen.check()
@@ -243,7 +258,8 @@ class TorchLearner:
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         chosen = torch.from_numpy(samples).to(self._device)
-        x, y = self._train[0][chosen], self._train[1][chosen]
+        x, y = self._train[0], self._train[1][chosen]
+        x = x.subset(chosen) if isinstance(x, Streamed) else x[chosen]
         losses = [self._mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
 
@@ -254,10 +270,11 @@ class TorchLearner:
             return UNTESTED
         self._flat.load(model)
         unweighted, total, parts = Loss(self._loss.task), 0.0, []
-        for outputs, labels in zip(self._outputs(x), torch.split(y, _CHUNK), strict=True):
+        for outputs, labels in zip(self._outputs(x), torch.split(y, self._chunk), strict=True):
             total += _summed(unweighted, outputs, labels)
             parts.append(self._scorer.reduce(_array(outputs)))
-        return self._scorer.scores(y.cpu().numpy(), np.concatenate(parts), total / len(y))
+        loss = total / loss_units(self._loss.task, y)
+        return self._scorer.scores(y.cpu().numpy(), np.concatenate(parts), loss)
 
     def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the task's prediction of each input: classes [m], or numbers [m] in the label's
@@ -275,7 +292,11 @@ class TorchLearner:
         shape = tuple(self._train[0].shape[1:])
         if inputs.shape[1:] != shape:
             raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {shape}")
-        x = torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
+        x: Inputs
+        if rows := unread(inputs):
+            x = Streamed(rows, self._device)
+        else:
+            x = torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
         self._flat.load(model)
         return map(_array, self._outputs(x)) if len(x) else [np.empty((0, self._width), np.float32)]
 
@@ -286,19 +307,28 @@ class TorchLearner:
         """
         self._flat.load(model)
         self._flat.part()
-        return self._module.eval()
+        return (Logits(self._module) if self._wraps_logits else self._module).eval()
 
     def _add_gradient(self, x: torch.Tensor, y: torch.Tensor) -> None:
         """Add the gradient of a batch to the velocity."""
         with user_code_errors("the model failed in training"):
             if self._private is not None:
                 self._flat.velocity.add_(self._private.gradient(x, y))
-            else:
+            elif self._at_once is None:
                 loss = self._loss(self._shifted(self._module(x)), y)
                 loss.backward()  # type: ignore[no-untyped-call]
+            else:
+                units = loss_units(self._loss.task, y)
+                for part, labels in zip(
+                    torch.split(x, self._at_once), torch.split(y, self._at_once), strict=True
+                ):
+                    loss = self._loss(self._shifted(self._module(part)), labels, "sum") / units
+                    loss.backward()  # type: ignore[no-untyped-call]
         self._flat.gather()
 
-    def _shifted(self, logits: torch.Tensor) -> torch.Tensor:
+    def _shifted(self, output: Any) -> torch.Tensor:
+        """Return the logits in a module's output, with the prior."""
+        logits: torch.Tensor = logits_of(output)
         return logits if self._prior is None else logits + self._prior
 
     @contextmanager
@@ -319,11 +349,12 @@ class TorchLearner:
             yield
             self._draws = cuda or not torch.equal(before, torch.get_rng_state())
 
-    def _outputs(self, x: torch.Tensor) -> Iterator[torch.Tensor]:
+    def _outputs(self, x: Inputs) -> Iterator[torch.Tensor]:
         """Yield the outputs of parts of inputs, which are left as they are; so is local state."""
         self._module.eval()
         before = self._flat.local_state() if self._alters_state else None
-        for part in torch.split(x, _CHUNK):
+        for start in range(0, len(x), self._chunk):
+            part = x[start : start + self._chunk]
             with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
                 logits = self._module(part.clone() if self._alters_inputs else part)
                 logits = self._shifted(logits)
@@ -331,17 +362,17 @@ class TorchLearner:
         if before is not None:
             self._flat.restore(before)
 
-    def _mean_loss(self, model: Vector, x: torch.Tensor, y: torch.Tensor) -> float:
+    def _mean_loss(self, model: Vector, x: Inputs, y: torch.Tensor) -> float:
         self._flat.load(model)
         total, weights = 0.0, self._loss.weights
-        for outputs, labels in zip(self._outputs(x), torch.split(y, _CHUNK), strict=True):
+        for outputs, labels in zip(self._outputs(x), torch.split(y, self._chunk), strict=True):
             total += _summed(self._loss, outputs, labels)
-        return total / (len(y) if weights is None else float(weights[y].sum()))
+        return total / (
+            loss_units(self._loss.task, y) if weights is None else float(weights[y].sum())
+        )
 
-    def _tensors(
-        self, x: npt.NDArray[Any], y: npt.NDArray[Any]
-    ) -> tuple[torch.Tensor, torch.Tensor]:
-        return torch.from_numpy(x).to(self._device), torch.from_numpy(y).to(self._device)
+    def _tensors(self, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> tuple[Inputs, torch.Tensor]:
+        return on_device(x, self._device), torch.from_numpy(y).to(self._device)
 
     # Whether the module can be trained
 
@@ -372,7 +403,7 @@ class TorchLearner:
     def _trial(self) -> ModelTrial:
         return ModelTrial(
             self._module, self._flat, self._initial, self._train, self._plan, self._loss,
-            self._width, self._private,
+            self._width, self._private, self._at_once,
         )  # fmt: skip
 
 
@@ -395,15 +426,20 @@ def _array(outputs: torch.Tensor) -> npt.NDArray[Any]:
     return (outputs.float() if outputs.itemsize < 4 else outputs).numpy(force=True)
 
 
+def resolved_device(name: str) -> str:
+    """Return a device's name; for auto, cuda where torch finds a GPU, else cpu."""
+    return name if name != "auto" else "cuda" if torch.cuda.device_count() else "cpu"
+
+
 def find_device(name: str) -> torch.device:
-    """Return the device of a name, cpu or cuda, ready for products in float32.
+    """Return the device of a name, cpu, cuda or auto, ready for products in float32.
 
     TF32, which torch lets cuDNN's convolutions take by default, is switched off in this process:
     of an operand it keeps ten bits, and no GPU would agree with a CPU any more. Raises UserError
     when there is no such device.
     """
     try:
-        device = torch.device(name)
+        device = torch.device(resolved_device(name))
     except RuntimeError:
         raise UserError(f"there is no device {name!r}", "use cpu or cuda") from None
     if device.type not in ("cpu", "cuda"):

@@ -14,7 +14,7 @@ from sklearn import ensemble
 from peer.learning.build import prepare
 from peer.learning.datasets.dataset import Array, Dataset
 from peer.learning.final.alone import best_kind
-from peer.learning.final.estimators import KINDS, fit_estimator, scores_of
+from peer.learning.final.estimators import KINDS, LINEAR, fit_estimator, scores_of
 from peer.learning.learner import Learner
 from peer.learning.partition import PeerData, deal
 from peer.learning.training.scoring import class_weights
@@ -25,7 +25,9 @@ from peer.rng import Purpose, integer_seed
 _MOST_BINS = 255
 
 
-def alone(plan: Plan, dataset: Dataset, index: int, x: Array) -> tuple[dict[str, Array], str]:
+def alone(
+    plan: Plan, dataset: Dataset, index: int, x: Array, model: str | None = None
+) -> tuple[dict[str, Array], str]:
     """Return the scores that a site's linear model and trees give inputs x [m, width], and which of
     these two and the network is best on held-out training rows (Brier score, or squared error)."""
     data = deal(dataset, plan, index, own=False)
@@ -33,9 +35,9 @@ def alone(plan: Plan, dataset: Dataset, index: int, x: Array) -> tuple[dict[str,
     def make(alone: Plan, part: PeerData) -> Learner:
         own = Dataset(
             part.train_x, part.train_y, part.test_x, part.test_y, part.classes, part.shape,
-            part.class_names,
+            part.class_names, base=dataset.base,
         )  # fmt: skip
-        return prepare(alone, index, dataset=own)[0]
+        return prepare(alone, index, dataset=own, model=model)[0]
 
     scores = {kind: scores_of(fit_estimator(kind, plan, index, data), x) for kind in KINDS}
     if data.target is not None:
@@ -46,8 +48,14 @@ def alone(plan: Plan, dataset: Dataset, index: int, x: Array) -> tuple[dict[str,
 def pooled(plan: Plan, dataset: Dataset) -> Array:
     """Return the scores of all test rows by gradient boosting on all training rows.
 
-    It knows the site of a row, as every peer's own model does.
+    It knows the site of a row, as every peer's own model does. The features of a pretrained model
+    get the linear model instead: they were made for one.
     """
+    if dataset.base is not None:
+        x, y = dataset.train_x, dataset.train_y
+        rows = PeerData(x, y, x[:0], y[:0], dataset.classes, dataset.shape, dataset.class_names)
+        scores = scores_of(fit_estimator(LINEAR, plan, 0, rows), dataset.test_x)
+        return scores if dataset.target is None else unscaled(scores[:, 0], dataset.target)
     assert dataset.train_group is not None and dataset.test_group is not None
     x = np.column_stack([dataset.train_group, dataset.train_x])
     data = PeerData(

@@ -62,23 +62,29 @@ def run_sites(
     *,
     modules: Sequence[str] = (),
     notes: Sequence[str] = (),
+    device: str = "cpu",
 ) -> None:
     """Run methods and baselines on the sites of `spec` into `out`, which `check_out` has allowed.
 
-    `modules` register methods; `notes` about the data go into the report. Raises UserError.
+    `modules` register methods; `notes` about the data go into the report. A pretrained model
+    computes its features on `device`. Raises UserError.
     """
-    plan, task, _ = planned
+    plan, task, _, model = planned
     methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
-    compute = ComputeOptions(True, data=spec, task=task if plan.task.kind == CUSTOM else None)
+    compute = ComputeOptions(
+        True, data=spec, model=model, task=task if plan.task.kind == CUSTOM else None
+    )
     for method in methods:
         compute.check(changed(plan, {"method": method}))
     console, results = make_console(), None
     with Workers(modules) as workers:
         for seed in seeds:
             seeded = changed(plan, {"seed": seed})
-            data = read_sites(spec, seeded, task)
+            data = read_sites(spec, seeded, task, model, device)
             dialects = [site.table.dialect for site in data.sites]
-            trial = Trial(seeded, data.dataset(), compute, out, results is None, dialects)
+            trial = Trial(
+                seeded, data.dataset().in_memory(), compute, out, results is None, dialects
+            )
             if results is None:
                 results = Results(trial, methods)
                 print(*_introduction(planned, trial), sep="\n", flush=True)
@@ -103,10 +109,13 @@ def run_sites(
 def _introduction(planned: Planned, trial: Trial) -> list[str]:
     plan, data = trial.plan, trial.dataset
     classes = f"; classes: {shown(data.class_names)}" if data.class_names else ""
+    inputs = f"{len(data.features or ()):,} columns become {data.shape[0]:,} inputs"
+    if data.base is not None:
+        inputs = f"{data.base.title} makes {data.shape[0]:,} features of the {data.base.reads}"
     return [
         f"task: {planned.task} ({planned.reason}){classes}; metric: {headline_of(plan).title}",
         f"{plan.n} sites, {len(data.train_y):,} training rows, {len(data.test_y):,} test rows; "
-        f"{len(data.features or ()):,} columns become {data.shape[0]:,} inputs",
+        f"{inputs}",
     ]
 
 
@@ -121,11 +130,15 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     names = [plan.name_of(index) for index in range(plan.n)]
     sites = [{"index": i, "name": name, "file": sources[name]} for i, name in enumerate(names)]
     write_json(out / SITES, {"version": 1, "data": trial.compute.data, "sites": sites})
+    is_folders = (trial.compute.data or "").startswith("images:")
+    flags = "--data images:FOLDER" if is_folders else "--data FILE"
+    if trial.compute.model is not None:
+        flags += " --model hf:FOLDER" if plan.model == CUSTOM else f" --model {plan.model}"
     named = plan.model_dump(include={"method", "model", "rounds", "seed"})
     write_output(
         out / PLAN,
         "# Serve it:      bootstrap --plan plan.toml --listen HOST:PORT\n"
-        "# At each site:  peer --bootstrap HOST:PORT --index I --state DIR --data FILE\n"
+        f"# At each site:  peer --bootstrap HOST:PORT --index I --state DIR {flags}\n"
         f"# I is the site's place in partition.names, from 0; {SITES} lists them.\n"
         + tomli_w.dumps(named | plan.model_dump(mode="json", exclude_defaults=True)),
     )
@@ -168,8 +181,10 @@ def _report(
         "sites": plan.n, "training rows": len(data.train_y), "test rows": len(data.test_y),
         "inputs": data.shape[0], "rounds": plan.rounds, "seeds": len(results.chosen),
     }  # fmt: skip
+    of_images = data.base is not None and data.base.reads == "images"
+    predicted = "the classes of images" if of_images else f"column {shown(data.labels)}"
     page = Page(
-        title=f"{out.resolve().name}: {plan.n} sites predict column {shown(data.labels)}",
+        title=f"{out.resolve().name}: {plan.n} sites predict {predicted}",
         lead=_introduction(planned, trial)[0],
         notes=[],
         facts=[(name, f"{value:,}") for name, value in facts.items()],

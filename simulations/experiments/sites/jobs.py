@@ -29,7 +29,7 @@ from simulations.running.plans import simulated
 from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
 from simulations.running.study import CELLS
 
-BEST, POOLED = "best-alone", "pooled-boosting"
+BEST, POOLED, POOLED_LINEAR = "best-alone", "pooled-boosting", "pooled-linear"
 OWN_MODELS = {
     NETWORK: ALONE, LINEAR: "local-linear", TREES: "local-trees",
 }  # fmt: skip
@@ -53,6 +53,11 @@ class Trial:
     """How each site's file is written: its model reads new rows so."""
     scores: dict[str, Array] = field(default_factory=dict)
     chosen: list[str] = field(default_factory=list)
+
+    @property
+    def pooled(self) -> str:
+        """The name of the model of all sites' rows."""
+        return POOLED if self.dataset.base is None else POOLED_LINEAR
 
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the
@@ -96,7 +101,7 @@ def run_trial(
         shares = np.array_split(np.arange(n), min(n, _PARTS))
         parts = {f"own models, part {at}": own.tolist() for at, own in enumerate(shares, 1)}
         jobs |= {name: partial(_alone, trial, indices) for name, indices in parts.items()}
-        jobs[POOLED] = partial(baselines.pooled, trial.plan, trial.dataset)
+        jobs[trial.pooled] = partial(baselines.pooled, trial.plan, trial.dataset)
     found = {}
     for name, result in workers.run(jobs):
         found[name] = result
@@ -108,19 +113,19 @@ def run_trial(
         trial.chosen = [kind for _, kind in own]
         by_peer[BEST] = [by_peer[OWN_MODELS[kind]][i] for i, kind in enumerate(trial.chosen)]
     trial.scores = {name: trial.joined(scores) for name, scores in by_peer.items()}
-    if POOLED in found:
-        trial.scores[POOLED] = found[POOLED]
+    if trial.pooled in found:
+        trial.scores[trial.pooled] = found[trial.pooled]
 
 
 def _method(trial: Trial, method: str) -> list[Array]:
     """Run a method as live peers would, bit by bit; return each peer's scores."""
     plan, dataset, compute = trial.plan_of(method), trial.dataset, trial.compute
     task, folder = task_for(plan, compute.task), trial.folder(method)
-    provide(data_key(str(compute.data), plan, task.targets), dataset)
+    provide(data_key(str(compute.data), plan, task.targets, compute.model), dataset)
     with PopulationMaker(compute) as maker:
         every = max(1, plan.rounds // _EVALUATIONS)
         run_population(plan, folder, maker=maker, evaluate_every=every, models=True)
-    card = prepare(plan, 0, dealt=True, dataset=dataset, task=compute.task)[1]
+    card = prepare(plan, 0, dealt=True, dataset=dataset, model=compute.model, task=compute.task)[1]
     scores = []
     for index, name in enumerate(_file_names(plan)):
         own = replace(card, dialect=trial.dialects[index])
@@ -142,4 +147,5 @@ def _file_names(plan: Plan) -> list[str]:
 
 def _alone(trial: Trial, indices: Sequence[int]) -> list[tuple[dict[str, Array], str]]:
     plan, data = trial.plan_of(ALONE), trial.dataset
-    return [baselines.alone(plan, data, i, data.test_x[trial.asked_of(i)]) for i in indices]
+    model = trial.compute.model
+    return [baselines.alone(plan, data, i, data.test_x[trial.asked_of(i)], model) for i in indices]

@@ -36,16 +36,21 @@ MOST_CLASSES = 1000
 
 
 class Planned(NamedTuple):
-    """A plan, its task as --task names it, and why it is that task."""
+    """A plan, its task as --task names it, why it is that task, and what --model says."""
 
     plan: Plan
     task: str
     reason: str
+    model: str | None = None
 
 
-def read_sites(spec: str, plan: Plan, task: str) -> TableData:
+def read_sites(
+    spec: str, plan: Plan, task: str, model: str | None = None, device: str = "cpu"
+) -> TableData:
     """Return the sites of a spec, split by the plan's seed. Raises UserError."""
-    data = read_data(spec, plan, task_for(plan, task).targets, dealt=True)
+    data = read_data(
+        spec, plan, task_for(plan, task).targets, dealt=True, model=model, device=device
+    )
     assert isinstance(data, TableData)
     return data
 
@@ -56,6 +61,8 @@ def plan_sites(
     task: str | None,
     methods: Sequence[str],
     changes: Mapping[str, Any],
+    *,
+    model: str | None = None,
 ) -> Planned:
     """Return the plan of the first method that exchanges models. The user's `changes` of dotted
     keys come last. Raises UserError."""
@@ -67,9 +74,14 @@ def plan_sites(
             "task": {"kind": task_kind(task)}, "partition": {"kind": "sites"}, "training": TRAINING,
         }
     )  # fmt: skip
-    early = ("seed", "class_names", "table.")
+    early = ("seed", "class_names", "table.", "model", "pretrained.", "lora.")
     plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(early)})
-    data = read_sites(spec, plan, task)
+    if plan.adapter is not None:
+        raise UserError(
+            "simulate sites compares heads on a frozen base, and has no baselines for LoRA",
+            'use simulate compare, and a plan with partition.kind = "sites"',
+        )
+    data = read_sites(spec, plan, task, model)
     peers = [site for site in data.sites if len(site.train)]
     if len(peers) < 2:
         raise UserError(
@@ -96,7 +108,7 @@ def plan_sites(
         keys["central.clusters"] = 2
     if data.targets == "classes":
         keys |= _class_keys(data.sites, plan)
-    return Planned(changed(changed(plan, keys), changes), task, reason)
+    return Planned(changed(changed(plan, keys), changes), task, reason, model)
 
 
 def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:

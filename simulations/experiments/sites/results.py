@@ -10,13 +10,12 @@ from typing import Literal
 import numpy as np
 
 from peer.headline import headline_named, headline_of
-from peer.learning.datasets.tabular.sites import Site
 from peer.learning.datasets.tabular.table_data import TableData
 from peer.learning.schema import printable
 from peer.learning.training.tasks import Metrics, task_for, unscaled
 from peer.methods import ALONE
 from peer.storage.export import prediction_cells
-from simulations.experiments.sites.jobs import BEST, POOLED, Trial
+from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.running.study import final_scores
 
@@ -40,7 +39,9 @@ class Results:
         plan, dataset = trial.plan, trial.dataset
         task, y = task_for(plan, trial.compute.task), unscaled(dataset.test_y, dataset.target)
         tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
-        places = [(site.name, row) for site in data.sites for row in _file_rows(site)]
+        places = [
+            (site.name, row) for site in data.sites for row in data.row_names(site, site.test)
+        ]
         self.chosen[plan.seed] = trial.chosen
         for method, scores in trial.scores.items():
             found = [dict(task.metrics(y[own], scores[own])) if len(own) else {} for own in tests]
@@ -86,9 +87,9 @@ class Results:
         if rival == BEST:
             caption += (
                 f" {ALONE} is the network alone. {BEST} is each site's best local model, chosen on "
-                f"its training rows. {POOLED} needs all rows in one place."
+                f"its training rows. {self.first.pooled} needs all rows in one place."
             )
-        contests = [None if method == POOLED else 0 for method in self.metrics]
+        contests = [None if method == self.first.pooled else 0 for method in self.metrics]
         return Sheet(caption, {"method": list(self.metrics)}, columns, contests)
 
     def by_site(self, methods: Iterable[str]) -> Sheet:
@@ -125,13 +126,6 @@ class Results:
     def _of_sites(self, method: str) -> list[Value]:
         sites = zip(*self.metrics[method].values(), strict=True)
         return [_value(own.get(self.headline.name) for own in seeds) for seeds in sites]
-
-
-def _file_rows(site: Site) -> list[int]:
-    """Return the number of each test row among the data rows of its file."""
-    owners = getattr(site.table, "owners", None)
-    starts = 0 if owners is None else np.searchsorted(owners, owners[site.test])
-    return [int(row) for row in site.test - starts]
 
 
 def _value(values: Iterable[float | None]) -> Value:

@@ -246,7 +246,9 @@ def test_transforms_that_do_not_fit() -> None:
         with pytest.raises(UserError, match="needs square images"):
             deal(data, plan(kind="rotation", clusters=2), 0, own=True)
     with pytest.raises(UserError, match="8 classes or more, not 4"):
-        deal(flat, plan(kind="label-swap", clusters=2), 0, own=True)
+        deal(flat, plan(kind="label-swap", clusters=4), 0, own=True)
+    swapped = [deal(flat, plan(kind="label-swap", clusters=2), i, own=True) for i in (0, 1)]
+    assert [own.train_y.tolist() for own in swapped] == [[1, 0, 2, 3], [0, 1, 3, 2]]
     assert deal(flat, plan(kind="label-swap", clusters=1), 0, own=True).classes == 4
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import lzma
+import sys
 import tokenize
 import zipfile
 import zlib
@@ -86,6 +87,11 @@ def read_import(request: Request) -> Samples | Tables:
 def from_result(result: Any, request: Request) -> Samples | Tables:
     """Return the data in what the request's function has returned. Raises UserError."""
     path = request.argument
+    given = result if isinstance(result, tuple | list) and len(result) == 2 else [result]
+    if all(map(_is_torch_data, given)):
+        from peer.learning.datasets.sources.torch_data import read_torch
+
+        return read_torch(given, request)
     if is_frame(result) and not isinstance(result, dict):
         return read_frames(request, [result])
     if isinstance(result, tuple) and len(result) in (2, 4) and all(map(_is_named, result[::2])):
@@ -105,9 +111,19 @@ def from_result(result: Any, request: Request) -> Samples | Tables:
     if not isinstance(result, tuple) or len(result) not in (2, 4):
         raise UserError(
             f"data: {path} returned {type(result).__name__}",
-            "return a Dataset, (x, y) or (x_train, y_train, x_test, y_test)",
+            "return a Dataset, a DataLoader, (x, y) or (x_train, y_train, x_test, y_test)",
         )
     return _from_arrays(_as_arrays(result, path), path, request)
+
+
+def _is_torch_data(given: Any) -> bool:
+    """Tell whether it is a DataLoader, or has samples by number as a Dataset does, and is no
+    array."""
+    module = sys.modules.get("torch.utils.data")
+    if module is not None and isinstance(given, module.Dataset | module.DataLoader):
+        return True
+    plain = isinstance(given, Sequence | Mapping) or hasattr(given, "__array__") or is_frame(given)
+    return hasattr(given, "__getitem__") and hasattr(given, "__len__") and not plain
 
 
 def _is_named(x: Any) -> bool:
@@ -123,7 +139,7 @@ def _is_named(x: Any) -> bool:
 def _from_frames(parts: tuple[Any, ...], request: Request) -> Tables:
     """Return the table of (frame, y) or (training frame, y, test frame, y)."""
     with user_code_errors(f"data: {request.argument}: the labels are no array"):
-        labels = [_as_array(y) for y in parts[1::2]]
+        labels = [as_array(y) for y in parts[1::2]]
     if request.targets == "classes":
         labels, _ = _from_one_hot(labels)
     return read_frames(request, parts[::2], [y * 1 if y.dtype == bool else y for y in labels])
@@ -144,13 +160,13 @@ def _as_arrays(parts: Sequence[Any], path: str) -> tuple[Array, ...]:
             else "return numpy arrays, tensors or lists of numbers"
         )
         with user_code_errors(f"data: {path}: {name} is no array", hint):
-            arrays.append(_as_array(part))
+            arrays.append(as_array(part))
         if np.ma.is_masked(part):
             raise UserError(f"data: {path}: {name} has masked values", "fill them, or leave out")
     return tuple(arrays)
 
 
-def _as_array(part: Any) -> Array:
+def as_array(part: Any) -> Array:
     """Return an array of what is one, or a tensor, a sparse matrix, or a sequence of these."""
     if hasattr(part, "detach"):  # a torch tensor, which need not be imported for that
         part = part.detach().cpu().resolve_conj().resolve_neg()
@@ -160,7 +176,7 @@ def _as_array(part: Any) -> Array:
     if hasattr(part, "toarray"):
         part = part.toarray()
     if isinstance(part, list | tuple) and any(hasattr(own, "detach") for own in part):
-        part = [_as_array(own) for own in part]
+        part = [as_array(own) for own in part]
     return np.asarray(part)
 
 
@@ -170,13 +186,17 @@ def _from_arrays(arrays: tuple[Array, ...], source: str, request: Request) -> Sa
     [choice] [m, h, w] are images of one channel; the last axis of [m, h, w, c] is moved first when
     only it can be the channels; bytes are scaled to [0, 1].
     """
-    inputs = [channels_first(x) for x in arrays[::2]]
+    return labelled([channels_first(x) for x in arrays[::2]], list(arrays[1::2]), source, request)
+
+
+def labelled(inputs: list[Array], targets: list[Array], source: str, request: Request) -> Samples:
+    """Return the samples of inputs and labels: to train, and perhaps to test. Raises UserError."""
     if len({x.dtype == np.uint8 for x in inputs}) > 1:
         raise UserError(
             f"{source}: only one of x_train and x_test holds bytes, which are scaled to [0, 1]",
             "store both as the same type",
         )
-    targets, classes = list(arrays[1::2]), request.classes
+    classes = request.classes
     class_names = columns = None
     if request.targets == "classes":
         # pandas keeps names as objects.

@@ -64,7 +64,14 @@ def lines_of(text: str) -> Iterator[str]:
 
 
 def read_items(path: Path, topic: int = 1) -> Items:
-    """Read a text file, or a CSV file whose column `topic` (from 1) is the topic.
+    """Return the words of `read_texts`. Raises UserError."""
+    texts, topics = read_texts(path, topic)
+    return Items([*map(tokenise, texts)], topics)
+
+
+def read_texts(path: Path, topic: int = 1) -> tuple[list[str], list[str] | None]:
+    """Return the items of a text file, or those and the topics of a CSV file whose column `topic`
+    (from 1) is the topic.
 
     [choice] A first row whose topic no other row has is the header. Raises UserError.
     """
@@ -75,17 +82,17 @@ def read_items(path: Path, topic: int = 1) -> Items:
             )
         lines = lines_of(text_of(path, "the text"))
         if path.suffix.lower() != ".csv":
-            return Items([tokenise(line) for line in lines if line.strip()], None)
+            return [line for line in lines if line.strip()], None
         rows = list(_rows(lines, topic, path))
     except OSError as error:
         raise UserError(f"cannot read {str(path)!r} as text: {error}") from None
     if len(rows) > 1 and all(name != rows[0][0] for name, _ in rows[1:]):
         del rows[0]
-    return Items([words for _, words in rows], [name for name, _ in rows])
+    return [text for _, text in rows], [name for name, _ in rows]
 
 
-def _rows(lines: Iterable[str], topic: int, path: Path) -> Iterator[tuple[str, list[str]]]:
-    """Yield the topic and the words of every row of a CSV file. Raises UserError."""
+def _rows(lines: Iterable[str], topic: int, path: Path) -> Iterator[tuple[str, str]]:
+    """Yield the topic and the text of every row of a CSV file. Raises UserError."""
     rows = csv.reader(lines, strict=True)
     while (row := _next(rows, path)) is not None:
         if not row:
@@ -96,7 +103,7 @@ def _rows(lines: Iterable[str], topic: int, path: Path) -> Iterator[tuple[str, l
                 "topic=N says which column is the topic; plain text must not end in .csv",
             )
         name = row.pop(topic - 1).strip()
-        yield name, tokenise(" ".join(row))
+        yield name, " ".join(row)
 
 
 def _next(rows: Reader, path: Path) -> list[str] | None:

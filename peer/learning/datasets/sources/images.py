@@ -20,9 +20,13 @@ from PIL import Image, ImageOps, UnidentifiedImageError
 from peer.errors import UserError
 from peer.learning.datasets.classes import numbered
 from peer.learning.datasets.dataset import Samples
+from peer.learning.datasets.lazy_rows import Array, Indices, RowSource, lazy, turned
+from peer.learning.datasets.sources.tables import Tables, own_roles
 from peer.learning.datasets.spec import Request
 from peer.learning.schema import Schema, printable, shown
 from peer.learning.tables.cells import canonical
+from peer.learning.tables.table import Column, Table
+from peer.progress import counted, mapped
 
 log = logging.getLogger(__name__)
 
@@ -60,36 +64,40 @@ class _Header(NamedTuple):
     deep: bool
 
 
+class ImageFiles(RowSource):
+    """The pixels of image files, from 0 to 255: bytes, or float32 if any image is `deep`."""
+
+    costly = True
+
+    def __init__(self, paths: list[Path], form: Form, *, deep: bool) -> None:
+        self._paths, self._form, self._deep = paths, form, deep
+        self.shape = (BANDS[form.colour], *form.size[::-1])
+        self.dtype = np.dtype(np.float32 if deep else np.uint8)
+
+    def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:  # noqa: ARG002
+        """See `RowSource`."""
+
+        def read(row: int) -> Array:
+            return turned(_pixels(self._paths[row], self._form, deep=self._deep), turns)
+
+        return mapped(read, rows.tolist(), "reading images")
+
+
 def read_images(request: Request) -> Samples:
     """Read FOLDER/<class>/<image>, or FOLDER/train/<class> and FOLDER/test/<class>.
 
     [choice] Without `size` all have the first image's size, and without `colour` all are rgb where
-    any is: nothing that an image shows is lost. Raises UserError.
+    any is: nothing that an image shows is lost. No pixel is decoded yet. Raises UserError.
     """
-    folder = Path(request.argument)
-    if not folder.is_dir():
-        raise UserError(f"there is no folder {request.argument!r}")
-    train, test = folder / "train", folder / "test"
-    parts = [part for part in (train, test) if part.is_dir()] if train.is_dir() else [folder]
-    _warn_of_others(folder, parts)
-    classes = sorted({path.name for part in parts for path in part.iterdir() if _is_class(path)})
-    files = [[path for name in classes for path in _images(part / name)] for part in parts]
-    if not files[0]:
-        known = ", ".join(sorted(SUFFIXES))
-        raise UserError(f"there are no images in {parts[0]}/<class>/", f"images end in {known}")
+    classes, files = _files(Path(request.argument))
     _check_empty(set(classes), files, request)
     paths = [path for part in files for path in part]
-    headers = [_header(path) for path in paths]
+    headers = [*counted(map(_header, paths), len(paths), "looking at images")]
     form = _form(headers, request)
     y, class_names = numbered(
         [path.parent.name for path in paths], lambda i: str(paths[i].parent), request.classes
     )
-    deep = any(header.deep for header in headers)
-    x = np.empty(
-        (len(paths), BANDS[form.colour], *form.size[::-1]), np.float32 if deep else np.uint8
-    )
-    for place, path in enumerate(paths):
-        x[place] = _pixels(path, form, deep=deep)
+    x = lazy(ImageFiles(paths, form, deep=any(header.deep for header in headers)), len(paths))
     count = len(files[0])
     return Samples(
         (x[:count], y[:count]),
@@ -100,21 +108,75 @@ def read_images(request: Request) -> Samples:
     )
 
 
-def read_image_inputs(file: Path, schema: Schema) -> npt.NDArray[Any]:
-    """Return one image [1, *shape], from 0 to 255, as a folder's are stored. Raises UserError.
+def list_images(request: Request) -> Tables:
+    """Return a table of each folder of the spec, laid out as in `read_images`: the paths of its
+    images, and their classes. Raises UserError."""
+    if own := [key for key in ("size", "colour") if key in request.options]:
+        raise UserError(
+            f"a pretrained model prepares images itself, so {own[0]}= has no effect",
+            "leave it out; the plan's pretrained.image_size sets another size",
+        )
+    if not request.labelled:
+        raise UserError(f"{request.text}: a language model takes text, not images")
+    tables, tested = [], {}
+    for folder in [request.argument] if Path(request.argument).is_dir() else request.parts:
+        train, *others = _files(Path(folder))[1]
+        test = others[0] if others else []
+        tested[bool(test)] = folder
+        cells = {
+            "file": [*map(str, (*train, *test))],
+            "class": [path.parent.name for path in (*train, *test)],
+            "side": ["train"] * len(train) + ["test"] * len(test),
+        }
+        columns = tuple(_column(name, own) for name, own in cells.items())
+        tables.append(Table(folder, (*cells,), columns, 1 + np.arange(len(cells["file"])), "image"))
+    if len(tested) > 1:
+        raise UserError(
+            f"{tested[True]} has a folder of test images, and {tested[False]} has none",
+            "give all sites the folders train and test, or none",
+        )
+    side = "side" if True in tested else None
+    roles = own_roles(request, text=("file",), label="class", split_column=side)
+    return Tables(tuple(tables), roles, images=True)
 
-    A model takes it times `SCALE`, from 0 to 1, as it took its training's bytes, whatever went for
-    white among them (16 among the digits).
+
+def _column(name: str, cells: list[str]) -> Column:
+    places = {cell: place for place, cell in enumerate(dict.fromkeys(cells))}
+    return Column(name, "text", np.array([places[cell] for cell in cells], np.int32), (*places,))
+
+
+def _files(folder: Path) -> tuple[list[str], list[list[Path]]]:
+    """Return a folder's classes, and its images for training and perhaps those for testing."""
+    if not folder.is_dir():
+        raise UserError(f"there is no folder {str(folder)!r}")
+    train, test = folder / "train", folder / "test"
+    parts = [part for part in (train, test) if part.is_dir()] if train.is_dir() else [folder]
+    _warn_of_others(folder, parts)
+    classes = sorted({path.name for part in parts for path in part.iterdir() if _is_class(path)})
+    files = [[path for name in classes for path in _images(part / name)] for part in parts]
+    if not files[0]:
+        known = ", ".join(sorted(SUFFIXES))
+        raise UserError(f"there are no images in {parts[0]}/<class>/", f"images end in {known}")
+    return classes, files
+
+
+def read_image_inputs(files: list[Path], schema: Schema) -> Array:
+    """Return images [m, *shape], from 0 to 255, as a folder's are stored. Raises UserError.
+
+    A model takes them times `SCALE`, from 0 to 1, as it took its training's bytes, whatever went
+    for white among them (16 among the digits).
     """
     if schema.colour not in BANDS or len(schema.shape) != 3:
         raise UserError(f"the model takes inputs of shape {schema.shape}, not images")
     if schema.scale == 1:
         raise UserError(
-            f"{file} is an image, and the model's inputs were arrays of other numbers than bytes",
+            f"{files[0]} is an image, and the model's inputs were arrays of other numbers "
+            "than bytes",
             "give it npz, with numbers as in the training's",
         )
     form = Form((schema.shape[2], schema.shape[1]), schema.colour)
-    return _pixels(file, form, deep=_header(file).deep)[None]
+    deep = any(_header(file).deep for file in counted(files, len(files), "looking at images"))
+    return lazy(ImageFiles(files, form, deep=deep), len(files))
 
 
 def _warn_of_others(folder: Path, parts: list[Path]) -> None:
@@ -130,14 +192,14 @@ def _warn_of_others(folder: Path, parts: list[Path]) -> None:
 
 
 def _is_class(path: Path) -> bool:
-    return path.is_dir() and not _hidden(path)
+    return path.is_dir() and not is_hidden(path)
 
 
 def _images(folder: Path) -> list[Path]:
     """Return the images of a class, none where the folder is not there; name what is skipped."""
     if not folder.is_dir():
         return []
-    entries = sorted(path for path in folder.iterdir() if not _hidden(path))
+    entries = sorted(path for path in folder.iterdir() if not is_hidden(path))
     images = [path for path in entries if path.suffix.lower() in SUFFIXES and path.is_file()]
     if skipped := sorted({path.name for path in entries} - {path.name for path in images}):
         log.warning("%s: skipped %s, which are no images", folder, shown(skipped))
@@ -156,7 +218,7 @@ def _check_empty(classes: set[str], files: list[list[Path]], request: Request) -
         )
 
 
-def _hidden(path: Path) -> bool:
+def is_hidden(path: Path) -> bool:
     """Tell whether an entry is a tool's and not a person's."""
     return path.name.startswith((".", "__")) or path.name.lower() in ("thumbs.db", "desktop.ini")
 
@@ -268,6 +330,12 @@ def _pixels(path: Path, form: Form, *, deep: bool) -> npt.NDArray[Any]:
     pixels = np.clip(np.stack(resized), 0, 255)
     pixels = np.broadcast_to(pixels, (BANDS[form.colour], *pixels.shape[1:]))
     return pixels.astype(np.float32) if deep else np.asarray(pixels, dtype=np.uint8)
+
+
+def in_rgb(image: Image.Image, path: Path) -> Image.Image:
+    """Return an image upright and in RGB of 8 bits. Raises UserError."""
+    upright = ImageOps.exif_transpose(image)
+    return (_deep(upright, path) if upright.mode in _DEEP else _flat(upright)).convert("RGB")
 
 
 def _deep(image: Image.Image, path: Path) -> Image.Image:

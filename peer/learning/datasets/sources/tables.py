@@ -31,11 +31,12 @@ _LABEL, _SIDE = "(label)", "(side)"
 
 class Tables(NamedTuple):
     """What a source of tables has read. `frames`: they were data frames, whose order of columns
-    is the user's."""
+    is the user's. `images`: their text is the path of an image."""
 
     tables: tuple[Table, ...]
     roles: TablePlan
     frames: bool = False
+    images: bool = False
 
 
 def read_tables(request: Request, *, quiet: bool = False) -> Tables:
@@ -44,7 +45,7 @@ def read_tables(request: Request, *, quiet: bool = False) -> Tables:
     Unless `quiet`, warns of what was skipped. Raises UserError.
     """
     roles = _roles(request)
-    expect = (*roles.labels, *filter(None, (roles.group, roles.split_column)))
+    expect = (*roles.labels, *roles.text, *filter(None, (roles.group, roles.split_column)))
     tables = [
         read_table(path, expect=expect, **_reading(request, roles))
         for path in named_files(request.parts)
@@ -94,6 +95,17 @@ def _roles(request: Request) -> TablePlan:
         raise UserError(f"{request.text}: {describe(error)}") from None
 
 
+def own_roles(request: Request, **columns: Any) -> TablePlan:
+    """Return the roles in a table that panmesh has made of other files, with the request's
+    split."""
+    test = fraction(request.options.get("test"))
+    if columns.get("split_column") is None:
+        test = test or request.roles.test
+    elif test is not None:
+        raise UserError(f"{request.text} has a test set of its own", "leave out test=")
+    return TablePlan(test=test, train_rows=request.roles.train_rows, **columns)
+
+
 def categorical(encoding: Encoding | None) -> list[str]:
     """Return the columns that an encoding takes as text, whatever they look like."""
     return [column.name for column in encoding.columns if column.categories] if encoding else []
@@ -102,7 +114,8 @@ def categorical(encoding: Encoding | None) -> list[str]:
 def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     """Return the arguments of the readers."""
     labels = roles.labels if request.targets == "classes" else ()
-    text = (*labels, *roles.categorical, *filter(None, (roles.group, roles.split_column)))
+    text = (*labels, *roles.text, *roles.categorical)
+    text += tuple(filter(None, (roles.group, roles.split_column)))
     needed = set(map(name_key, (*roles.labels, *roles.split_by_time, *text)))
     return {
         "dialect": Dialect(**{key: request.options.get(key) for key in DIALECT}),
@@ -117,12 +130,16 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         raise UserError(f"the column {printable(both.pop())!r} is omitted, and used")
     if len(roles.labels) > 1 and request.targets != "numbers":
         raise UserError(f"{request.text}: this task takes one label", "see docs/tasks.md")
+    if roles.text and not request.pretrained:
+        raise UserError(
+            f"{request.text}: only a pretrained model reads text", "see docs/pretrained.md"
+        )
     # A device's own file need not have the column that the plan's sites were found by.
     group = roles.group if "group" in request.options else None
     for table in tables:
         for note in table.notes:
             warn_once(note)
-        if not roles.labels:
+        if request.labelled and not roles.labels:
             raise UserError(
                 f"{table.source}: which column is the label?", f"add #label=COLUMN; {_has(table)}"
             )

@@ -24,7 +24,9 @@ def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
     if roles.positive:
         return "classification", "--positive makes two classes"
     _, request = parse_spec(spec, ClassPlan())
-    tables = read_tables(replace(request, roles=roles, targets="number"), quiet=True).tables
+    tables = read_tables(
+        replace(request, roles=roles.model_copy(update={"text": ()}), targets="number"), quiet=True
+    ).tables
     name = printable(roles.labels[0])
     columns = [column_of(table, roles.labels[0]) for table in tables]
     values = np.concatenate([as_numbers(c, np.arange(len(c.values)))[0] for c in columns])

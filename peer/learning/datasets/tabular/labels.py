@@ -45,9 +45,12 @@ class RowLabels(NamedTuple):
     names: tuple[str, ...] = ()
 
 
-def read_labels(table: Table, roles: TablePlan, targets: Targets, plan: Plan) -> RowLabels:
-    """Return the labels of a table, and warn of rows without one. Raises UserError."""
-    labels = _classes(table, roles, plan) if targets == "classes" else _numbers(table, roles)
+def read_labels(
+    table: Table, roles: TablePlan, targets: Targets, plan: Plan, *, named: bool = False
+) -> RowLabels:
+    """Return the labels of a table, and warn of rows without one. If they are `named` by folders,
+    no word stands for a missing one. Raises UserError."""
+    labels = _classes(table, roles, plan, named) if targets == "classes" else _numbers(table, roles)
     if len(absent := np.flatnonzero(~labels.present)):
         count = "1 row" if len(absent) == 1 else f"{len(absent):,} rows"
         warn_once(f"{table.where(absent[0])}: no label; left out {count} without one")
@@ -73,9 +76,10 @@ def _numbers(table: Table, roles: TablePlan) -> RowLabels:
     return RowLabels(y, ~np.isnan(y).any(axis=1), np.zeros(len(y), dtype=np.int64))
 
 
-def _classes(table: Table, roles: TablePlan, plan: Plan) -> RowLabels:
+def _classes(table: Table, roles: TablePlan, plan: Plan, named: bool) -> RowLabels:
     cells, places = distinct(column_of(table, roles.labels[0]), np.arange(len(table)))
     listed = set(map(canonical, (*(plan.class_names or ()), *roles.positive)))
+    listed |= set(cells if named else ())
     if not any(map(is_numeric, cells)):
         # [choice] A frequent "none" among names is a class, as in none, mild, severe.
         counted = zip(cells, np.bincount(places), strict=True)

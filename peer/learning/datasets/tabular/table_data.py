@@ -27,12 +27,12 @@ from peer.learning.datasets.tabular.advice import (
     warn_of_units,
     why_left_out,
 )
-from peer.learning.datasets.tabular.labels import Classes, is_comparison, read_labels
+from peer.learning.datasets.tabular.labels import Classes, RowLabels, is_comparison, read_labels
 from peer.learning.datasets.tabular.sites import Site, file_names, groups_of, split_rows
 from peer.learning.encoding.columns import Rows, is_identifier
 from peer.learning.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.learning.encoding.summarising import moments_of, summarise
-from peer.learning.encoding.summary import Summary
+from peer.learning.encoding.summary import ColumnSummary, Summary
 from peer.learning.schema import plan_line, printable, shown
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
@@ -78,10 +78,27 @@ class TableData(LocalData):
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
         roles, plan = self.roles, self.plan
-        labels = read_labels(table, roles, self.targets, plan)
+        labels = self._row_labels(table)
         rows = np.flatnonzero(labels.present)
         if not len(rows):
             raise UserError(f"{table.source} has no samples with a label")
+        features, identifiers = self._features(table, labels)
+        if len(rows) == 1 and self.reading.dealt and not self._apart:
+            raise UserError(f"{table.source} has one sample only: none is left to test on")
+        for own, groups in self._parts(table, name, rows).items():
+            train, test = split_rows(table, labels, groups, roles, plan.seed)
+            if (part := shard(self.reading.request.options.get("shard"))) is not None:
+                train = train[shard_indices(len(train), part, plan.seed, self.name)]
+            yield Site(own, table, labels, features, identifiers, train, test)
+
+    def _row_labels(self, table: Table) -> RowLabels:
+        return read_labels(table, self.roles, self.targets, self.plan)
+
+    def _features(
+        self, table: Table, labels: RowLabels
+    ) -> tuple[tuple[Column, ...], frozenset[str]]:
+        """Return the columns without another role, and the names of the identifiers among them."""
+        roles = self.roles
         used = _names(table, (*roles.labels, roles.group, roles.split_column, *roles.omit))
         keep = _names(table, (*roles.keep, *roles.categorical))
         used |= table.index - keep
@@ -89,8 +106,6 @@ class TableData(LocalData):
         if not features:
             what = "label" if roles.group is None else "two"
             raise UserError(f"{table.source} has no column beside the {what}")
-        if len(rows) == 1 and self.reading.dealt and not self._apart:
-            raise UserError(f"{table.source} has one sample only: none is left to test on")
         identifiers = frozenset(c.name for c in features if is_identifier(c)) - keep
         if len(identifiers) == len(features):
             identifiers = frozenset()
@@ -102,11 +117,13 @@ class TableData(LocalData):
             identifiers = frozenset()
         warn_of_lost_values(table, features, keep)
         warn_of_leaks(self.name, features, labels)
-        for own, groups in self._parts(table, name, rows).items():
-            train, test = split_rows(table, labels, groups, roles, plan.seed)
-            if (part := shard(self.reading.request.options.get("shard"))) is not None:
-                train = train[shard_indices(len(train), part, plan.seed, self.name)]
-            yield Site(own, table, labels, features, identifiers, train, test)
+        return features, identifiers
+
+    def row_names(self, site: Site, rows: Array) -> Sequence[object]:
+        """Return the number of each of a site's rows [m] among the data rows of its file."""
+        owners = getattr(site.table, "owners", None)
+        starts = 0 if owners is None else np.searchsorted(owners, owners[rows])
+        return [int(row) for row in rows - starts]
 
     def _takes_all(self, features: Sequence[Column]) -> bool:
         """Tell whether identifiers stay: under privacy no cell may decide on the inputs, and a
@@ -148,9 +165,12 @@ class TableData(LocalData):
         """The summary of each site that has training rows."""
         return [self._summary(site) for site in self.sites if len(site.train)]
 
-    def _summary(self, site: Site) -> Summary:
+    def _described(self, site: Site) -> tuple[tuple[ColumnSummary, ...], bool]:
         keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))
-        columns, far = summarise(site.features, site.train, identifiers=site.identifiers, keep=keep)
+        return summarise(site.features, site.train, identifiers=site.identifiers, keep=keep)
+
+    def _summary(self, site: Site) -> Summary:
+        columns, far = self._described(site)
         # A class of one row is that row's value; it stays on the device unless all have the file.
         shared = (self.reading.dealt and not self._apart) or self.plan.partition.kind == "natural"
         target = None
@@ -252,10 +272,7 @@ class TableData(LocalData):
                     count, rows, y = int(known[:count].sum()), rows[known], y[known]
             else:
                 y = scaled_target(y, self.targets, encoding, self.name)
-            x = cells_of(site.table, rows, encoding)
-            if complete:
-                check_complete(x, site.table, rows, encoding, "")
-            x = inputs_of(x, encoding)
+            x = self._inputs(site, rows, encoding, complete=complete)
             if count >= _TELLING:
                 warn_of_units(site.name or self.name, x[:count], encoding)
                 if self.targets == "number":
@@ -290,6 +307,12 @@ class TableData(LocalData):
             drawn=self.roles.split_column is None and not self.roles.split_by_time,
             with_identifiers=self._with_identifiers(features),
         )  # fmt: skip
+
+    def _inputs(self, site: Site, rows: Array, encoding: Encoding, *, complete: bool) -> Array:
+        x = cells_of(site.table, rows, encoding)
+        if complete:
+            check_complete(x, site.table, rows, encoding, "")
+        return inputs_of(x, encoding)
 
     def _with_identifiers(self, features: Sequence[str]) -> tuple[str, ...]:
         """Return the columns as programs for release 5db6c07 give them to `predict`, if those

@@ -98,7 +98,7 @@ def test_photographs_are_turned_upright(orientation: int) -> None:
     assert data.shape == (3, *upright.shape[:2])
     for x in (*data.train_x, *data.test_x):
         assert np.array_equal(np.moveaxis(x, 0, 2), upright)
-    (predicted,) = read_image_inputs(Path("f/b/0.png"), data.schema)
+    (predicted,) = np.asarray(read_image_inputs([Path("f/b/0.png")], data.schema))
     assert np.array_equal(np.moveaxis(predicted, 0, 2), upright)
 
 
@@ -116,7 +116,7 @@ def test_sixteen_bits_are_scaled_and_keep_what_a_byte_would_lose(suffix: str) ->
     y = np.concatenate([data.train_y, data.test_y])
     assert x[y == 0] == pytest.approx(1000 / 65535, rel=1e-6)
     assert x[y == 1] == pytest.approx(1.0, rel=1e-6)
-    (predicted,) = read_image_inputs(Path(f"f/a/00{suffix}"), data.schema)
+    (predicted,) = np.asarray(read_image_inputs([Path(f"f/a/00{suffix}")], data.schema))
     assert predicted * data.scale == pytest.approx(1000 / 65535, rel=1e-6)
 
 
@@ -320,7 +320,7 @@ def test_damaged_and_odd_files() -> None:
 def test_a_model_of_no_images_refuses_one() -> None:
     Image.new("L", (4, 4)).save("a.png")
     with pytest.raises(UserError, match="takes inputs of shape"):
-        read_image_inputs(Path("a.png"), Schema(shape=(16,), classes=2))
+        read_image_inputs([Path("a.png")], Schema(shape=(16,), classes=2))
 
 
 # Fuzzing
@@ -380,7 +380,7 @@ def read_or_refuse(folder: Path, spec: str, found: list[tuple[str, Any]]) -> Non
     stored = [*data.train_x, *data.test_x]
     for path in folder.glob("*/*"):
         if path.suffix in SUFFIXES and not path.parent.name.startswith((".", "__")):
-            (read,) = read_image_inputs(path, data.schema)
+            (read,) = np.asarray(read_image_inputs([path], data.schema))
             assert any(np.allclose(read, x) for x in stored), "training read it otherwise"
             # Of a path, Pillow maps the pixels of a turned TIFF in the wrong shape.
             with path.open("rb") as file, Image.open(file) as image:

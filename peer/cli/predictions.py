@@ -1,0 +1,118 @@
+"""What `peer predict` writes of its files, folders and texts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from pathlib import Path
+from typing import NamedTuple
+
+from peer.errors import UserError
+from peer.files.spreadsheet import csv_text
+from peer.files.user_files import text_of
+from peer.learning.datasets.dataset import Array
+from peer.learning.datasets.prediction import image_inputs, read_inputs
+from peer.learning.datasets.sources.texts import prompt_inputs
+from peer.learning.datasets.tabular.new_rows import Given
+from peer.learning.pretrained.new_items import TEXT_SUFFIXES
+from peer.learning.schema import shown
+from peer.logs import warn_once
+from peer.names import natural
+from peer.storage.export import LearnedModel
+
+
+class _Part(NamedTuple):
+    """Some inputs [m, *shape], and the file of each."""
+
+    inputs: Array
+    files: Sequence[str]
+
+
+def predictions(
+    model: LearnedModel,
+    paths: Sequence[Path],
+    texts: Sequence[str],
+    given: Given,
+    *,
+    scores: bool,
+    as_csv: bool,
+) -> tuple[str, int]:
+    """Return the predictions as text, and their number. Unless there is a single file, each names
+    its file. With `scores`, or `as_csv`, it is CSV. Raises UserError."""
+    parts = [*_parts(model, paths, given)]
+    if texts:
+        parts.append(_Part(_text_inputs(model, texts), [""] * len(texts)))
+    named = len(paths) + bool(texts) > 1 or any(path.is_dir() for path in paths)
+    header, rows = list[str](), list[list[str]]()
+    for inputs, files in parts:
+        if scores:
+            header, *own = model.records(inputs)
+            if len(set(files)) > 1:  # each file is one sample
+                own = [["0", *row[1:]] for row in own]
+        else:
+            own = [[line] for line in model.labels(model.classes_of(inputs))]
+        rows += [[file] * named + row for file, row in zip(files, own, strict=True)]
+    if scores:
+        return csv_text([["file"] * named + header, *rows]), len(rows)
+    if as_csv:
+        return csv_text(rows), len(rows)
+    return "".join("\\n".join("\t".join(row).splitlines()) + "\n" for row in rows), len(rows)
+
+
+def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator[_Part]:
+    """Yield the inputs in their order; images that follow each other are read together."""
+    card = model.card
+    reads_text = card.schema.text if card.base is None else card.base.reads == "text"
+    suffixes = TEXT_SUFFIXES
+    if not reads_text and (len(paths) > 1 or any(path.is_dir() for path in paths)):
+        from peer.learning.datasets.sources.images import SUFFIXES
+
+        suffixes = SUFFIXES
+
+    def is_sample(path: Path) -> bool:
+        return path.is_dir() or (suffixes is not TEXT_SUFFIXES and path.suffix.lower() in suffixes)
+
+    for together, group in groupby(paths, is_sample):
+        if not together:
+            for file in group:
+                inputs = read_inputs(file, card, given)
+                yield _Part(inputs, [str(file)] * len(inputs))
+            continue
+        files = [f for path in group for f in (_files(path, suffixes) if path.is_dir() else [path])]
+        if reads_text:
+            inputs = _text_inputs(model, [text_of(file, "the text") for file in files])
+        else:
+            inputs = image_inputs(files, card)
+        yield _Part(inputs, [*map(str, files)])
+
+
+def _text_inputs(model: LearnedModel, texts: Sequence[str]) -> Array:
+    card = model.card
+    if card.base is not None and card.base.reads == "text":
+        return model.inputs(texts)
+    if not card.schema.text:
+        raise UserError("the model does not take texts", "name a file, and leave out --text")
+    return prompt_inputs(texts, card.schema)
+
+
+def _files(folder: Path, suffixes: frozenset[str]) -> list[Path]:
+    """Return the files of a kind in and below a folder, in natural order. Raises UserError."""
+    from peer.learning.datasets.sources.images import is_hidden
+
+    def fail(error: OSError) -> None:
+        raise UserError(f"cannot read {error.filename}: {error.strerror}")
+
+    files = []
+    for parent, folders, names in os.walk(folder, onerror=fail):
+        folders[:] = [name for name in folders if not is_hidden(Path(name))]
+        files += [Path(parent, name) for name in names if not is_hidden(Path(name))]
+    wanted = [file for file in files if file.suffix.lower() in suffixes]
+    if not wanted:
+        raise UserError(
+            f"{folder} has no file that ends in {', '.join(sorted(suffixes))}",
+            "name tables one by one",
+        )
+    if others := sorted({file.name for file in set(files) - set(wanted)}):
+        warn_once(f"{folder}: skipped {shown(others)}")
+    return sorted(wanted, key=lambda file: natural(str(file)))
