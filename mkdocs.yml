@@ -77,6 +77,7 @@ nav:
   - Device engineer:
       - Running peers: peers.md
       - Models: models.md
+      - Pretrained models: pretrained.md
       - Data: data.md
       - Table files: tables.md
       - Tasks: tasks.md
