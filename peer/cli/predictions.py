@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from peer.errors import UserError
 from peer.files.spreadsheet import csv_text
-from peer.files.user_files import text_of
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.prediction import image_inputs, read_inputs
 from peer.learning.datasets.sources.texts import prompt_inputs
 from peer.learning.datasets.tabular.new_rows import Given
 from peer.learning.pretrained.new_items import TEXT_SUFFIXES
 from peer.learning.schema import shown
+from peer.learning.tables.reading import read_prose
 from peer.logs import warn_once
 from peer.names import natural
 from peer.storage.export import LearnedModel
@@ -81,7 +81,7 @@ def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator
             continue
         files = [f for path in group for f in (_files(path, suffixes) if path.is_dir() else [path])]
         if reads_text:
-            inputs = _text_inputs(model, [text_of(file, "the text") for file in files])
+            inputs = _text_inputs(model, [*map(read_prose, files)])
         else:
             inputs = image_inputs(files, card)
         yield _Part(inputs, [*map(str, files)])

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from peer.errors import UserError
-from peer.files.user_files import text_of, user_path
+from peer.files.user_files import user_path
 from peer.learning.datasets.sources.arrays import channels_first, read_npz_inputs
 from peer.learning.datasets.sources.corpus import lines_of
 from peer.learning.datasets.tabular.new_rows import Given
@@ -19,7 +19,7 @@ from peer.learning.datasets.tabular.texts import texts_of
 from peer.learning.learner import ModelCard
 from peer.learning.pretrained.items import ArrayImages, Items
 from peer.learning.tables.cells import clean
-from peer.learning.tables.reading import from_frame, is_frame, is_table, read_table
+from peer.learning.tables.reading import from_frame, is_frame, is_table, read_prose, read_table
 from peer.learning.tables.table import Dialect, Table
 from peer.logs import warn_once
 
@@ -59,7 +59,7 @@ def items_in(file: Path, card: ModelCard, given: Given) -> Items:
     if card.base.reads == "images":
         return items_of(read_npz_inputs(file), card) if file.suffix.lower() == ".npz" else [file]
     if file.suffix.lower() in TEXT_SUFFIXES or not is_table(file):
-        lines = lines_of(text_of(file, "the text"))
+        lines = lines_of(read_prose(file))
         return items_of([line for line in lines if line.strip()], card)
     dialect = replace(given.dialect, separator=given.separator or given.dialect.separator)
     stored = card.dialect or Dialect()

@@ -20,6 +20,7 @@ from peer.learning.tables.frames import is_frame, read_frame, read_parquet
 from peer.learning.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
 from peer.learning.tables.table import Dialect, Table
 from peer.learning.tables.workbooks import read_workbook
+from peer.logs import warn_once
 
 __all__ = ["from_frame", "is_frame", "is_table", "named_files", "read_table"]
 
@@ -93,6 +94,23 @@ def from_frame(
         source, validated(dialect), validated(fallback), frozenset(text), frozenset(skip)
     )
     return read_frame(frame, options)
+
+
+def read_prose(path: Path) -> str:
+    """Return the text of a file in any encoding that a table may have. Raises UserError."""
+    try:
+        content = _stored(path)
+    except OSError as error:
+        raise unreadable(str(path), "text", error) from None
+    try:
+        data, encoding = decoded(
+            content, Options(str(path), _UNKNOWN, _UNKNOWN, frozenset(), frozenset())
+        )
+    except UserError as error:
+        raise UserError(error.message, "save the file as UTF-8 text") from None
+    if encoding == "cp1252":
+        warn_once(f"{path}: not UTF-8, read as Windows-1252")
+    return copied(data).decode()
 
 
 def is_table(path: Path) -> bool:

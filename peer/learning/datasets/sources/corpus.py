@@ -12,7 +12,8 @@ import io
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -65,13 +66,15 @@ def lines_of(text: str) -> Iterator[str]:
 
 def read_items(path: Path, topic: int = 1) -> Items:
     """Return the words of `read_texts`. Raises UserError."""
-    texts, topics = read_texts(path, topic)
+    texts, topics = read_texts(path, topic, partial(text_of, kind="the text"))
     return Items([*map(tokenise, texts)], topics)
 
 
-def read_texts(path: Path, topic: int = 1) -> tuple[list[str], list[str] | None]:
+def read_texts(
+    path: Path, topic: int, read: Callable[[Path], str]
+) -> tuple[list[str], list[str] | None]:
     """Return the items of a text file, or those and the topics of a CSV file whose column `topic`
-    (from 1) is the topic.
+    (from 1) is the topic. `read` returns a file's text.
 
     [choice] A first row whose topic no other row has is the header. Raises UserError.
     """
@@ -80,7 +83,7 @@ def read_texts(path: Path, topic: int = 1) -> tuple[list[str], list[str] | None]
             raise UserError(
                 f"{path} has {size >> 20} MiB, more than {MAX_BYTES >> 20}", "give a part of it"
             )
-        lines = lines_of(text_of(path, "the text"))
+        lines = lines_of(read(path))
         if path.suffix.lower() != ".csv":
             return [line for line in lines if line.strip()], None
         rows = list(_rows(lines, topic, path))

@@ -15,7 +15,7 @@ from peer.learning.datasets.sources import corpus
 from peer.learning.datasets.sources.tables import Tables, own_roles
 from peer.learning.datasets.spec import Request, whole_number
 from peer.learning.schema import Schema
-from peer.learning.tables.reading import from_frame
+from peer.learning.tables.reading import from_frame, read_prose
 
 
 def read_text(request: Request) -> Samples | Tables:
@@ -43,7 +43,9 @@ def _whole_items(path: Path, request: Request) -> Tables:
     """Return a table of the items. Their topic is a language model's group, else the label."""
     if own := [key for key in ("words", "window", "vocabulary") if key in request.options]:
         raise UserError(f"a pretrained model has its own tokens, so {own[0]}= has no effect")
-    texts, topics = corpus.read_texts(path, whole_number(request.options, "topic", 1, MAX_CLASSES))
+    texts, topics = corpus.read_texts(
+        path, whole_number(request.options, "topic", 1, MAX_CLASSES), read_prose
+    )
     if not texts:
         raise UserError(f"{path} has no text")
     if topics is None and request.labelled:

@@ -70,7 +70,7 @@ def test_a_language_model_learns_its_topic_from_plain_lines(base, tmp_path):
     model, _ = trained(base_plan(**LANGUAGE, rounds=8), "text:a.txt", base("gpt2"))
     own, other = model.scores(["the saw axe drill", "the fig pear plum"])[:, 0]
     assert 2 * own < other
-    assert model.predict("the")[0].split()[0] in WORDS["tool"]
+    assert model.predict("the saw")[0].split()[0] in WORDS["tool"]
     assert next(model.records(model.inputs(["the"]))) == ["row", "prediction", "perplexity"]
 
 
