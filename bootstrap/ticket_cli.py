@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from peer.catalog import OWN
+from peer.catalog import HUB, OWN
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.files.user_files import text_of
@@ -121,6 +121,9 @@ def tell_of_founding(made: FederationDirectory) -> None:
     print(f"wrote {made.path / PLAN} and the node's secret key")
     if (plan := made.plan()).data == OWN and not plan.table.labels:
         print("for tables, name the column to predict there: label, under [table]")
+    if plan.model.startswith(HUB):
+        print(f"each device agrees to the download by --model {plan.model}")
+        print("its --data is a table with text, or images:FOLDER")
     print("invite each device: bootstrap invite NAME", flush=True)
 
 

@@ -76,10 +76,11 @@ def counted(items: Iterable[Item], total: int | None, what: str) -> Iterator[Ite
                 shown.callback(bars().remove_task, task)
             elif time.monotonic() >= due:
                 due = time.monotonic() + LINE_EVERY
-                _tell(f"{what}: {done:,}" + (f" of {total:,}" if total else ""))
+                tell(f"{what}: {done:,}" + (f" of {total:,}" if total else ""))
 
 
-def _tell(line: str) -> None:
+def tell(line: str) -> None:
+    """Say how far some work is: in the log, or on stderr where that shows warnings only."""
     if log.isEnabledFor(logging.INFO):
         log.info("%s", line)
     else:

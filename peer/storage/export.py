@@ -191,11 +191,7 @@ class LearnedModel:
         writers[form](out)
 
     def _write_safetensors(self, out: Path) -> None:
-        metadata = {
-            "card": self._card,
-            "plan": self.checkpoint.plan,
-            "round": str(self.checkpoint.t),
-        }
+        metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
         write_output(out, save(self.arrays, metadata=metadata))
 
     def _write_torch(self, out: Path) -> None:
@@ -298,6 +294,11 @@ class LearnedModel:
         example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
         # torch 2.6 cannot trace the encoding of a table for batches without a bound.
         return module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},)
+
+
+def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:
+    """Return the metadata of a safetensors export, made in round t of the plan of a digest."""
+    return {"card": card_text(card), "plan": plan, "round": str(t)}
 
 
 def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -> list[list[str]]:

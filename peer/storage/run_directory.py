@@ -156,14 +156,20 @@ class RunWriter:
             self._tally.add(metric)
             self._tally.add_topology(topology)
 
-    def write_model(self, index: int, tensors: LocalState) -> None:
-        """Write the final model of a peer by the names of its tensors. Raises StateError."""
+    def write_model(
+        self, index: int, tensors: LocalState, marks: Mapping[str, str] | None = None
+    ) -> None:
+        """Write the final model of a peer by the names of its tensors, with further metadata
+        `marks`. Raises StateError."""
         from peer.files.tensor_file import tensor_file
 
         path = self.path / MODELS / f"peer-{index:03}.safetensors"
         try:
             path.parent.mkdir(exist_ok=True)
-            write_atomically(path, tensor_file(tensors, RUN.metadata | {"plan": self.plan.digest}))
+            write_atomically(
+                path,
+                tensor_file(tensors, RUN.metadata | {"plan": self.plan.digest, **(marks or {})}),
+            )
         except OSError as error:
             raise StateError(f"cannot write {path}: {error.strerror}") from None
 

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from peer.cli import table_options as table
+from peer.cli.process import harmless
 from peer.errors import UserError
 from peer.files.user_files import user_path
 from simulations.cli.options import (
@@ -101,8 +102,13 @@ def sites(
     )  # fmt: skip
     dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
     spec = table.table_spec(files, dialect, roles)
-    if model is not None and label is None and all(user_path(file).is_dir() for file in files):
-        spec, task = table.images_spec(files), task or "classification"
+    folders = [file for file in files if user_path(file).is_dir()]
+    if model is not None and label is None and folders:
+        for file in (file for file in files if file not in folders):
+            if not user_path(file).exists():
+                raise UserError(f"there is no folder {file}")
+            typer.echo(harmless(f"note: skipped {file}, which is no folder of images"), err=True)
+        spec = table.images_spec(folders)
     elif label is None:
         raise UserError(
             "which column is the label?",

@@ -179,7 +179,9 @@ class Shares:
         if not (x := unread(self.dataset.train_x)) or x.source.compact:
             return
         values = sum(map(len, (*self.train.rows, *self.test.rows))) * math.prod(x.shape[1:])
-        if x.source.draws or (most is not None and values > most):
+        # The blend of a peer that streams vectors has no estimators; the engine would add them.
+        is_large = most is not None and (values > most or (x.ndim == 2 and x.is_streamed))
+        if x.source.draws or is_large:
             why = "change at random" if x.source.draws else "are too large for shared memory"
             raise StreamedDataError(
                 f"the inputs {why}, so every peer must read its own, batch by batch",

@@ -300,7 +300,7 @@ class Worker(Gauges):
         """Do for stacked peers what `Finishing.fit` does before the training of round t."""
         progress = {self._job.first + i: self._progress[i] for i in own}
         rows = {self._job.first + i: self._rows[i] for i in own}
-        table = is_table(self._job.shape, self._task, text=False)
+        table = is_table(self._job.shape, self._task, text=is_coded(self._job.card))
         for name, (plan, until) in tracks(self._plan, is_table=table).items():
             alone = self._stack_trainer.following(plan)
             train_alone(alone, self._initial[0], progress, rows, track=name, t=min(t, until))

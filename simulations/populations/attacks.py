@@ -433,7 +433,7 @@ def backdoor_success(
     rates: list[Any] = []
     for i in peers:
         own = deal(dataset, plan, i, own=False)
-        inputs = triggered(own.test_x[own.test_y != Backdoor.target])
+        inputs = triggered(np.asarray(own.test_x[own.test_y != Backdoor.target]))
         if tensors is not None and (learner.manifest.personal or plan.prior or plan.blends):
             take_tensors(learner, tensors(i, models[i]))
         rates.append((learner.predict(models[i], inputs) == Backdoor.target).mean())

@@ -462,14 +462,28 @@ def run_population(
         if plan.traits.sends_updates:
             _keep_tree(population, out)
         if wants_models(plan, models):
+            marks = _as_export(plan, compute)
             for i, model in enumerate(population.exported):
-                writer.write_model(i, population.tensors(i, model))
+                writer.write_model(i, population.tensors(i, model), marks)
         extra: dict[str, Any] = {**_traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
         if threat is not None:
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
             extra |= _harm(plan, threat, population, compute)
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
+
+
+def _as_export(plan: Plan, compute: ComputeOptions) -> dict[str, str]:
+    """Return what makes the models of a run with a pretrained base exports: bare, a head or an
+    adapter is of no use."""
+    from peer.learning.build import card_of, load_data
+    from peer.learning.pretrained.base import uses_base
+    from peer.storage.export import export_marks
+
+    if not uses_base(plan, compute.model):
+        return {}
+    data = load_data(plan, compute.data, shared=True, task=compute.task, model=compute.model)
+    return export_marks(card_of(plan, data, compute.model, compute.task), plan.digest, plan.rounds)
 
 
 def wants_models(plan: Plan, models: bool | None) -> bool:

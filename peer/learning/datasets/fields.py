@@ -61,8 +61,8 @@ def packed_batch(inputs: Any, fields: Sequence[Field], what: str) -> Any:
     if isinstance(inputs, tuple) and len(inputs) == len(fields) > 1:
         inputs = {field.name: part for field, part in zip(fields, inputs, strict=True)}
     names = [field.name for field in fields]
-    if not isinstance(inputs, Mapping) and len(fields) == 1:
-        return inputs
+    if len(fields) == 1 and (not isinstance(inputs, Mapping) or names[0] in inputs):
+        return inputs[names[0]] if isinstance(inputs, Mapping) else inputs
     if not isinstance(inputs, Mapping) or not all(name in inputs for name in names):
         raise UserError(
             f"{what}: the model takes {shown(names)}", "give a dict or a tuple of these"

@@ -10,6 +10,7 @@ import math
 import os
 import shutil
 import tempfile
+import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
@@ -31,6 +32,8 @@ Indices = npt.NDArray[np.int64]
 
 HELD = 1 << 26
 """[choice] Values of a source that are held in memory at most: 268 MB as float32."""
+_SPOOLING = threading.Lock()
+"""Peers in several threads may share a spool."""
 
 
 class RowSource(ABC):
@@ -142,6 +145,10 @@ class LazyRows:
         """Return the same inputs, made once and kept on the disk if they are costly."""
         if not self.source.costly:
             return self
+        with _SPOOLING:
+            return self._spooled()
+
+    def _spooled(self) -> LazyRows:
         spool, places = self.source.spool
         wanted = [(row, self.turns) for row in self.rows.tolist()]
         new = [key for key in dict.fromkeys(wanted) if key not in places]

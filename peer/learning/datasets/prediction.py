@@ -7,6 +7,7 @@ import logging
 import math
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 
@@ -15,7 +16,7 @@ from peer.compat import sources as version_1
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.fields import packed_batch
-from peer.learning.datasets.sources.arrays import channels_first, read_npz_inputs
+from peer.learning.datasets.sources.arrays import channels_first, read_npz_arrays, read_npz_inputs
 from peer.learning.datasets.sources.texts import read_prompts
 from peer.learning.datasets.tabular.advice import warn_of_units
 from peer.learning.datasets.tabular.new_rows import NOTHING_GIVEN, Given, read_cells
@@ -45,7 +46,9 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
                 return _base_inputs(items_in(file, card, given), card)
             case ".npz":
                 _check_unnamed(file, card)
-                return model_inputs(read_npz_inputs(file), card, what=str(file))
+                names = [field.name for field in card.fields]
+                x: Any = read_npz_arrays(file, names) if len(names) > 1 else read_npz_inputs(file)
+                return model_inputs(x, card, what=str(file))
             case _ if card.schema.text:
                 return read_prompts(file, card.schema)
             case _ if card.data_version == 1:

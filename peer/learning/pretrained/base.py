@@ -82,7 +82,7 @@ class Base:
         elif self.card.reads == "text":
             source = Tokens(self.tokeniser, items, whole=language_model)
         else:
-            source = Pixels(self._preprocessor, items)
+            source = Pixels(self.preprocessor, items)
         return lazy(source, len(items))
 
     @cached_property
@@ -91,7 +91,8 @@ class Base:
         return _tokeniser(self.card, self.folder)
 
     @cached_property
-    def _preprocessor(self) -> Preprocessor:
+    def preprocessor(self) -> Preprocessor:
+        """The preprocessing of a base that reads images."""
         return Preprocessor(self.card, self.folder)
 
     @cached_property

@@ -10,6 +10,7 @@ import hashlib
 import json
 import logging
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from importlib.util import find_spec
@@ -23,8 +24,7 @@ from peer.learning.datasets.cache import derived_file
 from peer.learning.local_import import import_module
 from peer.learning.pretrained.card import Reads
 from peer.learning.user_code import first_line
-
-log = logging.getLogger(__name__)
+from peer.progress import counted, tell
 
 CONFIG: Final = "config.json"
 _WEIGHTS, _INDEX = "model.safetensors", "model.safetensors.index.json"
@@ -36,11 +36,12 @@ _PREPROCESSING: Final[dict[Reads, tuple[str, ...]]] = {
     ),
     "images": ("preprocessor_config.json",),
 }  # fmt: skip
-"""The files that say how inputs are prepared; the first one that a base has counts."""
+"""The files that say how inputs are prepared; a base has at least one."""
+_SETTINGS: Final = {"text": "tokenizer_config.json", "images": "processor_config.json"}
+_BESIDE_VOCABULARY: Final = ("merges.txt", "added_tokens.json", "special_tokens_map.json")
 _DOWNLOADED: Final = (
-    CONFIG, _WEIGHTS, _INDEX, "model-*-of-*.safetensors", _POOLING, "tokenizer_config.json",
-    "special_tokens_map.json", "added_tokens.json", "merges.txt",
-    *_PREPROCESSING["text"], *_PREPROCESSING["images"],
+    CONFIG, _WEIGHTS, _INDEX, "model-*-of-*.safetensors", _POOLING, *_SETTINGS.values(),
+    *_BESIDE_VOCABULARY, *_PREPROCESSING["text"], *_PREPROCESSING["images"],
 )  # fmt: skip
 """Neither code nor a pickle is among them."""
 
@@ -93,9 +94,8 @@ def hub_folder(name: str, revision: str | None, reads: Reads, *, download: bool)
             f"to download it from huggingface.co, add --model {HUB}{name}; or name a copy: "
             f"--model {HUB}FOLDER",
         )
-    log.info("downloading %s", name)
     try:
-        with _quiet("httpx", "httpx2", "huggingface_hub"):
+        with _quiet("httpx", "httpx2", "huggingface_hub"), _shown(name):
             return Path(snapshot_download(name, revision=revision, allow_patterns=[*_DOWNLOADED]))
     except Exception as error:  # the hub's client has its own errors, and those of its transport
         raise UserError(
@@ -126,6 +126,36 @@ def _quiet(*names: str) -> Iterator[None]:
     finally:
         for logger, level in levels.items():
             logger.setLevel(level)
+
+
+@contextmanager
+def _shown(name: str) -> Iterator[None]:
+    """Show the megabytes of a download. The hub's own bars would garble a live view, and pipes."""
+    from huggingface_hub import constants, utils
+
+    blobs = Path(constants.HF_HUB_CACHE, f"models--{name.replace('/', '--')}", "blobs")
+    done, had_bars = threading.Event(), not utils.are_progress_bars_disabled()
+
+    def megabytes() -> Iterator[int]:
+        told = 0
+        while not done.wait(0.2):
+            with suppress(OSError):  # a file is renamed when it is whole
+                size = sum(file.stat().st_size for file in blobs.iterdir()) // 10**6
+                yield from range(told, size)
+                told = max(told, size)
+
+    watcher = threading.Thread(target=lambda: sum(counted(megabytes(), None, "MB")), daemon=True)
+    tell(f"downloading {HUB}{name}")
+    if had_bars:
+        utils.disable_progress_bars()
+    watcher.start()
+    try:
+        yield
+    finally:
+        done.set()
+        watcher.join()
+        if had_bars:
+            utils.enable_progress_bars()
 
 
 def _cause(error: BaseException) -> str:
@@ -166,22 +196,38 @@ def digest_of(folder: Path, reads: Reads, title: str) -> str:
     config = settings_in(folder, CONFIG)
     if not config:
         raise UserError(f"{title} has no {CONFIG}", "name the folder of a model of transformers")
-    # transformers would fetch a kernel of that name from the hub, or read that file instead.
-    kernels = (value for key, value in config.items() if "implementation" in key)
-    if "/" in str([*kernels]) or config.keys() & {"transformers_weights", "quantization_config"}:
+    if "pretrained_cfg" in config:
         raise UserError(
-            f"{title} asks for kernels, quantised weights or files of its own",
+            f"{title} is a model of timm, which is not supported",
+            f"take one of transformers, such as {HUB}microsoft/resnet-50",
+        )
+    if _asks_for_more(config) or (folder / "adapter_config.json").exists():
+        raise UserError(
+            f"{title} asks for kernels, quantised weights, an adapter or files of its own",
             "take a model with plain weights in model.safetensors",
         )
     files = [folder / CONFIG, *_weights(folder, title)]
-    files += [folder / name for name in _PREPROCESSING[reads] if (folder / name).is_file()][:1]
-    if files[-1].name not in _PREPROCESSING[reads]:
+    found = [name for name in _PREPROCESSING[reads] if (folder / name).is_file()]
+    if not found:
         raise UserError(
             f"{title} does not take {reads}: it has no {_PREPROCESSING[reads][0]}",
             "a table's text needs a model of text, and images a model of images",
         )
+    # tokenizer.json has all that the older files have, and not every copy has these.
+    names = found[:1] if found[0] == "tokenizer.json" else [*found, *_BESIDE_VOCABULARY]
+    files += [path for name in (*names, _SETTINGS[reads]) if (path := folder / name).is_file()]
     parts = [*map(_file_digest, files), str(pools_first_token(folder))]
     return hashlib.sha256(" ".join(parts).encode()).hexdigest()[:32]
+
+
+def _asks_for_more(config: dict[str, Any]) -> bool:
+    """Tell whether transformers would fetch a kernel from the hub, or read other files."""
+    return any(
+        key in ("transformers_weights", "quantization_config", "configuration_files")
+        or ("implementation" in key and "/" in str(value))
+        or (isinstance(value, dict) and _asks_for_more(value))
+        for key, value in config.items()
+    )
 
 
 def _weights(folder: Path, title: str) -> list[Path]:

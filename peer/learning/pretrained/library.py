@@ -128,14 +128,15 @@ class Tokeniser:
 
 
 class Preprocessor:
-    """The base's own preprocessing of images; `shape` is that of its results."""
+    """The base's own preprocessing of images; `shape` is that of its results, and `sizes` are its
+    arguments for the plan's image_size."""
 
     def __init__(self, card: BaseCard, folder: Path) -> None:
         """Raises UserError."""
         from PIL import Image
 
         with loading(card.title) as transformers:
-            self._own, self._sizes = transformers.AutoImageProcessor.from_pretrained(
+            self._own, self.sizes = transformers.AutoImageProcessor.from_pretrained(
                 folder, **_LOCAL
             ), dict[str, Any]()  # fmt: skip
             square = Image.new("RGB", (64, 64))
@@ -143,10 +144,10 @@ class Preprocessor:
                 factor, settings = side / self.pixels(square).shape[-1], self._own.to_dict()
                 for key in ("size", "crop_size"):
                     if sizes := settings.get(key):
-                        self._sizes[key] = {k: round(factor * v) for k, v in sizes.items() if v}
+                        self.sizes[key] = {k: round(factor * v) for k, v in sizes.items() if v}
             self.shape: tuple[int, ...] = self.pixels(square).shape
 
     def pixels(self, picture: Any) -> Array:
         """Return an RGB image of Pillow as the base takes it, float32 [c, h, w]."""
-        made = self._own(images=picture, return_tensors="pt", **self._sizes)
+        made = self._own(images=picture, return_tensors="pt", **self.sizes)
         return np.asarray(made["pixel_values"][0], dtype=np.float32)

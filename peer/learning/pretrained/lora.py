@@ -160,13 +160,19 @@ class Adapted(InParts):
         return tokeniser.text(made[0, prompt.shape[1] :].tolist())
 
     def how_to_load(self) -> str:
-        """Return the expression that loads an exported adapter, without panmesh."""
+        """Return the expression that loads an exported adapter, without panmesh; then a line for
+        each thing that its inputs need."""
         card = self._base.card
         more = f", revision={card.options.revision!r}" if card.options.revision else ""
         if self._outputs is not None:
             more += f", num_labels={self._outputs}, ignore_mismatched_sizes=True"
         base = f"{self.loader}.from_pretrained({card.name or card.folder!r}{more})"
-        return f"PeftModel.from_pretrained({base}, FOLDER)"
+        lines = [f"PeftModel.from_pretrained({base}, FOLDER)"]
+        if not self._text and card.options.image_size:
+            options = library.image_options(self._peft.get_base_model(), card)
+            lines.append(f"give its image processor the arguments {self._base.preprocessor.sizes}")
+            lines += [f"give the model the arguments {options}"] * bool(options)
+        return "\n".join(lines)
 
     def save(self, out: Path, card: str) -> None:
         """Write the adapter as a folder that PEFT loads, with the model's `card` as card.json.

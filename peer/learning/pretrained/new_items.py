@@ -34,11 +34,10 @@ def items_of(inputs: Any, card: ModelCard) -> Items:
     if card.base.reads == "text" and is_frame(inputs):
         return _texts_in(partial(from_frame, inputs, "the inputs"), card)
     is_one = isinstance(inputs, str | Mapping) or not isinstance(inputs, Iterable)
+    is_one |= getattr(inputs, "ndim", 0) == 3 and inputs.shape[-1] in (3, 4)  # [h, w, colours]
     given = [inputs] if is_one else list(inputs)
     if card.base.reads == "text":
-        if not all(isinstance(text, str) for text in given):
-            raise UserError("the model takes texts", "give strings, or a data frame")
-        return [clean(text).replace("\r\n", "\n") for text in given]
+        return _noted([_text(text) for text in given])
     if all(isinstance(own, str | Path) or hasattr(own, "getbands") for own in given):
         return [user_path(own) if isinstance(own, str | Path) else own for own in given]
     try:
@@ -59,8 +58,10 @@ def items_in(file: Path, card: ModelCard, given: Given) -> Items:
     if card.base.reads == "images":
         return items_of(read_npz_inputs(file), card) if file.suffix.lower() == ".npz" else [file]
     if file.suffix.lower() in TEXT_SUFFIXES or not is_table(file):
-        lines = lines_of(read_prose(file))
-        return items_of([line for line in lines if line.strip()], card)
+        lines = [*lines_of(read_prose(file).rstrip())]
+        if len(texts := [line for line in lines if line.strip()]) < len(lines):
+            warn_once(f"{file}: skipped {len(lines) - len(texts):,} blank lines")
+        return items_of(texts, card)
     dialect = replace(given.dialect, separator=given.separator or given.dialect.separator)
     stored = card.dialect or Dialect()
     expect = (*card.labels, *card.base.columns)
@@ -76,4 +77,20 @@ def _texts_in(read: Callable[..., Table], card: ModelCard) -> list[str]:
         table = read(text=columns)
     for note in table.notes:
         warn_once(note)
-    return texts_of(table, columns)
+    return _noted(texts_of(table, columns))
+
+
+def _text(given: object) -> str:
+    if isinstance(given, str):
+        return clean(given).replace("\r\n", "\n")
+    if str(given) in ("None", "nan", "<NA>"):  # a missing cell of a data frame's column
+        return ""
+    raise UserError(
+        f"the model takes texts, not {type(given).__name__}", "give strings, or a data frame"
+    )
+
+
+def _noted(texts: list[str]) -> list[str]:
+    if empty := texts.count(""):
+        warn_once(f"{empty:,} of {len(texts):,} texts are empty: their predictions mean nothing")
+    return texts

@@ -11,6 +11,8 @@ import torch
 from torch import Tensor, nn
 
 from peer.learning.datasets.fields import Field
+from peer.learning.schema import shown
+from peer.logs import warn_once
 
 _LOGITS = ("logits", "out", "output", "prediction")
 
@@ -68,6 +70,11 @@ def unpacking(module: nn.Module, fields: Sequence[Field]) -> nn.Module:
     named = [name for name in names if name in parameters]
     if named and any(own.kind is own.VAR_KEYWORD for own in parameters.values()):
         named = names
+    if named and (unused := [name for name in names if name not in named]):
+        warn_once(
+            f"the model's forward takes no {shown(unused)}; with #omit={'|'.join(unused)} in --data, "
+            "predictions and exports need them no more"
+        )
     in_order = all(map(str.isdecimal, names)) or (len(names) == 1 and "batch" not in parameters)
 
     def unpack(_: nn.Module, given: tuple[Tensor], __: object) -> tuple[Any, dict[str, Tensor]]:

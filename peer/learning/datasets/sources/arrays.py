@@ -122,7 +122,8 @@ def _is_torch_data(given: Any) -> bool:
     module = sys.modules.get("torch.utils.data")
     if module is not None and isinstance(given, module.Dataset | module.DataLoader):
         return True
-    plain = isinstance(given, Sequence | Mapping) or hasattr(given, "__array__") or is_frame(given)
+    plain = isinstance(given, Sequence | Mapping) or is_frame(given)
+    plain = plain or hasattr(given, "__array__") or hasattr(given, "toarray")
     return hasattr(given, "__getitem__") and hasattr(given, "__len__") and not plain
 
 
@@ -251,6 +252,14 @@ def channels_first(x: Array) -> Array:
     if x.ndim == 4 and x.shape[3] in (1, 3, 4) and x.shape[1] not in (1, 3, 4):
         return np.moveaxis(x, 3, 1)
     return x
+
+
+def read_npz_arrays(file: Path, names: Sequence[str]) -> dict[str, Array]:
+    """Return the named arrays of an npz file. Raises UserError."""
+    with _opened(str(file)) as arrays:
+        if lacking := [name for name in names if name not in arrays]:
+            raise UserError(f"{file} has no array {lacking[0]}", f"the model takes {shown(names)}")
+        return {name: arrays[name] for name in names}
 
 
 def read_npz_inputs(file: Path) -> Array:

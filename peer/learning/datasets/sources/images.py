@@ -26,6 +26,7 @@ from peer.learning.datasets.spec import Request
 from peer.learning.schema import Schema, printable, shown
 from peer.learning.tables.cells import canonical
 from peer.learning.tables.table import Column, Table
+from peer.logs import warn_once
 from peer.progress import counted, mapped
 
 log = logging.getLogger(__name__)
@@ -38,6 +39,8 @@ _FORMATS = ("PNG", "JPEG", "BMP", "GIF", "WEBP", "TIFF", "PPM")
 
 MAX_PIXELS = 1 << 26
 """Pixels of one image at most, checked before it is decoded."""
+
+_MEND = "remove it, or save it again"
 
 SCALE = 1 / 255
 BANDS = {"grey": 1, "rgb": 3}
@@ -202,7 +205,9 @@ def _images(folder: Path) -> list[Path]:
     entries = sorted(path for path in folder.iterdir() if not is_hidden(path))
     images = [path for path in entries if path.suffix.lower() in SUFFIXES and path.is_file()]
     if skipped := sorted({path.name for path in entries} - {path.name for path in images}):
-        log.warning("%s: skipped %s, which are no images", folder, shown(skipped))
+        heic = any(name.lower().endswith((".heic", ".heif")) for name in skipped)
+        why = "which are no images" + " that can be read; convert HEIC to JPEG" * heic
+        warn_once(f"{folder}: skipped {shown(skipped)}, {why}")
     return images
 
 
@@ -276,13 +281,15 @@ def opened(path: Path) -> Iterator[Image.Image]:
                     )
                 yield image
     except UnidentifiedImageError:
-        raise UserError(f"{path} is no image that can be read") from None
+        raise UserError(f"{path} is no image that can be read", _MEND) from None
     except OSError as error:
-        raise UserError(f"cannot read the image {path}: {error.strerror or _line(error)}") from None
+        raise UserError(
+            f"cannot read the image {path}: {error.strerror or _line(error)}", _MEND
+        ) from None
     except (ValueError, SyntaxError, EOFError, KeyError, IndexError, TypeError, OverflowError,
             Image.DecompressionBombError) as error:  # fmt: skip
         # A damaged file makes Pillow's decoders raise any of these.
-        raise UserError(f"cannot read the image {path}: {_line(error)}") from None
+        raise UserError(f"cannot read the image {path}: {_line(error)}", _MEND) from None
 
 
 def _kind(image: Image.Image) -> str:

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
-from dataclasses import replace
+from contextlib import contextmanager
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -50,7 +49,7 @@ def read_torch(parts: Sequence[Any], request: Request) -> Samples:
     readers = [_Reader(part, request) for part in parts]
     fields = readers[0].fields
     for reader in readers[1:]:
-        fields = _widest(fields, reader.fields)
+        fields = _widest(fields, reader.fields, pads=reader.pads)
     inputs = [reader.rows(fields) for reader in readers]
     samples = labelled(inputs, [reader.labels for reader in readers], request.argument, request)
     plain = len(fields) == 1 and fields[0].dtype == "float32" and fields[0].name == "0"
@@ -73,7 +72,7 @@ class _Reader(RowSource):
         self._get, count = _access(given)
         self._spool: Spool | None = None
         self.fields: tuple[Field, ...] = ()
-        self._bytes = False
+        self._bytes, self.pads = False, count is not None
         with self._errors():
             self.draws = count is not None and self._finds_draws(count)
             if count is None:
@@ -90,10 +89,12 @@ class _Reader(RowSource):
         for item in counted(items, count, f"reading {self._request.argument}"):
             what = f"{self._name}: sample {len(labels)} (from 0)"
             inputs, label = self._parted(item, what)
-            if not labels:
-                self._bytes = [x.dtype for x in inputs.values()] == [np.uint8]
+            is_bytes = [x.dtype for x in inputs.values()] == [np.uint8]
+            if labels and is_bytes != self._bytes:
+                raise UserError(f"{what}: some inputs are bytes, and some not", "give one type")
+            self._bytes = is_bytes
             own = tuple(_field(name, x) for name, x in inputs.items())
-            self.fields = _widest(self.fields, own) if labels and count else self.fields or own
+            self.fields = _widest(self.fields or own, own, pads=self.pads)
             row = self._row(inputs, what)
             if not np.isfinite(row).all():
                 raise UserError(f"{what} is not finite")
@@ -133,8 +134,21 @@ class _Reader(RowSource):
         return row.astype(np.uint8) if self._bytes else row
 
     def _item(self, row: int, draw: int) -> Any:
-        with self._seeded(row, draw) if self.draws else nullcontext():
+        # One thread at a time: a Dataset may seek in an open file.
+        with self._seeded(row, draw) if self.draws else GLOBAL_RNG:
             return self._get(row)
+
+    def keys(self, rows: Indices) -> Iterator[bytes] | None:
+        """See `RowSource`. All samples get the same draw, so a key does not depend on its row."""
+
+        def key(row: int) -> bytes:
+            with self._errors(), self._seeded(0, 0):
+                inputs = self._parted(self._get(row), self._name).inputs
+            return b"".join(x.tobytes() for x in inputs.values())
+
+        return (
+            map(key, counted(rows.tolist(), len(rows), "comparing samples")) if self.draws else None
+        )
 
     @contextmanager
     def _seeded(self, row: int, draw: int) -> Iterator[None]:
@@ -203,12 +217,18 @@ def _field(name: str, x: Array) -> Field:
     return Field(name, x.shape, "int64" if x.dtype.kind == "i" else "float32")
 
 
-def _widest(fields: tuple[Field, ...], others: tuple[Field, ...]) -> tuple[Field, ...]:
-    """Return fields with room for the longer of two masked sequences."""
-    shapes = {other.name: other.shape for other in others}
-    if "attention_mask" not in shapes:
-        return fields
-    return tuple(replace(own, shape=max(own.shape, shapes.get(own.name, ()))) for own in fields)
+def _widest(
+    fields: tuple[Field, ...], others: tuple[Field, ...], *, pads: bool
+) -> tuple[Field, ...]:
+    """Return fields that hold the values of both; if it `pads`, also the longer masked sequence."""
+    found = {other.name: other for other in others}
+
+    def widest(own: Field) -> Field:
+        other = found.get(own.name, own)
+        shape = max(own.shape, other.shape) if pads and "attention_mask" in found else own.shape
+        return Field(own.name, shape, own.dtype if own.dtype == other.dtype else "float32")
+
+    return tuple(map(widest, fields))
 
 
 def _access(given: Any) -> tuple[Callable[[int], Any], int | None]:
@@ -228,13 +248,15 @@ def _access(given: Any) -> tuple[Callable[[int], Any], int | None]:
 
 def _sampled(loader: Any) -> Sequence[int]:
     """Return the samples of a loader: its sampler may split the Dataset, or only order it."""
-    orders = (torch_data.SequentialSampler, torch_data.RandomSampler)
     sampler = getattr(loader.batch_sampler, "sampler", None)
     if isinstance(sampler, torch_data.WeightedRandomSampler):
         warn_once("the weights of the DataLoader's sampler are not used; see task.class_weights")
-    elif not isinstance(sampler, orders):
-        return sorted({int(row) for batch in loader.batch_sampler for row in batch})
-    return range(len(loader.dataset))
+        return np.flatnonzero(sampler.weights.numpy(force=True) > 0).tolist()
+    if isinstance(sampler, torch_data.SequentialSampler | torch_data.RandomSampler):
+        return range(len(sampler.data_source))
+    # Not its batches, where it has a sampler: drop_last would leave out others at every start.
+    batches = loader.batch_sampler if sampler is None else [sampler]
+    return sorted({int(row) for batch in batches for row in batch})
 
 
 def _items(given: Any) -> Iterator[Any]:

@@ -21,6 +21,8 @@ def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
     [choice] Numbers are a quantity if some are fractions, or if there are over `MANY_CLASSES`
     different ones, or if most occur once. Raises UserError.
     """
+    if spec.startswith("images:"):
+        return "classification", "a folder a class"
     if roles.positive:
         return "classification", "--positive makes two classes"
     _, request = parse_spec(spec, ClassPlan())

@@ -19,6 +19,7 @@ from peer.learning.datasets.loading import load_dataset
 from peer.learning.datasets.sides import keep_sides
 from peer.learning.datasets.sources import images
 from peer.learning.partition import deal
+from simulations.populations.attacks import Threat
 from simulations.running import run
 from tests.support.bases import write_photographs
 from tests.support.trained import trained
@@ -90,6 +91,13 @@ def test_the_laboratory_streams_what_its_engine_cannot_hold(spec, monkeypatch):
     parts = [deal(data, PLAN, index, own=False) for index in range(2)]
     assert parts[0].train_x.source is parts[1].test_x.source
     assert parts[0].train_x.source.count == 20
+
+
+def test_a_backdoor_is_measured_on_streamed_images(spec, monkeypatch):
+    monkeypatch.setattr(lazy_rows, "HELD", 100)
+    compute = run.ComputeOptions(True, data=spec, threat=Threat("backdoor", 0.5))
+    summary = run.run_population(PLAN, Path("out"), maker=run.PopulationMaker(compute))
+    assert 0 <= summary["backdoor"] <= 1
 
 
 def test_photographs_that_cannot_fit_are_refused_before_any_is_decoded(spec, monkeypatch):

@@ -2,12 +2,15 @@
 
 import random
 import sys
+import time
 from collections import namedtuple
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
+from scipy.sparse import csr_matrix
 from torch import nn
 from torch.nn.utils.rnn import pad_sequence
 from torch.utils import data as td
@@ -16,6 +19,8 @@ from panmesh import Plan
 from peer.errors import UserError
 from peer.learning.build import load_data, prepare
 from peer.learning.datasets import lazy_rows
+from peer.learning.datasets.prediction import read_inputs
+from peer.learning.datasets.sides import keep_sides
 from peer.learning.training.torch_learner import resolved_device
 from simulations.running.run import ComputeOptions, PopulationMaker
 from tests.support.trained import trained
@@ -92,12 +97,59 @@ def test_a_large_dataset_is_read_batch_by_batch(mine, monkeypatch):
     assert items.reads == 32
 
 
-def test_samplers_that_split_a_dataset_are_followed(mine):
-    parts = (range(100), range(100, 120))
-    mine.data = lambda: [td.DataLoader(PAIRS, 8, sampler=td.SubsetRandomSampler(p)) for p in parts]
+@pytest.mark.parametrize(
+    "sampler",
+    [
+        td.SubsetRandomSampler(range(100)),
+        td.RandomSampler(range(100)),
+        td.WeightedRandomSampler([1] * 100 + [0] * 20, 50),
+    ],
+)
+def test_samplers_that_split_a_dataset_are_followed(mine, sampler):
+    train = td.DataLoader(PAIRS, 32, sampler=sampler, drop_last=True)
+    mine.data = lambda: (train, td.DataLoader(PAIRS, sampler=range(100, 120)))
     found = load_data(plan(), DATA)
     assert np.array_equal(found.train_x, X[:100])
     assert np.array_equal(found.test_x, X[100:])
+
+
+def test_a_dataset_is_read_by_one_thread_at_a_time(mine, monkeypatch):
+    place = [0]
+
+    def seeking(i):
+        place[0] = i
+        time.sleep(0.001)
+        return X[place[0]], Y[i]
+
+    monkeypatch.setattr(lazy_rows, "HELD", 10)
+    mine.data = lambda: (Items(seeking), PAIRS)
+    rows = load_data(plan(), DATA).train_x
+    with ThreadPoolExecutor(4) as pool:
+        assert np.array_equal([*pool.map(lambda i: np.asarray(rows[[i]])[0], range(120))], X)
+
+
+def test_augmented_samples_keep_their_side_when_one_is_put_in_front(mine):
+    def data(order):
+        mine.data = lambda: td.Subset(Items(lambda i: (X[i] + torch.rand(()), Y[i])), order)
+        return load_data(plan(), DATA)
+
+    before, sides = keep_sides(data(range(1, 120)), None)
+    after, _ = keep_sides(data(range(120)), sides)
+    assert set(after.test_x.rows.tolist()) - {0} == {1 + row for row in before.test_x.rows.tolist()}
+
+
+def test_inputs_keep_their_fractions_and_bytes_are_predicted_as_trained(mine):
+    mine.data = lambda: Items(lambda i: ([0.25, 0.5] if i else [0, 1], Y[i]))
+    assert load_data(plan(model="custom"), DATA).fields == ()
+    pixels = (200 * Y).to(torch.uint8).view(-1, 1).expand(-1, 3)
+    mine.data = lambda: Items(lambda i: {"image": pixels[i], "label": Y[i]})
+    model, _ = trained(plan(model="custom"), DATA, MODEL)
+    assert model.predict({"image": pixels}).tolist() == Y.tolist()
+
+
+def test_sparse_arrays_are_no_datasets(mine):
+    mine.data = lambda: (csr_matrix(X.numpy()), csr_matrix(np.eye(2)[Y]))
+    assert load_data(plan(), DATA).shape == (3,)
 
 
 @pytest.mark.parametrize("draw", [lambda: torch.rand(()), np.random.random, random.random])
@@ -178,7 +230,7 @@ def collate(items):
 
 
 @pytest.mark.parametrize("kind", [Bag, BagOfBatch])
-def test_dict_batches_of_unequal_lengths_reach_the_model_as_they_were(mine, kind):
+def test_dict_batches_of_unequal_lengths_reach_the_model_as_they_were(mine, tmp_path, kind):
     items, shapes = Items(lambda i: (torch.full((2 + i % 4,), 1 + Y[i]), Y[i])), []
     mine.data = lambda: td.DataLoader(items, 8, collate_fn=collate)
     mine.model = lambda shape, k: shapes.append(shape) or kind(k)
@@ -187,6 +239,22 @@ def test_dict_batches_of_unequal_lengths_reach_the_model_as_they_were(mine, kind
     assert ([*model.arrays], scores.accuracy) == (["words.weight"], 1)
     batch = collate([items[i] for i in range(3)])
     assert model.predict(batch).tolist() == Y[:3].tolist()
+    np.savez(tmp_path / "new.npz", **batch)
+    assert (
+        model.classes_of(read_inputs(tmp_path / "new.npz", model.card)).tolist() == Y[:3].tolist()
+    )
+
+
+def test_a_model_of_token_ids_is_exported_as_a_program(mine, tmp_path):
+    ids = (1 + Y).view(-1, 1).expand(-1, 3)
+    mine.data = lambda: td.TensorDataset(ids, Y)
+    mine.model = lambda _, k: nn.Sequential(nn.Embedding(3, 4), nn.Flatten(), nn.Linear(12, k))
+    model, _ = trained(plan(model="custom"), DATA, MODEL)
+    assert model.predict(ids).tolist() == Y.tolist()
+    model.export(tmp_path / "m.pt2", "torch")
+    assert (
+        torch.export.load(tmp_path / "m.pt2").module()(ids.float()).argmax(1).tolist() == Y.tolist()
+    )
 
 
 def test_tuples_of_inputs_and_whole_numbers_keep_their_order_and_type(mine):

@@ -83,6 +83,12 @@ def test_a_copy_and_the_hubs_cache_are_the_same_base(base, data, copied, tmp_pat
     assert difference(other, cards[0].schema).theirs == f"the pretrained model {other.base}"
 
 
+def test_the_tokenisers_settings_are_part_of_the_digest(copied):
+    before = files.digest_of(copied, "text", "")
+    (copied / "tokenizer_config.json").write_text('{"model_max_length": 4}')
+    assert files.digest_of(copied, "text", "") != before
+
+
 def test_an_export_needs_the_base_that_it_was_trained_on(base, data, copied, tmp_path):
     trained(base_plan(), data, f"hf:{copied}")[0].export(tmp_path / "m.safetensors", "safetensors")
     copied.rename(tmp_path / "moved")
@@ -123,6 +129,12 @@ def with_own_code(folder):
         (with_own_code, "own is never run"),
         (lambda folder: set_config(folder, attn_implementation="a/b"), "asks for kernels"),
         (lambda folder: set_config(folder, transformers_weights="x.bin"), "files of its own"),
+        (
+            lambda folder: set_config(folder, configuration_files=["config.4.json"]),
+            "files of its own",
+        ),
+        (lambda folder: set_config(folder, part={"attn_implementation": "a/b"}), "kernels"),
+        (lambda folder: (folder / "adapter_config.json").write_text("{}"), "an adapter"),
         (lambda folder: set_config(folder, num_hidden_layers=2), "lacks weights"),
         (lambda folder: (folder / "config.json").write_text("{"), "is damaged"),
         (lambda folder: (folder / "model.safetensors").write_text("cut"), "cannot load"),

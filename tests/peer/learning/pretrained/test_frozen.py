@@ -137,6 +137,7 @@ def test_only_a_head_is_trained_and_it_predicts_texts_files_and_folders(base, tm
     frame = pd.DataFrame({"Body": new, "other": 1})
     for given in (new, np.array(new), frame, frame["Body"]):
         assert model.labels(model.predict(given)) == topics
+    assert len(model.predict(pd.Series([new[0], None, ""]))) == 3
     frame.to_excel("new.xlsx", index=False)
     Path("new.txt").write_text("\r\n\r\n".join(new), encoding="utf-16")
     Path("letters").mkdir()
@@ -168,7 +169,13 @@ def test_photographs_are_predicted_by_folder_path_and_array(base, tmp_path):
     assert sqlite3.connect(cache).execute("SELECT COUNT(*) FROM features").fetchone() == (31,)
     assert all(Path(file).parent.name == label for file, label in lines)
     red = Image.open("new/red/0.png")
-    for given in ("new/red/0.png", [Path("new/red/0.png")], red, np.asarray(red)[None] / 255):
+    for given in (
+        np.asarray(red),
+        "new/red/0.png",
+        [Path("new/red/0.png")],
+        red,
+        np.asarray(red)[None] / 255,
+    ):
         assert model.labels(model.predict(given)) == ["red"]
 
 

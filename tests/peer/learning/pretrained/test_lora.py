@@ -9,12 +9,12 @@ import pytest
 import torch
 from PIL import Image
 
-from panmesh import load_model
+from panmesh import export_model, load_model
 from peer.errors import UserError
 from peer.learning.build import load_data, prepare
 from peer.learning.learner import digest, tensors_of
 from peer.learning.pretrained import library, lora
-from simulations.running.run import ComputeOptions, PopulationMaker
+from simulations.running.run import ComputeOptions, PopulationMaker, run_population
 from tests.support.bases import (
     LANGUAGE,
     LORA,
@@ -135,6 +135,22 @@ def test_the_engine_agrees_with_the_reference_and_gives_a_verdict(base, table, m
         found.append([row["metrics"]["perplexity"] for row in last])
         assert [row["verdict"].federated for row in last] == pytest.approx(found[-1])
     assert found[0] == pytest.approx(found[1], rel=1e-4)
+
+
+def test_the_export_says_what_images_of_another_size_need(base, tmp_path):
+    plan = base_plan(**LORA, rounds=1, pretrained={"image_size": 32})
+    model, _ = trained(plan, write_photographs(tmp_path / "p"), base("vit"))
+    assert model.inputs_text().splitlines()[1:] == [
+        "give its image processor the arguments {'size': {'height': 32, 'width': 32}}",
+        "give the model the arguments {'interpolate_pos_encoding': True}",
+    ]
+
+
+def test_the_models_of_a_laboratorys_run_are_exports(base, table, tmp_path):
+    with PopulationMaker(ComputeOptions(data=table, model=base("gpt2")), workers=0) as maker:
+        run_population(base_plan(**LANGUAGE, rounds=1), tmp_path / "run", maker=maker)
+    assert export_model("run/models/peer-001.safetensors", "adapter") == "peft"
+    assert Path("adapter/adapter_config.json").is_file()
 
 
 def test_what_cannot_be_adapted_or_exported_is_refused(base, table, tmp_path):
