@@ -8,7 +8,7 @@ from peer.catalog import CUSTOM, ESTIMATORS, HUB, LANGUAGE_MODEL
 from peer.errors import UserError
 from peer.metrics import METRICS
 from peer.plan import Plan
-from peer.pretrained_plan import LoraPlan, PretrainedPlan
+from peer.pretrained_plan import LoraPlan
 
 TASK_METRICS = {
     "classification": ("accuracy", "balanced_accuracy", "auc", "f1"),
@@ -77,7 +77,6 @@ def check_without_base(plan: Plan) -> None:
     keys = {
         f'task.kind = "{LANGUAGE_MODEL}"': plan.task.kind == LANGUAGE_MODEL,
         "[lora]": plan.lora != LoraPlan(),
-        "[pretrained]": plan.pretrained != PretrainedPlan(),
         "table.text": bool(plan.table.text),
     }
     if key := next((key for key, given in keys.items() if given), None):

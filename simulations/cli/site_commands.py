@@ -124,5 +124,6 @@ def sites(
             out,
             modules=modules or (),
             notes=notes,
+            model=model,
             device=device.resolved,
         )

@@ -267,7 +267,7 @@ class fails_for_one(Plain):  # noqa: N801
 class pair_in_training(Plain):  # noqa: N801
     def forward(self, x: Tensor) -> Any:
         logits = self.output(x.flatten(1))
-        return (logits, logits) if self.training else logits
+        return {"first": logits, "second": logits} if self.training else logits
 
 
 class other_shape_in_training(Plain):  # noqa: N801
@@ -429,7 +429,7 @@ def loaded_once(shape: Shape, classes: int) -> nn.Module:
 
 REFUSED: dict[Any, tuple[str, str]] = {
     keeps_an_attribute: ("training changes attributes of the model", "register_buffer"),
-    gives_an_array: ("the model gives ndarray for two inputs", "10 outputs"),
+    gives_an_array: ("the model gives ndarray for two inputs", "return a tensor"),
     complex_parameter: ("tensor filter is complex", "view_as_complex"),
     complex_buffer: ("tensor filter is complex", "view_as_complex"),
     on_meta_device: ("1.weight is on the meta device", "cpu"),
@@ -439,7 +439,7 @@ REFUSED: dict[Any, tuple[str, str]] = {
     exits_in_training: ("cannot be trained: SystemExit: 3", ""),
     fails_in_backward: ("cannot be trained: ValueError: no way back", ""),
     fails_for_one: ("ValueError: expected more than 1 value", "is of 1: change training.batch"),
-    pair_in_training: ("the model gives tuple for 10 inputs in training", "10 outputs"),
+    pair_in_training: ("the model gives dict for 10 inputs in training", "the key logits"),
     other_shape_in_training: (r"the model gives \(10, 9\) for 10 inputs in training", "10 outputs"),
     squeezes: (r"the model gives \(10,\) for one input", "squeeze"),
     resizes: ("changes the shape of its tensor seen", "__init__"),

@@ -148,8 +148,8 @@ class Adapted(InParts):
         ids = (x[x > 0].long() - 1).tolist()
         if len(ids) > 1 and ids[-1] == tokeniser.end:
             ids.pop()
-        places = getattr(model.config, "max_position_embeddings", None) or math.inf
-        new = int(min(NEW_TOKENS, places - 1))
+        places = getattr(model.config, "max_position_embeddings", None) or len(ids) + NEW_TOKENS
+        new = min(NEW_TOKENS, places - 1)
         prompt = torch.tensor([ids[max(0, len(ids) + new - places) :]], device=model.device)
         with library.loading(self._base.card.title, "cannot write with") as transformers:
             greedy = transformers.GenerationConfig(

@@ -72,8 +72,8 @@ def unpacking(module: nn.Module, fields: Sequence[Field]) -> nn.Module:
         named = names
     if named and (unused := [name for name in names if name not in named]):
         warn_once(
-            f"the model's forward takes no {shown(unused)}; with #omit={'|'.join(unused)} in --data, "
-            "predictions and exports need them no more"
+            f"the model's forward takes no {shown(unused)}; with #omit={'|'.join(unused)} in "
+            "--data, predictions and exports need them no more"
         )
     in_order = all(map(str.isdecimal, names)) or (len(names) == 1 and "batch" not in parameters)
 

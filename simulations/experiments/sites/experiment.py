@@ -62,14 +62,15 @@ def run_sites(
     *,
     modules: Sequence[str] = (),
     notes: Sequence[str] = (),
+    model: str | None = None,
     device: str = "cpu",
 ) -> None:
     """Run methods and baselines on the sites of `spec` into `out`, which `check_out` has allowed.
 
-    `modules` register methods; `notes` about the data go into the report. A pretrained model
+    `modules` register methods; `notes` about the data go into the report. A pretrained `model`
     computes its features on `device`. Raises UserError.
     """
-    plan, task, _, model = planned
+    plan, task, _ = planned
     methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
     compute = ComputeOptions(
         True, data=spec, model=model, task=task if plan.task.kind == CUSTOM else None

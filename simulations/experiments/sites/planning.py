@@ -36,12 +36,11 @@ MOST_CLASSES = 1000
 
 
 class Planned(NamedTuple):
-    """A plan, its task as --task names it, why it is that task, and what --model says."""
+    """A plan, its task as --task names it, and why it is that task."""
 
     plan: Plan
     task: str
     reason: str
-    model: str | None = None
 
 
 def read_sites(
@@ -108,7 +107,7 @@ def plan_sites(
         keys["central.clusters"] = 2
     if data.targets == "classes":
         keys |= _class_keys(data.sites, plan)
-    return Planned(changed(changed(plan, keys), changes), task, reason, model)
+    return Planned(changed(changed(plan, keys), changes), task, reason)
 
 
 def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:

@@ -115,7 +115,7 @@ def test_every_field_changes_the_digest_and_is_told() -> None:
     changes: list[dict[str, Any]] = [
         {"shape": (3,)}, {"classes": 3}, {"class_names": ("a", "b")}, {"features": ("a", "b")},
         {"colour": "rgb"}, {"scale": 2.0}, {"text": True}, {"standardised": True},
-        {"encoding": "0" * 32},
+        {"encoding": "0" * 32}, {"base": "0" * 32},
     ]  # fmt: skip
     assert {key for change in changes for key in change} == set(Schema.__dataclass_fields__)
     changed = [replace(ARRAY, **change) for change in changes]

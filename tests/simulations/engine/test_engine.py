@@ -26,6 +26,7 @@ from peer.learning.partition import Dealer
 from peer.learning.training.models import MODELS
 from peer.plan import Plan
 from simulations.engine.pool import Engine
+from simulations.experiments.bench.engine_speed import bench_data
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
 from tests.support.notes import said
@@ -75,6 +76,12 @@ def test_an_epoch_agrees_with_the_device() -> None:
         np.testing.assert_allclose(engine.trained, fitted(plan, 3), rtol=0, atol=1e-5)
 
 
+needs_fashion = pytest.mark.skipif(
+    bench_data() != "fashion-mnist", reason="needs Fashion-MNIST: simulate data fetch fashion-mnist"
+)
+
+
+@needs_fashion
 @pytest.mark.parametrize(("model", "tolerance"), [("mlp", 1e-4), ("lenet", 1e-4), ("cnn", 3e-3)])
 def test_built_in_models_agree_with_the_device(model: str, tolerance: float) -> None:
     plan = make_plan(
@@ -126,6 +133,7 @@ def failing_factory(shape: tuple[int, ...], classes: int) -> nn.Module:
     return Failing(classes)
 
 
+@needs_fashion
 @pytest.mark.parametrize("model", ["mlp", "lenet"])
 def test_a_round_of_mixed_precision_is_one_of_float32_within_rounding(model: str) -> None:
     """Relative error of a round's update: a few hundredths, for one step's rounding is 0.004."""
@@ -485,6 +493,7 @@ def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
     assert not alive
 
 
+@needs_fashion
 def test_every_built_in_model_of_images_is_stacked() -> None:
     for model in {name for name in MODELS if not model_of(name).text}:
         plan = make_plan(n=2, model=model, data="fashion-mnist")

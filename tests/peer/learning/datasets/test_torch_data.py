@@ -204,6 +204,16 @@ def test_logits_are_found_in_dicts_tuples_and_objects(mine, tmp_path, wrap):
     assert logits.argmax(dim=1).tolist() == model.predict(X.numpy()).tolist()
 
 
+def test_a_tuple_in_training_only_is_taken_too(mine):
+    class Auxiliary(nn.Linear):
+        def forward(self, x):
+            return (super().forward(x), x) if self.training else super().forward(x)
+
+    wanted = weights(MODEL)
+    mine.model = lambda shape, k: Auxiliary(*shape, k)
+    assert np.array_equal(weights(MODEL), wanted)
+
+
 class Bag(nn.Module):
     """Takes token ids and their mask, as the models of transformers do."""
 
