@@ -663,8 +663,10 @@ class Transport:
 
         Raises UnreachableError.
         """
-        if address in self._links:
-            return
+        if (link := self._links.get(address)) is not None:
+            if link.tunnel is None or not link.tunnel.ended.is_set():
+                return
+            self._retire(link)  # `_keep_tunnel` has not had its turn yet
         if self._is_closing:
             raise UnreachableError("the transport is closed")
         if address not in self._opening:

@@ -116,6 +116,17 @@ async def test_a_member_relays_and_passes_news_on_while_the_node_is_down(tmp_pat
         assert await fetch(a, again) == b"again"
 
 
+@pytest.mark.parametrize("end", [lambda tunnel: tunnel.ended.set(), dialer.Tunnel.cut])
+async def test_no_request_takes_a_tunnel_that_has_just_ended(tmp_path, end):
+    async with federation(tmp_path) as made:
+        a, b = await made.overlay("a", HIDDEN), await made.overlay("b", HIDDEN)
+        await fetch(a, b)
+        (tunnel,) = (own for own in a.dialer.tunnels if own.peer == b.credentials.key.peer)
+        end(tunnel)  # in the same turn of the event loop as the next request
+        assert await fetch(a, b) == b"hello"
+        assert ways(a, b) == {"relayed"}
+
+
 async def test_a_relayed_way_is_replaced_when_a_direct_one_opens(tmp_path, monkeypatch):
     monkeypatch.setattr(dialer, "RETRY_DIRECT", 0.1)
     async with federation(tmp_path) as made:
