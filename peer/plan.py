@@ -850,6 +850,7 @@ class Plan(_Table):
         rank = self.lora.rank or (USUAL_RANK if self.task.kind == LANGUAGE_MODEL else 0)
         if not rank:
             return None
+        # [choice] alpha = 2 r, so that the adapter's scale does not depend on its rank.
         return self.lora.model_copy(update={"rank": rank, "alpha": self.lora.alpha or 2.0 * rank})
 
     @property

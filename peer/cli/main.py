@@ -356,13 +356,9 @@ def export(
     model: BaseOption = None,
 ) -> None:
     """Write the model of a state directory's last finished round for use elsewhere."""
-    from peer.storage.export import format_of, load_model
+    from peer.storage.export import write_export
 
-    if out.suffix:  # a mistake here is told before a large model is loaded
-        format_of(out, form)
-    learned = load_model(_state_of(context, state), model=model)
-    kind = format_of(out, form, adapter=learned.has_adapter)
-    learned.export(out, kind)
+    learned, kind = write_export(_state_of(context, state), out, form, model)
     print(f"wrote {out} ({kind})")
     if kind != "safetensors":
         print(harmless(f"it {learned.inputs_text()}"))

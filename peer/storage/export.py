@@ -133,7 +133,7 @@ class LearnedModel:
     def inputs_text(self) -> str:
         """Say in a line what an exported module takes, which cannot notice a wrong order."""
         schema, base = self.card.schema, self.card.base
-        if base is not None and base.lora is not None:
+        if self.has_adapter:
             return f"is an adapter: {self._adapted().how_to_load()}"
         if base is not None:
             return (
@@ -413,13 +413,20 @@ def export_model(state: Path | str, out: Path | str, form: str | None = None) ->
 
     Raises UserError.
     """
-    out = user_path(out)
+    return write_export(state, user_path(out), form)[1]
+
+
+def write_export(
+    state: Path | str, out: Path, form: str | None, model: str | None = None
+) -> tuple[LearnedModel, str]:
+    """Do what `export_model` does, with `model` as in `load_model`; return the model and the
+    format. Raises UserError."""
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
-    model = load_model(state)
-    chosen = format_of(out, form, adapter=model.has_adapter)
-    model.export(out, chosen)
-    return chosen
+    learned = load_model(state, model=model)
+    chosen = format_of(out, form, adapter=learned.has_adapter)
+    learned.export(out, chosen)
+    return learned, chosen
 
 
 def format_of(out: Path, form: str | None = None, *, adapter: bool = False) -> str:

@@ -45,6 +45,7 @@ class Engine:
     `models` are w_i^t and `trained` are w_i^{t-1/2}, each [n, e]; `sketches` [n, 2, buckets] are
     those of g_i and h_i; `norms` [n] are the Euclidean norms of the trained models as they arrive;
     `samples` [n] are the peers' numbers of training samples, `workers` that of processes.
+    `card` is that of the peers' model.
     Close it, or use it in a `with`.
     """
 
@@ -79,7 +80,10 @@ class Engine:
             holdings = [Holding(i, plan.cluster_of(i)) for i in shard]
         learned = task_for(plan, task)
         dataset = load_data(plan, data, dealt=True, task=task, model=model, device=device)
-        card, shares = card_of(plan, dataset, model, task), Shares.deal(dataset, plan, holdings)
+        self.card, shares = (
+            card_of(plan, dataset, model, task),
+            Shares.deal(dataset, plan, holdings),
+        )
         shares.check_held(most)
         mixed = precision == "bfloat16"
         if mixed and plan.privacy.enabled:
@@ -87,7 +91,7 @@ class Engine:
         counts = [len(own) for own in shares.train.rows]
         for samples in counts:
             check_samples(plan, samples)
-        described = describe(plan, dataset, card, device, counts, mixed=mixed, task=learned)
+        described = describe(plan, dataset, self.card, device, counts, mixed=mixed, task=learned)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
         # Gradients by sample are the device's own affair.
         self.stacked = stack is not None and not exact and not plan.privacy.enabled
@@ -126,9 +130,9 @@ class Engine:
         modules = tuple(dict.fromkeys(own.__module__ for own in METRICS.values()))
         jobs = [
             Job(
-                plan, dataset.shape, dataset.classes, dataset.scale, card, self.stacked, exact,
+                plan, self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
-                self.peers.start, own, part, modules, task, dataset.class_names, dataset.target,
+                self.peers.start, own, part, modules, task, dataset.target,
             )
             for own, part in zip(peers, self._columns, strict=True)
         ]  # fmt: skip

@@ -80,9 +80,6 @@ class Job:
     """What every worker of an engine is told once."""
 
     plan: Plan
-    shape: tuple[int, ...]
-    classes: int
-    scale: float
     card: ModelCard
     stacked: bool
     exact: bool
@@ -103,7 +100,6 @@ class Job:
     modules: tuple[str, ...]
     """Those that register metrics of one's own."""
     task: str | None
-    class_names: tuple[str, ...] | None
     target: Scale | None
 
 
@@ -300,7 +296,7 @@ class Worker(Gauges):
         """Do for stacked peers what `Finishing.fit` does before the training of round t."""
         progress = {self._job.first + i: self._progress[i] for i in own}
         rows = {self._job.first + i: self._rows[i] for i in own}
-        table = is_table(self._job.shape, self._task, text=is_coded(self._job.card))
+        table = is_table(self._job.card.schema.shape, self._task, text=is_coded(self._job.card))
         for name, (plan, until) in tracks(self._plan, is_table=table).items():
             alone = self._stack_trainer.following(plan)
             train_alone(alone, self._initial[0], progress, rows, track=name, t=min(t, until))
@@ -332,7 +328,7 @@ class Worker(Gauges):
     @cached_property
     def _stack(self) -> Stack:
         job = self._job
-        return compose(self._module(), job.manifest, job.shape, mixed=job.mixed)
+        return compose(self._module(), job.manifest, job.card.schema.shape, mixed=job.mixed)
 
     @cached_property
     def _tables(self) -> dict[str, trainer.Table]:
@@ -341,7 +337,7 @@ class Worker(Gauges):
             name: trainer.Table(
                 self._tensor(self._arena[f"{name}_x"]),
                 self._tensor(self._arena[f"{name}_y"]),
-                self._job.scale,
+                self._job.card.schema.scale,
                 self._priors,
             )
             for name in ("train", "test")
@@ -354,7 +350,9 @@ class Worker(Gauges):
         return {self._job.first + i: self._prior(i) for i in everyone} if self._plan.prior else None
 
     def _prior(self, i: int) -> Tensor:
-        return self._tensor(log_prior(self._arena["train_y"][self._rows[i]], self._job.classes))
+        return self._tensor(
+            log_prior(self._arena["train_y"][self._rows[i]], self._job.card.schema.classes)
+        )
 
     @cached_property
     def _stack_trainer(self) -> trainer.StackTrainer:
@@ -372,7 +370,7 @@ class Worker(Gauges):
         Small models are bound by the number of operations and gain from more clients in each; for
         large activations the chunk must stay in the cache. On a GPU, more is better.
         """
-        inputs = torch.zeros(1, *self._job.shape)
+        inputs = torch.zeros(1, *self._job.card.schema.shape)
         bytes_per_sample = 4 * _activations(self._module(), inputs)
         used = self._plan.training.batch * bytes_per_sample + 24 * self._job.manifest.size
         # Measured: the steps of dense models are short, and Python's share of them is larger.
@@ -546,7 +544,7 @@ class Worker(Gauges):
         }
         if not asked:
             return found
-        scorer = Scorer(self._plan, self._task, self._job.classes)
+        scorer = Scorer(self._plan, self._task, self._job.card.schema.classes)
         table = self._tables["test"]
         for members in self._tested_alike:
             chosen = [i for i in members if i in asked]
@@ -592,15 +590,20 @@ class Worker(Gauges):
             return self._learners[i]
         job, plan = self._job, self._plan
         place, index = self._held.get(i, i), job.first + i
-        data = peer_data(self._arena.arrays, place, scale=job.scale, classes=job.classes)
+        data = peer_data(
+            self._arena.arrays, place, scale=job.card.schema.scale, classes=job.card.schema.classes
+        )
         data = replace(
-            data, class_names=job.class_names, target=job.target, coded=is_coded(job.card)
+            data,
+            class_names=job.card.schema.class_names,
+            target=job.target,
+            coded=is_coded(job.card),
         )
         if job.stacked and self._stack.images:  # the arena has them with their channels last
             first = [
                 np.ascontiguousarray(np.moveaxis(x, 3, 1)) for x in (data.train_x, data.test_x)
             ]
-            data = replace(data, train_x=first[0], test_x=first[1], shape=job.shape)
+            data = replace(data, train_x=first[0], test_x=first[1], shape=job.card.schema.shape)
         make = partial(self._plain_learner, index)
         learner: Learner = (whole := make(plan, data))
         if plan.blends or plan.has_verdict:
@@ -627,7 +630,7 @@ class Worker(Gauges):
         job = self._job
         module = module_of(job.card).to(torch.float32)
         with torch.random.fork_rng(devices=[]), torch.no_grad():
-            blank = blank_inputs(2, job.shape, text=is_text(self._arena["train_x"]))
+            blank = blank_inputs(2, job.card.schema.shape, text=is_text(self._arena["train_x"]))
             module.eval()(torch.from_numpy(blank))  # creates what lazy layers lack
         return module
 

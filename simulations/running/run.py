@@ -335,6 +335,24 @@ class PopulationMaker:
             return _coordinated(plan, LearnerClients(learners), threat)
         return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
 
+    def export_marks(self, plan: Plan) -> dict[str, str]:
+        """Return the metadata that make exports of the last population's models, if it has a
+        pretrained base: bare, a head or an adapter is of no use. Raises UserError."""
+        from peer.learning.build import card_of, load_data
+        from peer.learning.pretrained.base import uses_base
+        from peer.storage.export import export_marks
+        from simulations.engine.pool import Engine
+
+        own = self.compute
+        if not uses_base(plan, own.model):
+            return {}
+        if isinstance(self._engine, Engine):
+            card = self._engine.card
+        else:  # the learners, or the nodes, have got these data already
+            data = load_data(plan, own.data, shared=True, task=own.task, model=own.model)
+            card = card_of(plan, data, own.model, own.task)
+        return export_marks(card, plan.digest, plan.rounds)
+
     @property
     def crossing(self) -> dict[str, int]:
         """Bytes of models between the nodes of the last population, and those that cannot be
@@ -462,7 +480,7 @@ def run_population(
         if plan.traits.sends_updates:
             _keep_tree(population, out)
         if wants_models(plan, models):
-            marks = _as_export(plan, compute)
+            marks = making.export_marks(plan)
             for i, model in enumerate(population.exported):
                 writer.write_model(i, population.tensors(i, model), marks)
         extra: dict[str, Any] = {**_traffic(plan, last), "products": compute.precision}
@@ -471,19 +489,6 @@ def run_population(
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
             extra |= _harm(plan, threat, population, compute)
         return writer.write_summary(wall_s=time.monotonic() - began, extra=extra)
-
-
-def _as_export(plan: Plan, compute: ComputeOptions) -> dict[str, str]:
-    """Return what makes the models of a run with a pretrained base exports: bare, a head or an
-    adapter is of no use."""
-    from peer.learning.build import card_of, load_data
-    from peer.learning.pretrained.base import uses_base
-    from peer.storage.export import export_marks
-
-    if not uses_base(plan, compute.model):
-        return {}
-    data = load_data(plan, compute.data, shared=True, task=compute.task, model=compute.model)
-    return export_marks(card_of(plan, data, compute.model, compute.task), plan.digest, plan.rounds)
 
 
 def wants_models(plan: Plan, models: bool | None) -> bool:

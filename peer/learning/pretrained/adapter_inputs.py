@@ -7,21 +7,13 @@ from collections.abc import Iterator
 import numpy as np
 
 from peer.errors import UserError
-from peer.learning.datasets.lazy_rows import Array, Indices, RowSource
-from peer.learning.pretrained.items import Items, key_of, picture_of
+from peer.learning.datasets.lazy_rows import Array, Indices
+from peer.learning.pretrained.items import Items, ItemSource, picture_of
 from peer.learning.pretrained.library import Preprocessor, Tokeniser
 from peer.progress import counted, mapped
 
 
-class _OfItems(RowSource):
-    items: Items
-
-    def keys(self, rows: Indices) -> Iterator[bytes]:
-        """See `RowSource`."""
-        return (key_of(self.items[row]) for row in counted(rows.tolist(), len(rows), "reading"))
-
-
-class Tokens(_OfItems):
+class Tokens(ItemSource):
     """Texts as float32 [length]: each token's id plus 1, then zeros as padding.
 
     So they are numbers like any other inputs. float32 holds ids exactly, up to 2^24.
@@ -31,7 +23,8 @@ class Tokens(_OfItems):
 
     def __init__(self, tokeniser: Tokeniser, items: Items, *, whole: bool) -> None:
         """`whole`: see `Tokeniser.ids`."""
-        self._tokeniser, self.items, self._whole = tokeniser, items, whole
+        super().__init__(items)
+        self._tokeniser, self._whole = tokeniser, whole
         self.shape = (tokeniser.length,)
 
     def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:  # noqa: ARG002
@@ -47,13 +40,14 @@ def predicted_tokens(x: Array) -> Array:
     return np.maximum(lengths - 1, 1).reshape(-1, 1)
 
 
-class Pixels(_OfItems):
+class Pixels(ItemSource):
     """Images as float32 [c, h, w]."""
 
     costly = pictures = True
 
     def __init__(self, preprocessor: Preprocessor, items: Items) -> None:
-        self._preprocessor, self.items, self.shape = preprocessor, items, preprocessor.shape
+        super().__init__(items)
+        self._preprocessor, self.shape = preprocessor, preprocessor.shape
 
     def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:  # noqa: ARG002
         """See `RowSource`."""

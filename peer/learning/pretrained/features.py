@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
@@ -10,15 +9,15 @@ from typing import Any, Final
 import numpy as np
 
 from peer.errors import UserError
-from peer.learning.datasets.lazy_rows import Array, Indices, RowSource
+from peer.learning.datasets.lazy_rows import Array, Indices
 from peer.learning.learner import Vector
 from peer.learning.pretrained import library
 from peer.learning.pretrained.card import BaseCard
 from peer.learning.pretrained.feature_cache import FeatureCache
 from peer.learning.pretrained.files import pools_first_token
-from peer.learning.pretrained.items import Items, key_of, picture_of
+from peer.learning.pretrained.items import Items, ItemSource, picture_of
 from peer.learning.user_code import user_code_errors
-from peer.progress import counted, mapped
+from peer.progress import mapped
 
 NORM: Final = 8.0
 """[choice] Euclidean norm of every feature vector. The curvature of a head's loss grows with its
@@ -89,6 +88,11 @@ class Encoder:
         return model.to(find_device(self._device)), pools
 
     def _of(self, item: Any, turns: int) -> Vector:
+        """Return an item's features [width], of norm 1.
+
+        [choice] Of a text the mean of its last states, unless the base pools its first token. Of an
+        image the base's own pooling, unless that lacks weights.
+        """
         import torch
 
         torch.set_num_threads(1)
@@ -112,25 +116,18 @@ class Encoder:
         return features.numpy(force=True)
 
 
-class Features(RowSource):
+class Features(ItemSource):
     """The features of some items."""
 
     compact = True
 
     def __init__(self, encoder: Encoder, items: Items) -> None:
         """Raises UserError for a base that makes no features."""
-        self._encoder, self._items = encoder, items
-        self._keys: dict[int, bytes] = {}
+        super().__init__(items)
+        self._encoder = encoder
         self.shape, self.pictures = (encoder.width,), encoder.card.reads == "images"
 
     def each(self, rows: Indices, turns: int, draw: int) -> list[Array]:  # noqa: ARG002
         """See `RowSource`."""
         keys = [key + bytes([turns]) for key in self.keys(rows)]
-        return self._encoder.features(keys, self._items, rows.tolist(), turns)
-
-    def keys(self, rows: Indices) -> Iterator[bytes]:
-        """See `RowSource`."""
-        for row in counted(rows.tolist(), len(rows), f"reading {self._encoder.card.reads}"):
-            if row not in self._keys:
-                self._keys[row] = key_of(self._items[row])
-            yield self._keys[row]
+        return self._encoder.features(keys, self.items, rows.tolist(), turns)

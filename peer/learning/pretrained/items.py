@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from peer.errors import UserError
-from peer.learning.datasets.lazy_rows import Array
+from peer.learning.datasets.lazy_rows import Array, Indices, RowSource
+from peer.progress import counted
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -40,14 +41,30 @@ def picture_of(item: Any, turns: int = 0) -> Image:
     """Return an image upright and in RGB, then turned `turns` times. Raises UserError."""
     from PIL import Image
 
-    from peer.learning.datasets.sources.images import in_rgb, opened
+    from peer.learning.datasets.sources.images import as_shown, opened
 
     if isinstance(item, Path):
         with opened(item) as image:
-            picture = in_rgb(image, item)
+            picture = as_shown(image, item).convert("RGB")
     else:
-        picture = in_rgb(item if isinstance(item, Image.Image) else Image.fromarray(item), Path())
+        given = item if isinstance(item, Image.Image) else Image.fromarray(item)
+        picture = as_shown(given, Path()).convert("RGB")
     return picture.rotate(90 * turns, expand=True) if turns else picture
+
+
+class ItemSource(RowSource):
+    """Inputs that are made of `items`, and identified by their content."""
+
+    def __init__(self, items: Items) -> None:
+        self.items = items
+        self._keys: dict[int, bytes] = {}
+
+    def keys(self, rows: Indices) -> Iterator[bytes]:
+        """See `RowSource`."""
+        for row in counted(rows.tolist(), len(rows), "reading samples"):
+            if row not in self._keys:
+                self._keys[row] = key_of(self.items[row])
+            yield self._keys[row]
 
 
 class ArrayImages(Sequence[Array]):

@@ -108,8 +108,8 @@ class Tokeniser:
     def ids(self, text: str, *, whole: bool = False) -> list[int]:
         """Return a text's token ids, one at least.
 
-        `whole`: between the marks of beginning and end, so that a language model predicts every
-        token, and learns where a text ends.
+        `whole`: [choice] between the marks of beginning and end, so that a language model predicts
+        every token, and learns where a text ends.
         """
         own = self._own
         with self._lock:

@@ -30,9 +30,9 @@ from peer.rng import Purpose, generator
 
 TOKENS_AT_ONCE: Final = 512
 IMAGES_AT_ONCE: Final = 8
-"""Of one forward pass. The logits of 512 tokens are 100 MB with GPT-2's vocabulary."""
+"""[choice] Of one forward pass. The logits of 512 tokens are 100 MB with GPT-2's vocabulary."""
 NEW_TOKENS: Final = 32
-"""Tokens by which a prediction continues a text, at most."""
+"""[choice] Tokens by which a prediction continues a text, at most."""
 ADAPTER_FILES: Final = ("adapter_config.json", "adapter_model.safetensors")
 _HEADS: Final = ("classifier", "score", "pre_classifier")
 _NEW = re.compile(r"(^|\.)(classifier|score|pre_classifier|classification_head|pooler)\.")
@@ -44,9 +44,8 @@ class Adapted(InParts):
     """Inputs of `adapter_inputs` [m, ...] -> logits [m, outputs]; without `outputs`, a causal
     language model's negative log-likelihood of each text [m, 1], in nats.
 
-    `loader`: the class of transformers that the adapter belongs on.
-    [choice] The base always computes as in evaluation: its dropout is off, and
-    its running statistics stay.
+    `loader`: the class of transformers that the adapter belongs on. [choice] The base always
+    computes as in evaluation: its dropout is off, and its running statistics stay.
     """
 
     def __init__(self, base: Base, outputs: int | None, seed: int) -> None:
@@ -64,7 +63,8 @@ class Adapted(InParts):
         rng = generator(seed, Purpose.INITIAL_WEIGHTS)
         named = sorted(self._peft.named_parameters())
         for name, tensor in ((_OF_PEFT.sub("", n), p) for n, p in named if p.requires_grad):
-            # Our own draw: w_0 must not depend on the versions of libraries.
+            # [choice] B is zero, as in the paper; A and the head are uniform, as in torch's Linear.
+            # We draw them: w_0 must not depend on the versions of libraries.
             bound = 1 / math.sqrt(tensor[0].numel())
             tensor.data = torch.tensor(
                 rng.uniform(-bound, bound, tensor.shape), dtype=torch.float32
@@ -196,8 +196,8 @@ class Adapted(InParts):
 
 
 def _usual_targets(model: Any, heads: list[str]) -> list[str] | None:
-    """Return the layers to adapt: None where PEFT knows the model, else all linear ones, else all
-    convolutions."""
+    """Return the layers to adapt. [choice] None where PEFT knows the model, else all linear ones,
+    else all convolutions."""
     from peft.utils.constants import TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING
 
     if model.config.model_type in TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING:

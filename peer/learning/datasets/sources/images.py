@@ -328,8 +328,7 @@ def _pixels(path: Path, form: Form, *, deep: bool) -> npt.NDArray[Any]:
     Values of 16 bits keep what a byte would lose. Raises UserError.
     """
     with opened(path) as image:
-        upright = ImageOps.exif_transpose(image)
-        upright = _deep(upright, path) if upright.mode in _DEEP else _flat(upright)
+        upright = as_shown(image, path)
         mode = "L" if form.colour == "grey" else "RGB"
         bands = [upright] if upright.mode == "F" else list(upright.convert(mode).split())
         resized = [np.asarray(band.resize(form.size)) for band in bands]
@@ -339,10 +338,10 @@ def _pixels(path: Path, form: Form, *, deep: bool) -> npt.NDArray[Any]:
     return pixels.astype(np.float32) if deep else np.asarray(pixels, dtype=np.uint8)
 
 
-def in_rgb(image: Image.Image, path: Path) -> Image.Image:
-    """Return an image upright and in RGB of 8 bits. Raises UserError."""
+def as_shown(image: Image.Image, path: Path) -> Image.Image:
+    """Return an image upright and opaque, from 0 to 255; `path` names it. Raises UserError."""
     upright = ImageOps.exif_transpose(image)
-    return (_deep(upright, path) if upright.mode in _DEEP else _flat(upright)).convert("RGB")
+    return _deep(upright, path) if upright.mode in _DEEP else _flat(upright)
 
 
 def _deep(image: Image.Image, path: Path) -> Image.Image:
