@@ -697,9 +697,12 @@ def fitting(updates: Iterable[Update]) -> tuple[Update, ...]:
     return tuple(chosen)
 
 
-def encode(message: Message) -> bytes:
-    """Return the header of `message`. Raises ValueError when it is longer than `MAX_HEADER`."""
-    header: bytes = msgpack.packb(message.model_dump(mode="json"))
+def encode(message: Message, **stamp: int | str) -> bytes:
+    """Return the header of `message`, with the fields of `stamp` in place of its own.
+
+    Raises ValueError when it is longer than `MAX_HEADER`.
+    """
+    header: bytes = msgpack.packb(message.model_dump(mode="json") | stamp)
     if len(header) > MAX_HEADER:
         raise ValueError(f"a {message.kind} header of {len(header)} bytes is too long to send")
     return header

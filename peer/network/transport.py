@@ -6,8 +6,6 @@ passes `messages.decode`, or is counted and dropped. A bad request is logged onc
 reply raises an error at the caller. A request gets at most one reply; a late reply is dropped.
 
 Known traps, and what is done about them:
-- A cancelled `recv` of `zmq.asyncio` can lose a message: every socket has one receiver task, which
-  is only ever cancelled when its socket is closed.
 - A send that blocks makes all later ones of the same socket wait: all sends are non-blocking and
   tried again, each by its own task and for a bounded time.
 - A connection to a host that vanished looks open for minutes: after a request during which nothing
@@ -34,6 +32,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -67,6 +66,8 @@ from peer.network.address import (
     what_answers,
     with_key,
 )
+from peer.network.channel import Buffer as Buffer  # noqa: PLC0414
+from peer.network.channel import Channel
 from peer.network.counters import Counters, Fault
 from peer.network.emulation import Shaper
 from peer.network.messages import (
@@ -102,7 +103,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-Buffer = bytes | bytearray | memoryview
 Handler = Callable[[Request], Awaitable[tuple[Reply, Sequence[Buffer]]]]
 """Answers a request by a reply and its chunks.
 
@@ -157,12 +157,17 @@ class _Link:
     """The connection to one address; `heard` and `used` are the times of its last traffic."""
 
     address: str
-    socket: zmq.asyncio.Socket
+    channel: Channel
     used: float
     monitor: zmq.asyncio.Socket | None = None
     heard: float = -math.inf
     pending: dict[int, _Pending] = field(default_factory=dict)
     tunnel: Tunnel | None = None
+
+    @property
+    def socket(self) -> zmq.Socket[bytes]:
+        """Its DEALER."""
+        return self.channel.socket
 
     def most_frames(self) -> int:
         """Return how many frames a reply can have, given what was asked for."""
@@ -250,7 +255,8 @@ class Transport:
         self._links: OrderedDict[str, _Link] = OrderedDict()
         self._retired: set[_Link] = set()
         """Connections that are used no more, and are closed as soon as nobody waits on them."""
-        self._open: set[zmq.asyncio.Socket] = set()
+        self._open: set[zmq.Socket[Any]] = set()
+        self._channels: dict[zmq.Socket[Any], Channel] = {}
         self._running: set[asyncio.Task[None]] = set()
         self._answering = 0
         self._waiting: Counter[bytes] = Counter()
@@ -286,7 +292,7 @@ class Transport:
             raise
         self._tasks = await asyncio.TaskGroup().__aenter__()
         for name, router in zip(("control", "data"), routers, strict=False):
-            self._spawn(self._serve(router), f"serve-{name}")
+            self._spawn(router.serve(partial(self._accept, router), lambda: 2), f"serve-{name}")
         self._spawn(self._close_idle(), "close-idle-links")
         if self._gate is not None:
             self._spawn(self._gate.serve(), "gate")
@@ -339,8 +345,7 @@ class Transport:
         loop = asyncio.get_running_loop()
         started = loop.time()
         number = next(self._ids)
-        stamp = {"id": number, "sender": self._sender, "plan": self._plan}
-        header = encode(request.model_copy(update=stamp))
+        header = encode(request, id=number, sender=self._sender, plan=self._plan)
         pending = _Pending(REPLIES[type(request)], max_payload, of, loop.create_future())
         # A request that is cancelled when its reply fails leaves an error that nobody looks at.
         pending.reply.add_done_callback(lambda reply: reply.cancelled() or reply.exception())
@@ -350,9 +355,8 @@ class Transport:
                 link = await self._link(address)
                 link.pending[number] = pending
                 link.used = started
-                if (self._shaper is None or await self._shaper.leave(address, 0)) and await _send(
-                    link.socket, [header], timeout, until=pending.reply.done
-                ):
+                leaves = self._shaper is None or await self._shaper.leave(address, 0)
+                if leaves and await link.channel.send([header], timeout, until=pending.reply.done):
                     self.counters.sent(request.kind, len(header), 0)
                 reply, chunks = await pending.reply
                 payload = sum(map(len, chunks))
@@ -402,7 +406,7 @@ class Transport:
 
     # Listening.
 
-    async def _bind(self) -> list[zmq.asyncio.Socket]:
+    async def _bind(self) -> list[Channel]:
         """Bind the ROUTERs and set the advertised addresses."""
         host = await self._resolve(self._listen.host, "listen on")
         if self._credentials is None and not (self._insecure or is_loopback(host)):
@@ -437,9 +441,9 @@ class Transport:
             name = self._dialer.attach(bound)
             self.control = key_address(key, name, CONTROL)
             self.data = key_address(key, name, DATA if self._with_data else CONTROL)
-        return routers
+        return [self._channels[router] for router in routers]
 
-    def _router(self, *, models: bool) -> zmq.asyncio.Socket:
+    def _router(self, *, models: bool) -> zmq.Socket[bytes]:
         router = self._socket(zmq.ROUTER)
         router.set(zmq.MAXMSGSIZE, MAX_HEADER + _FRAME_MARGIN)
         router.set(zmq.ROUTER_MANDATORY, 1)
@@ -453,7 +457,7 @@ class Transport:
         return router
 
     def _take(
-        self, router: zmq.asyncio.Socket, host: str, wanted: Sequence[int], *, given: int
+        self, router: zmq.Socket[bytes], host: str, wanted: Sequence[int], *, given: int
     ) -> None:
         """Bind to a wanted port, else, if port 0 was given, to any. Raises UserError."""
         failure, hint = "", "give --listen another HOST:PORT; port 0 takes any free one"
@@ -472,18 +476,9 @@ class Transport:
             f"cannot listen on {failure}{pair if given and self._with_data else ''}", hint
         )
 
-    async def _serve(self, router: zmq.asyncio.Socket) -> None:
-        plain: zmq.Socket[bytes] = zmq.Socket.shadow(router.underlying)
-        while True:
-            routing_id, *parts = await _receive(router, plain, lambda: 2)
-            self._accept(router, routing_id.bytes, parts)
-            # A receive that finds a message waiting does not yield: a flood must not stop the loop.
-            await asyncio.sleep(0)
-
-    def _accept(
-        self, router: zmq.asyncio.Socket, routing_id: bytes, parts: list[zmq.Frame]
-    ) -> None:
+    def _accept(self, router: Channel, frames: list[zmq.Frame]) -> None:
         """Decode one request and start a task that answers it."""
+        routing_id, parts = frames[0].bytes, frames[1:]
         host, sender = _host(parts), ""
         if self._credentials is not None:
             user, introduction = _property(parts, "User-Id"), _property(parts, METADATA)
@@ -562,7 +557,7 @@ class Transport:
         return None
 
     async def _answer(
-        self, router: zmq.asyncio.Socket, routing_id: bytes, request: Request, host: str
+        self, router: Channel, routing_id: bytes, request: Request, host: str
     ) -> None:
         asker = self._asker(routing_id, request)
         try:
@@ -594,7 +589,7 @@ class Transport:
 
     async def _respond(
         self,
-        router: zmq.asyncio.Socket,
+        router: Channel,
         routing_id: bytes,
         request: Request,
         reply: Reply,
@@ -607,7 +602,7 @@ class Transport:
 
     async def _reply(
         self,
-        router: zmq.asyncio.Socket,
+        router: Channel,
         routing_id: bytes,
         number: int,
         reply: Reply,
@@ -616,13 +611,12 @@ class Transport:
         patience: float | None = None,
     ) -> None:
         """Answer the request `number` of a sender that may be slow to read, or gone."""
-        stamp = {"id": number, "sender": self._sender, "plan": self._plan}
-        header = encode(reply.model_copy(update=stamp))
+        header = encode(reply, id=number, sender=self._sender, plan=self._plan)
         if patience is None:
             # The fewer places are left, the sooner one is taken from a receiver that does not read.
             patience = SEND_PATIENCE * (1 - self._answering / MAX_WAITING)
         try:
-            if await _send(router, [routing_id, header, *chunks], patience):
+            if await router.send([routing_id, header, *chunks], patience):
                 self.counters.sent(reply.kind, len(header), sum(map(len, chunks)))
         except TimeoutError:
             who = routing_id.hex()
@@ -655,7 +649,8 @@ class Transport:
         while len(self._links) >= MAX_LINKS:
             self._retire(next(iter(self._links.values())))
         link = self._links[address] = self._connect(address, url)
-        self._spawn(self._collect(link), f"collect-{address}")
+        collect = link.channel.serve(partial(self._collect, link), link.most_frames)
+        self._spawn(collect, f"collect-{address}")
         return link
 
     async def _open_tunnel(self, dialer: Dialer, address: str) -> None:
@@ -714,27 +709,17 @@ class Transport:
             undone.pop_all()
         self._open.add(monitor)
         dealer.connect(url)
-        return _Link(address, dealer, used=asyncio.get_running_loop().time(), monitor=monitor)
+        now = asyncio.get_running_loop().time()
+        return _Link(address, self._channels[dealer], used=now, monitor=monitor)
 
-    async def _collect(self, link: _Link) -> None:
-        if link.socket.closed:  # given up before this task had its first turn
-            return
-        plain: zmq.Socket[bytes] = zmq.Socket.shadow(link.socket.underlying)
-        while not link.socket.closed:
-            frames = await _receive(link.socket, plain, link.most_frames)
-            if not frames:
-                return
-            header, *chunks = frames
-            if link.monitor is not None and self._credentials is None:
-                # It does not encrypt either, and so for good: one socket less.
-                link.socket.disable_monitor()
-                self._close(link.monitor)
-                link.monitor = None
-            link.heard = asyncio.get_running_loop().time()
-            self._deliver(link, header.buffer, [chunk.buffer for chunk in chunks])
-            # The next message may be long in coming: until then only the receiver holds this one.
-            del frames, header, chunks
-            await asyncio.sleep(0)
+    def _collect(self, link: _Link, frames: list[zmq.Frame]) -> None:
+        if link.monitor is not None and self._credentials is None:
+            # It does not encrypt either, and so for good: one socket less.
+            link.socket.disable_monitor()
+            self._close(link.monitor)
+            link.monitor = None
+        link.heard = asyncio.get_running_loop().time()
+        self._deliver(link, frames[0].buffer, [chunk.buffer for chunk in frames[1:]])
 
     def _deliver(self, link: _Link, header: memoryview, chunks: list[memoryview]) -> None:
         """Hand one reply to the request that waits for it."""
@@ -810,9 +795,10 @@ class Transport:
 
     # Sockets and tasks.
 
-    def _socket(self, kind: int) -> zmq.asyncio.Socket:
-        created = self._context.socket(kind)
+    def _socket(self, kind: int) -> zmq.Socket[bytes]:
+        created: zmq.Socket[bytes] = zmq.Socket(self._context, kind)
         self._open.add(created)
+        self._channels[created] = Channel(created)
         created.set(zmq.RCVHWM, 4)
         created.set(zmq.HANDSHAKE_IVL, round(1000 * _HANDSHAKE))
         created.set(zmq.RECONNECT_IVL, 100)
@@ -825,9 +811,11 @@ class Transport:
         created.set(zmq.TCP_MAXRT, 30_000)
         return created
 
-    def _close(self, socket: zmq.asyncio.Socket) -> None:
+    def _close(self, socket: zmq.Socket[Any]) -> None:
         """Close a socket; its receiver ends with it."""
         self._open.discard(socket)
+        if (channel := self._channels.pop(socket, None)) is not None:
+            channel.stop()
         _unmonitor(socket)
         socket.close()
 
@@ -859,7 +847,7 @@ class Transport:
         task.add_done_callback(self._running.discard)
 
 
-def _unmonitor(socket: zmq.asyncio.Socket) -> None:
+def _unmonitor(socket: zmq.Socket[Any]) -> None:
     """End a socket's reports, which must come before its monitor is closed.
 
     libzmq ends a connection after `close` has returned, and may report a broken handshake
@@ -868,30 +856,6 @@ def _unmonitor(socket: zmq.asyncio.Socket) -> None:
     with suppress(zmq.ZMQError):
         if not socket.closed:
             socket.disable_monitor()
-
-
-async def _receive(
-    socket: zmq.asyncio.Socket, plain: zmq.Socket[bytes], most_frames: Callable[[], int]
-) -> list[zmq.Frame]:
-    """Return the first frames of the next message, one too many if it has more than it may.
-
-    Returns none when the socket was closed. `plain` is the same socket without asyncio, whose
-    receive costs a tenth. Further frames are dropped in pieces: two bytes on the wire make a frame,
-    whose object is a hundred times as large and takes a microsecond of the loop.
-    """
-    frames = [await socket.recv(copy=False)]
-    most = most_frames()
-    more, taken = frames[0].more, 1
-    # Whenever this task waits, others may close the socket.
-    while more and not socket.closed:
-        # What libzmq shows the beginning of has arrived as a whole: this never waits.
-        frame = plain.recv(zmq.NOBLOCK, copy=False)
-        more, taken = frame.more, taken + 1
-        if len(frames) <= most:
-            frames.append(frame)
-        if taken % 1000 == 0:
-            await asyncio.sleep(0)
-    return [] if socket.closed else frames
 
 
 def _most_chunks(payload: int) -> int:
@@ -910,37 +874,6 @@ def _property(frames: Sequence[zmq.Frame], name: str) -> str:
         return str(frames[0].get(name))
     except (IndexError, zmq.ZMQError):
         return ""
-
-
-async def _send(
-    socket: zmq.asyncio.Socket,
-    frames: Sequence[Buffer],
-    patience: float,
-    *,
-    until: Callable[[], bool] = lambda: False,
-) -> bool:
-    """Hand the frames to ZeroMQ; return False when the receiver or socket is gone, or `until` ends.
-
-    Raises TimeoutError when the receiver's queue stays full for `patience` seconds.
-    """
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + patience
-    pause = 0.001
-    while True:
-        try:
-            # pyzmq copies frames below 64 KiB all the same, where copying is cheaper.
-            await socket.send_multipart(frames, flags=zmq.NOBLOCK, copy=False)
-        except zmq.Again:
-            if loop.time() + pause > deadline:
-                raise TimeoutError from None
-        except zmq.ZMQError:
-            return False
-        else:
-            return True
-        await asyncio.sleep(pause)
-        if until():
-            return False
-        pause = min(2 * pause, 0.05)
 
 
 def _refused(refusal: RefusedError) -> Refused:

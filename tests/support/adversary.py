@@ -46,7 +46,7 @@ from peer.network.messages import (
     decode,
     encode,
 )
-from peer.network.transport import Buffer, Transport, _send
+from peer.network.transport import Buffer, Transport
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.runtime.settings import PeerSettings
@@ -109,7 +109,7 @@ class EvilTransport(Transport):
             stamp = {"id": request.id, "sender": self._sender, "plan": self._plan}
             reply = reply.model_copy(update=stamp)
             for frames in await self._misdeed(request, reply, [bytes(chunk) for chunk in chunks]):
-                await _send(router, [routing_id, *frames], 5.0)
+                await router.send([routing_id, *frames], 5.0)
         finally:
             self._answering -= 1
             self._waiting[routing_id] -= 1

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Final, NoReturn, Protocol
+from typing import TYPE_CHECKING, Final, NoReturn, Protocol, cast
 
 import zmq
 import zmq.asyncio
@@ -67,7 +67,7 @@ class ZapHandler:
         self.socket.set(zmq.LINGER, 0)
         self.socket.bind(_ENDPOINT)
 
-    def guard(self, listening: zmq.asyncio.Socket) -> zmq.asyncio.Socket:
+    def guard(self, listening: zmq.Socket[bytes]) -> zmq.asyncio.Socket:
         """Make a socket, before it is bound, ask this gate; return what to `watch` it by."""
         listening.set(zmq.CURVE_SERVER, 1)
         listening.set(zmq.CURVE_SECRETKEY, self._credentials.key.curve.secret)
@@ -75,8 +75,7 @@ class ZapHandler:
         listening.set(zmq.ZAP_ENFORCE_DOMAIN, 1)
         # Which of the two it is depends on who notices first. A refusal is counted by `serve`.
         failures = zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-        monitor: zmq.asyncio.Socket = listening.get_monitor_socket(failures)
-        return monitor
+        return _monitor(listening, failures)
 
     async def serve(self) -> NoReturn:
         """Decide, one connection after the other."""
@@ -120,7 +119,7 @@ class ZapHandler:
             self._credentials.refresh()
 
 
-def present(credentials: Credentials, connecting: zmq.asyncio.Socket, server: bytes) -> None:
+def present(credentials: Credentials, connecting: zmq.Socket[bytes], server: bytes) -> None:
     """Let a socket, before it connects, prove this peer's identity to the holder of a CURVE key."""
     keys = credentials.connecting
     connecting.set(zmq.CURVE_SERVERKEY, server)
@@ -130,13 +129,17 @@ def present(credentials: Credentials, connecting: zmq.asyncio.Socket, server: by
     connecting.set(zmq.METADATA, f"{METADATA}:{introduction}".encode())
 
 
-def observe(connecting: zmq.asyncio.Socket, *, encrypted: bool) -> zmq.asyncio.Socket:
+def observe(connecting: zmq.Socket[bytes], *, encrypted: bool) -> zmq.asyncio.Socket:
     """Return a socket that `complaint` reads."""
     failures = int(zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL)
     if encrypted:  # else only who dies or stands still breaks off a handshake
         failures |= zmq.EVENT_HANDSHAKE_FAILED_AUTH | zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
-    monitor: zmq.asyncio.Socket = connecting.get_monitor_socket(failures)
-    return monitor
+    return _monitor(connecting, failures)
+
+
+def _monitor(socket: zmq.Socket[bytes], events: int) -> zmq.asyncio.Socket:
+    """Return a socket's monitor, which is of the kind of its context."""
+    return cast("zmq.asyncio.Socket", socket.get_monitor_socket(events))
 
 
 def complaint(monitor: zmq.asyncio.Socket) -> str:

@@ -19,6 +19,7 @@ import zmq.asyncio
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network import transport as module
+from peer.network.channel import Channel
 from peer.network.counters import Counters
 from peer.network.messages import (
     CHUNK,
@@ -251,7 +252,7 @@ def probe() -> Request:
 
 async def test_reply_too_long_to_send_is_a_handler_mistake() -> None:
     class Huge(Pong):
-        def model_copy(self, **_: object) -> Pong:  # type: ignore[override]
+        def model_dump(self, **_: object) -> Pong:  # type: ignore[override]
             raise ValueError("too long")
 
     async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
@@ -505,18 +506,18 @@ async def test_forgetting_an_address_ends_requests_on_what_was_its_connection() 
 async def test_a_connection_is_given_up_while_a_message_arrives(
     begun: bool, more: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    most_frames, recv = module._Link.most_frames, zmq.asyncio.Socket.recv
+    most_frames, receive = module._Link.most_frames, Channel._receive
     with zmq.asyncio.Context() as context:
         router = context.socket(zmq.ROUTER)
         port = router.bind_to_random_port("tcp://127.0.0.1")
         address = f"tcp://127.0.0.1:{port}"
         async with opened() as client, opened() as server:
 
-            async def forgotten(socket: zmq.asyncio.Socket, **flags: Any) -> Any:
+            def forgotten(channel: Channel) -> None:
                 """As if the loop had turned to another task first."""
-                frame = await recv(socket, **flags)
-                client.forget(address)
-                return frame
+                if channel.socket.type == zmq.DEALER and channel._has_input():
+                    client.forget(address)
+                receive(channel)
 
             def given_up(link: module._Link) -> int:
                 """Called when the first frame was taken."""
@@ -526,7 +527,7 @@ async def test_a_connection_is_given_up_while_a_message_arrives(
             if begun:
                 monkeypatch.setattr(module._Link, "most_frames", given_up)
             else:
-                monkeypatch.setattr(zmq.asyncio.Socket, "recv", forgotten)
+                monkeypatch.setattr(Channel, "_receive", forgotten)
             asking = asyncio.create_task(client.request(address, PING, timeout=30))
             routing_id, _ = await router.recv_multipart()
             await router.send_multipart([routing_id, encode(Pong(updates=())), *[b""] * more])

@@ -406,10 +406,10 @@ async def test_a_handshake_that_breaks_after_its_link_has_ended_blocks_nothing(
     file: Path, monkeypatch: pytest.MonkeyPatch, is_closed: bool
 ) -> None:
     """libzmq closes a socket some time after `close`; here that is after the handshake broke."""
-    loop, close = asyncio.get_running_loop(), zmq.asyncio.Socket.close
-    ending: list[zmq.asyncio.Socket] = []
+    loop, close = asyncio.get_running_loop(), zmq.Socket.close
+    ending: list[zmq.Socket] = []
 
-    def close_later(own: zmq.asyncio.Socket, linger: int | None = None) -> None:
+    def close_later(own: zmq.Socket, linger: int | None = None) -> None:
         if not own.closed and own.type == zmq.DEALER:
             ending.append(own)
         else:
@@ -424,7 +424,7 @@ async def test_a_handshake_that_breaks_after_its_link_has_ended_blocks_nothing(
             with connection, context.socket(zmq.PUSH) as push, context.socket(zmq.PULL) as pull:
                 push.linger = 0
                 await loop.sock_recv(connection, 1)
-                patch.setattr(zmq.asyncio.Socket, "close", close_later)
+                patch.setattr(zmq.Socket, "close", close_later)
                 if is_closed:
                     patch.setattr(client, "_open", {link.socket, link.monitor})
                     patch.setattr(client, "_shared_context", context)
