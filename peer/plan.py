@@ -6,6 +6,7 @@ import path, so that taking a stranger's plan is no more than taking numbers.
 
 from __future__ import annotations
 
+import weakref
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
@@ -508,6 +509,11 @@ class NetworkPlan(_Table):
     )
 
 
+_DIGESTS: dict[tuple[int, MethodTraits], str] = {}
+"""Those of the plans alive, by `id`: every message is checked against one. On the plan itself, a
+digest would pass to its changed copies."""
+
+
 class Plan(_Table):
     """What a federation agrees on. Equal plans have equal digests; others are refused."""
 
@@ -916,6 +922,13 @@ class Plan(_Table):
     @property
     def digest(self) -> str:
         """32 hex digits; equal iff the plans are, but for the `ADJUSTABLE` keys."""
+        key = id(self), self.traits  # a method of one's own may be registered later
+        if key not in _DIGESTS:
+            _DIGESTS[key] = self._digest()
+            weakref.finalize(self, _DIGESTS.pop, key, None)
+        return _DIGESTS[key]
+
+    def _digest(self) -> str:
         table = {key: own for key, own in self._dump().items() if key not in ADJUSTABLE}
         if final := table.pop("final", None):  # a verdict changes no model
             final.pop("verdict", None)

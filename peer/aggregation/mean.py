@@ -43,8 +43,9 @@ def average(
         block = slice(start, start + BLOCK)
         total = np.zeros(own[block].shape)
         for model, share in zip(models, shares, strict=True):
-            total += share * model[block].astype(np.float64)
-        mean[block] = total / shares.sum()
+            total += model[block] if share == 1 else np.multiply(model[block], share, dtype=float)
+        total /= shares.sum()
+        mean[block] = total
     return mean
 
 

@@ -59,9 +59,14 @@ class Offloaded:
         return mmap.mmap(self._file.fileno(), length, access=mmap.ACCESS_READ, offset=start)
 
 
+def is_large(size: int) -> bool:
+    """Tell whether `offload` moves so many bytes to the disk."""
+    return size >= LARGE
+
+
 def offload(content: memoryview, directory: Path) -> memoryview | Offloaded:
     """Return the bytes in a file of `directory`; in memory if few, or not writable there."""
-    if content.nbytes < LARGE:
+    if not is_large(content.nbytes):
         return content
     try:
         return Offloaded(content, directory)

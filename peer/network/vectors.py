@@ -29,6 +29,8 @@ BLOCK = 1 << 16
 """Values that are converted at a time."""
 INLINE = 1 << 18
 """Values up to which a vector is decoded at once: a thread would cost more."""
+ROUGH = 1 << 22
+"""Values up to which a sum of squares in float32 is wrong by a quarter at most."""
 LARGEST_FLOAT16 = np.float16(65504)
 LARGEST_BFLOAT16 = np.uint16(0x7F7F)
 
@@ -108,7 +110,7 @@ def split(buffer: Buffer) -> Iterator[memoryview]:
 def is_sound(vector: Vector, norm_limit: float) -> bool:
     """Tell whether a receiver would take a vector: its values are finite, and its Euclidean norm is
     at most `norm_limit`."""
-    return _squared_norm(vector) <= norm_limit**2
+    return _is_far_below(vector, norm_limit) or _squared_norm(vector) <= norm_limit**2
 
 
 def _by_blocks(
@@ -153,6 +155,12 @@ def widen(view: memoryview, precision: Precision, *, out: Vector) -> None:
             np.left_shift(np.frombuffer(view, "<u2"), 16, out=out.view(np.uint32), dtype=np.uint32)
 
 
+def _is_far_below(vector: Vector, norm_limit: float) -> bool:
+    """Tell whether the norm is so far below the limit that float32's rounding cannot matter."""
+    with np.errstate(all="ignore"):
+        return len(vector) <= ROUGH and float(np.dot(vector, vector)) + 1 < norm_limit**2 / 2
+
+
 def _squared_norm(vector: Vector) -> float:
     """Return the squared norm; what is not finite where a value is not."""
     square = 0.0
@@ -166,6 +174,8 @@ def _squared_norm(vector: Vector) -> float:
 
 def check_values(vector: Vector, norm_limit: float) -> None:
     """Raise ProtocolError unless a received vector [e] `is_sound`."""
+    if _is_far_below(vector, norm_limit):
+        return
     square = _squared_norm(vector)
     # One pass for both: a NaN or an infinity anywhere makes the sum neither finite nor small.
     if not np.isfinite(square):

@@ -597,6 +597,8 @@ class SnapshotExchange:
         rounding = {"float32": 1e-5, "float16": 1e-3, "bfloat16": 8e-3}[
             self._plan.network.precision
         ]
+        if difference <= 4 * rounding * self._initial_norm:  # as of every honest peer
+            return False
         scale = self._initial_norm + norm(trained, self._start)
         return difference > 4 * rounding * scale + 1e-6
 

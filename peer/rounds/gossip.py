@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from peer.errors import RefusedError, StateError, UserError
-from peer.files.offload import Offloaded, offload
+from peer.files.offload import Offloaded, is_large, offload
 from peer.headline import headline_of
 from peer.learning.final.access import as_finished_by, summary_of
 from peer.learning.final.weights import to_wire
@@ -303,7 +303,8 @@ class GossipRounds:
 
     async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
         training, encoded = await self._in_worker(self._work.train, t)
-        await self._in_worker(self._recorder.keep_spent)
+        if self.plan.privacy.enabled:
+            await self._in_worker(self._recorder.keep_spent)
         if training.went_back:
             self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
         elif training.diverged:
@@ -366,7 +367,8 @@ class GossipRounds:
         if self.plan.periods.ends(end.t) and end.t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._exported)
             self._work.reopen()
-        state.own = await self._in_worker(self._set_aside, state.own)
+        if is_large(state.own.nbytes):
+            state.own = await self._in_worker(self._set_aside, state.own)
         await self._advance(self._recorder.status(end.t, self._scores))
 
     def _bag_in(self, t: int) -> frozenset[int]:

@@ -1,14 +1,23 @@
-"""Makes the C allocator of a process return freed memory."""
+"""Tells the C allocator of a peer's process which freed memory to return, and which to keep."""
 
 from __future__ import annotations
 
 import ctypes
 import sys
+from contextlib import suppress
 
+_M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
 MAPPED = 128 * 1024
 """Bytes from which an allocation gets pages of its own, which go back when it is freed."""
+KEPT = 32 * 1024 * 1024
+"""[choice] The same beside a small model; so much may also lie unused at the heap's end."""
+SMALL = KEPT // 8
+"""Bytes of a model up to which the copies that a round makes fit into what is kept."""
+
+_is_ours = False
+"""Whether panmesh is the program, and no library in somebody else's."""
 
 
 def return_freed_memory() -> None:
@@ -17,11 +26,23 @@ def return_freed_memory() -> None:
     By default every thread has an arena, which keeps freed buffers. Call before threads start. Does
     nothing where the C library has no `mallopt`.
     """
-    if not sys.platform.startswith("linux"):
-        return
-    try:
-        mallopt = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError):
-        return
-    mallopt(_M_ARENA_MAX, 1)
-    mallopt(_M_MMAP_THRESHOLD, MAPPED)
+    global _is_ours  # noqa: PLW0603 - as the allocator, it is the process's
+    _is_ours = True
+    _set(_M_ARENA_MAX, 1)
+    _set(_M_MMAP_THRESHOLD, MAPPED)
+
+
+def reuse_memory(model_bytes: int) -> None:
+    """Keep freed buffers from now on if the model is small, after `return_freed_memory` only.
+
+    New pages for each batch and each copy of such a model cost more than its training does.
+    """
+    if _is_ours and model_bytes <= SMALL:
+        _set(_M_MMAP_THRESHOLD, KEPT)
+        _set(_M_TRIM_THRESHOLD, KEPT)
+
+
+def _set(option: int, value: int) -> None:
+    if sys.platform.startswith("linux"):
+        with suppress(OSError, AttributeError):
+            ctypes.CDLL(None).mallopt(option, value)

@@ -77,6 +77,7 @@ from peer.rounds.gossip import GossipRounds
 from peer.rounds.hooks import Hooks
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
+from peer.runtime.allocator import reuse_memory
 from peer.runtime.data_source import DataSource
 from peer.runtime.errands import Conclusions, fetch_start, served_plan
 from peer.runtime.health import Health, report_health, stored_status
@@ -262,6 +263,7 @@ class Peer:
         learner, card = await self._prepare(
             contacts, state, checkpoint, budget=budget, discovery=discovery, start=start
         )
+        reuse_memory(learner.initial().nbytes)
         schema = None if card is None else card.schema
         common = _in_common(schema, learner)
         state.keep_identity(identity)

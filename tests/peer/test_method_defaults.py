@@ -90,3 +90,12 @@ def test_a_shared_engine_holds_out_what_the_plan_does(method: str, gate: bool | 
     own = plan(method, rounds=2, defence={"gate": gate}, partition={"train_per_peer": 60})
     with PopulationMaker(ComputeOptions(exact=True), workers=0) as maker:
         assert list(maker.make(own).run()) == list(ReferencePopulation(own, method).run())
+
+
+def test_a_remembered_digest_passes_to_no_other_plan() -> None:
+    plan = Plan(n=4)
+    digests = {plan.digest}
+    for seed in range(1, 50):  # each copy is freed, and the next takes its place in memory
+        digests.add(plan.model_copy(update={"seed": seed}).digest)
+    assert len(digests) == 50
+    assert (plan, vars(plan)) == (Plan(n=4), vars(Plan(n=4)))

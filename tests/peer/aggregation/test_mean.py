@@ -56,3 +56,11 @@ def test_ones_own_statistics_stay() -> None:
 def test_sizes_must_agree() -> None:
     with pytest.raises(ValueError, match="different sizes"):
         average(vector(1), [vector(1, 2)])
+
+
+@pytest.mark.parametrize("weights", [[1, 1, 1], [1, 0.3, 7]])
+def test_sums_are_in_float64_and_in_order(weights: list[float]) -> None:
+    own, *others = models = np.random.default_rng(0).normal(size=(3, 40_000)).astype(np.float32)
+    total = sum(w * model.astype(np.float64) for w, model in zip(weights, models, strict=True))
+    expected = (total / sum(weights)).astype(np.float32)
+    np.testing.assert_array_equal(average(own, others, weights), expected)

@@ -19,6 +19,7 @@ from peer.network.vectors import (
     Vector,
     decode_vector,
     encode_vector,
+    is_sound,
     receive_vector,
     split,
 )
@@ -162,3 +163,9 @@ def test_blocks_leave_no_seam(precision: Precision) -> None:
     values = np.random.default_rng(1).standard_normal(2 * BLOCK + 5, dtype=np.float32)
     pieces = [bytes(encode_vector(values[i : i + 7], precision)) for i in range(0, len(values), 7)]
     assert bytes(encode_vector(values, precision)) == b"".join(pieces)
+
+
+@given(st.integers(1, 5000), st.integers(-20, 18), st.sampled_from([0.5, 0.9999, 1.0001, 2]))
+def test_the_quick_look_at_a_norm_changes_no_decision(size: int, power: int, share: float) -> None:
+    vector = (np.random.default_rng(size).normal(size=size) * 10.0**power).astype(np.float32)
+    assert is_sound(vector, share * float(np.linalg.norm(vector.astype(float)))) == (share > 1)
