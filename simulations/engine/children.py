@@ -13,6 +13,9 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 """The checkout, or the site-packages into which panmesh is installed."""
 NAMES = ("panmesh", "peer", "bootstrap", "simulations")
+ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"), "1")
+"""Variables of a child: threads of several processes that share the cores slow each other
+tenfold."""
 
 
 def python(module: str) -> list[str]:

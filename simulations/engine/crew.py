@@ -26,11 +26,7 @@ from simulations.engine.machine import memory_of_process
 from simulations.engine.shares import Arena
 from simulations.engine.worker import Job, Worker
 
-_ENVIRONMENT = {
-    # Threads of several processes that share the cores slow each other down tenfold.
-    "OMP_NUM_THREADS": "1",
-    "MKL_NUM_THREADS": "1",
-    "OPENBLAS_NUM_THREADS": "1",
+_ENVIRONMENT = children.ONE_THREAD | {
     # Buffers of training go back to the heap, not to the system, and need no new pages next time.
     "MALLOC_MMAP_THRESHOLD_": str(1 << 30),
     "MALLOC_TRIM_THRESHOLD_": str(1 << 31),

@@ -24,7 +24,7 @@ from typing import Any, Self
 import psutil
 
 from bootstrap.coordination.tree_store import TREE
-from peer.catalog import OWN
+from peer.catalog import ESTIMATORS, OWN
 from peer.cli.process import ERROR, HINT, USER_ERROR
 from peer.errors import FederationError, UserError
 from peer.files.atomic import write_atomically
@@ -42,9 +42,11 @@ from peer.storage.run_directory import (
 )
 from simulations.engine import children
 from simulations.engine.machine import memory_of_process
+from simulations.running.fork_server import Fork, ForkServer
 
 POLL_SECONDS = 0.2
-MEMORY_SECONDS = 3.0
+MEMORY_SECONDS, MEMORY_SHARE = 3.0, 0.02
+"""Memory is sampled so often, with so much of a core at most: the kernel walks every page."""
 TAIL_LINES = 15
 PLAN = "plan.toml"
 """The file of a federation's directory that holds its plan."""
@@ -126,9 +128,10 @@ class ManagedProcess:
     name: str
     command: list[str]
     directory: Path
-    process: subprocess.Popen[bytes] | None = None
+    process: subprocess.Popen[bytes] | Fork | None = None
     killed: bool = False
     memory: Memory = field(default_factory=Memory)
+    forks: ForkServer | None = None
 
     @property
     def log(self) -> Path:
@@ -159,13 +162,17 @@ class ManagedProcess:
         and output; without one it has no input, and its output goes to the log."""
         if self.running:
             raise FederationError(f"{self.name} is running already")
-        with self.log.open("ab") as log:
-            self.process = subprocess.Popen(
+        variables = children.environment() | children.ONE_THREAD | {"PYTHONUNBUFFERED": "1"}
+        with self.log.open("ab") as log, Path(os.devnull).open("rb") as nothing:
+            stdin, stdout = (nothing.fileno(), log.fileno()) if line is None else (line, line)
+            streams = stdin, stdout, log.fileno()
+            fork = self.forks and self.forks.fork(self.name, self.command, streams, variables)
+            self.process = fork or subprocess.Popen(
                 self.command,
-                stdin=subprocess.DEVNULL if line is None else line,
-                stdout=log if line is None else line,
+                stdin=stdin,
+                stdout=stdout,
                 stderr=log,
-                env=children.environment() | {"OMP_NUM_THREADS": "1", "PYTHONUNBUFFERED": "1"},
+                env=variables,
                 # A group of its own: Ctrl-C reaches the launcher only, which then ends all.
                 process_group=0,
             )
@@ -251,6 +258,8 @@ class FederationProcesses:
         directory.mkdir(parents=True, exist_ok=True)
         plan_file = directory / PLAN
         plan_file.write_text(plan.to_toml(), encoding="utf-8")
+        # Other modules measure or emulate a device, and start as on one.
+        self._forks = ForkServer("peer", preloaded(plan), directory)
         self.bootstrap = self._worker(
             "bootstrap",
             ["bootstrap", "--plan", str(plan_file), "--listen", self.address, *bootstrap_flags],
@@ -266,13 +275,13 @@ class FederationProcesses:
             for number in range(plan.n if peers is None else peers)
         ]
         self._readers = [RowReader(worker.directory / METRICS, MetricRow) for worker in self.peers]
-        self._started = self._ended = self._last_memory = 0.0
+        self._started = self._ended = self._next_memory = 0.0
         self._peak_total = 0
 
     def _worker(self, name: str, module: list[str]) -> ManagedProcess:
         state = self.directory / name
         command = [*children.python(module[0]), *module[1:], "--state", str(state)]
-        return ManagedProcess(name=name, command=command, directory=state)
+        return ManagedProcess(name=name, command=command, directory=state, forks=self._forks)
 
     @property
     def wall_s(self) -> float:
@@ -295,9 +304,11 @@ class FederationProcesses:
             for row in reader.poll():
                 if on_row is not None:
                     on_row(number, row)
-        if time.monotonic() - self._last_memory >= MEMORY_SECONDS:
-            self._last_memory = time.monotonic()
+        if time.monotonic() >= self._next_memory:
+            spent = time.thread_time()
             self._sample_memory()
+            spent = time.thread_time() - spent
+            self._next_memory = time.monotonic() + max(MEMORY_SECONDS, spent / MEMORY_SHARE)
         for worker in (self.bootstrap, *self.peers):
             code = worker.process.poll() if worker.process is not None else None
             if code not in (None, 0) and not worker.killed and not worker.untrained:
@@ -397,6 +408,7 @@ class FederationProcesses:
                 worker.process.wait(max(0.0, deadline - time.monotonic()))
             except subprocess.TimeoutExpired:
                 worker.kill()
+        self._forks.close()
 
     def __enter__(self) -> Self:
         try:
@@ -417,9 +429,12 @@ class FederationProcesses:
         for worker in (self.bootstrap, *self.peers):
             if worker.running:
                 worker.kill()
+        self._forks.close()
 
     def _sample_memory(self) -> None:
-        total = sum(
+        server = self._forks.pid
+        total = Memory().sample(server) if server else 0
+        total += sum(
             worker.memory.sample(pid)
             for worker in (self.bootstrap, *self.peers)
             if worker.running and (pid := worker.pid) is not None
@@ -431,6 +446,21 @@ class FederationProcesses:
         names = ", ".join(worker.name for worker in waiting)
         tail = f"; the end of {waiting[0].log}:\n{waiting[0].tail()}" if waiting else ""
         return f"still running: {names}{tail}"
+
+
+def preloaded(plan: Plan) -> list[str]:
+    """Return the modules that every peer of a plan imports, sooner or later."""
+    modules = ["peer.cli.main", "peer.cli.last_lines", "peer.runtime.runner", "peer.learning.build"]
+    modules += ["peer.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
+    if plan.traits.matcher:
+        modules += [f"peer.matching.{plan.traits.matcher}"]
+    if plan.model in ESTIMATORS:
+        modules += ["sklearn.linear_model", "sklearn.neural_network"]
+    else:
+        modules += ["peer.learning.training.torch_learner"]
+    if plan.blends or plan.has_verdict or plan.privacy.enabled:
+        modules += ["scipy.special", "scipy.optimize"]
+    return modules
 
 
 _given_out: set[int] = set()

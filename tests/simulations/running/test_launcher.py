@@ -17,6 +17,7 @@ from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan
 from simulations.engine import children
+from simulations.running.fork_server import ForkServer
 from simulations.running.launcher import FederationProcesses, free_port
 
 PLAN = Plan(n=3, rounds=2)
@@ -51,6 +52,7 @@ def stand_ins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]
         (tmp_path / package / "__init__.py").touch()  # or a package on PYTHONPATH would win
         (tmp_path / package / "__main__.py").write_text(program)
     monkeypatch.setattr(children, "ROOT", tmp_path)
+    monkeypatch.setattr(ForkServer, "fork", lambda *_: None)  # a fork has the real packages
     yield
     left = [child for child in psutil.Process().children() if child.is_running()]
     for child in left:
