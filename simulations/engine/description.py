@@ -21,6 +21,7 @@ from peer.learning.training.tasks import Task
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
 from simulations.engine.layers import NotStackableError, Stack, compose
+from simulations.engine.objective import TASKS
 
 
 class Described(NamedTuple):
@@ -62,15 +63,11 @@ def describe(
     torch_learner.try_step(counts)
     learner = with_personal(torch_learner, plan)
     manifest = learner.manifest
-    # Stacks have cross-entropy and SGD fused into their backward pass.
-    plain = plan.task.kind == "classification" and plan.task.class_weights is None
     stack = None
-    if plain and plan.adapter is None and plan.training.optimiser == "sgd":
+    if plan.task.kind in TASKS and plan.adapter is None:
         stack = stackable(module, manifest, dataset.shape, mixed=mixed)
     elif mixed:
-        raise UserError(
-            "bfloat16 is for classification by SGD, without class weights", "leave out --precision"
-        )
+        raise UserError("bfloat16 is for classification and regression", "leave out --precision")
     return Described(manifest, learner.initial(), digest(learner), stack)
 
 

@@ -17,6 +17,8 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor
 
+from simulations.engine.products import add_outer, linear
+
 _WIDE = 256
 """Inputs from which on the products take longer than the calls that the dual form adds."""
 GRAM_BYTES = 1 << 29
@@ -53,8 +55,8 @@ class DualLinear:
         self._inputs, self._batches = inputs, batches
         c, m, _ = inputs.shape
         self._first_rows = torch.arange(c)[:, None] * m
-        self._grams = torch.cat([*grams])
-        self._outputs = torch.baddbmm(self._bias[:, None], inputs, self._weight.mT).flatten(0, 1)
+        self._grams = grams
+        self._outputs = linear(inputs, self._weight, self._bias).flatten(0, 1)
         self._order = torch.cat([*batches], dim=1)
         self._gradients = torch.empty(c, self._order.shape[1], self._bias.shape[1])
         self._seen = 0
@@ -71,8 +73,11 @@ class DualLinear:
         if not seen:
             return outputs
         earlier = self._order[:, None, :seen].expand(*batch.shape, seen)
-        grams = self._grams.index_select(0, rows).view(*batch.shape, -1).gather(2, earlier)
-        return outputs.baddbmm_(grams.mul_(self._factors[step, :seen]), self._gradients[:, :seen])
+        grams = torch.empty(*batch.shape, self._inputs.shape[1])
+        for gram, own, out in zip(self._grams, batch, grams, strict=True):
+            torch.index_select(gram, 0, own, out=out)
+        grams = grams.gather(2, earlier).mul_(self._factors[step, :seen])
+        return outputs.add_(linear(grams, self._gradients[:, :seen].mT))
 
     def backward(self, gradient: Tensor) -> None:
         """Take the loss's gradient [c, b, out] by the outputs of the last `forward`."""
@@ -84,5 +89,5 @@ class DualLinear:
         scaled = self._gradients.mul_(self._factors[-1, :, None]).flatten(0, 1)
         rows = (self._order + self._first_rows).flatten()
         sums = self._outputs.zero_().index_add_(0, rows, scaled).view(*self._inputs.shape[:2], -1)
-        self._weight.baddbmm_(sums.mT, self._inputs)
+        add_outer(self._weight, sums, self._inputs, beta=1)
         self._bias.add_(sums.sum(dim=1))

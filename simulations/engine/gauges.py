@@ -7,6 +7,8 @@ import time
 
 import torch
 
+from simulations.engine.products import linear
+
 _SQUARE = {"cpu": 1024, "cuda": 8192}
 """Rows of the matrices of `peak`: on a GPU smaller ones would measure the way there and back."""
 
@@ -20,13 +22,14 @@ class Gauges:
             torch.cuda.reset_peak_memory_stats(device)
 
     def peak(self) -> float:
-        """Return the most operations a second of a few square matrix products of this precision."""
+        """Return the most operations a second of square products of this precision, by any
+        library."""
         size, best = _SQUARE[self._device.type], math.inf
         dtype = torch.bfloat16 if self._mixed else torch.float32
-        a = torch.ones(size, size, dtype=dtype, device=self._device)
-        for _ in range(8):
+        a = torch.ones(1, size, size, dtype=dtype, device=self._device)
+        for product in 8 * (torch.bmm, linear):
             start = time.perf_counter()
-            (a @ a)[0, 0].item()
+            product(a, a)[0, 0, 0].item()
             best = min(best, time.perf_counter() - start)
         return 2 * size**3 / best
 

@@ -24,6 +24,7 @@ from torch import Tensor, nn
 from typing_extensions import override
 
 from peer.learning.learner import Manifest
+from simulations.engine.products import add_outer, linear
 
 Shape = tuple[int, ...]
 
@@ -134,19 +135,17 @@ class Linear(Layer):
         weight = self._weight.operand(rounded=self.rounds)
         if context is not None:
             self._x, self._w = x, weight
-        if self._bias is None:
-            return torch.bmm(x, weight.transpose(1, 2))
-        bias = self._bias.operand(rounded=self.rounds)
-        return torch.baddbmm(bias.unsqueeze(1), x, weight.transpose(1, 2))
+        bias = None if self._bias is None else self._bias.operand(rounded=self.rounds)
+        return linear(x, weight, bias)
 
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
-        """In float32 the product that makes the gradient adds mu times the velocity by itself."""
-        dx = torch.bmm(dy, self._w) if inputs else None
+        """Return dy W; the velocities get dy^T x and the sums of dy."""
+        dx = linear(dy, self._w.mT) if inputs else None
         if self.rounds:
             self._weight.accumulate(torch.bmm(dy.transpose(1, 2), self._x), momentum)
         else:
-            self._weight.velocity.baddbmm_(dy.transpose(1, 2), self._x, beta=momentum)
+            add_outer(self._weight.velocity, dy, self._x, beta=momentum)
         if self._bias is not None:
             self._bias.accumulate(dy.sum(dim=1, dtype=self._bias.velocity.dtype), momentum)
         return dx
@@ -436,22 +435,6 @@ class Stack:
         if not any(layer.parametric for layer in later):
             return None
         return first.shape, Stack(later, images=False)
-
-
-def loss_gradient(logits: Tensor, labels: Tensor, weights: Tensor | float) -> Tensor:
-    """Return the gradient of weighted cross-entropies by the logits [c, b, classes].
-
-    `labels` [c, b]; `weights` broadcasts to [c, b, 1]: 1 / size for a client's mean loss.
-    """
-    gradient = torch.softmax(logits, dim=-1)
-    ones = torch.ones_like(gradient[..., :1])
-    return gradient.scatter_add_(-1, labels.unsqueeze(-1), ones.neg_()).mul_(weights)
-
-
-def losses(logits: Tensor, labels: Tensor) -> Tensor:
-    """Return the cross-entropy [c, b] of every sample, given logits [c, b, classes]."""
-    chosen = logits.gather(-1, labels.unsqueeze(-1)).squeeze(-1)
-    return logits.logsumexp(dim=-1).sub_(chosen)
 
 
 def image_batch(x: Tensor, dtype: torch.dtype) -> Tensor:

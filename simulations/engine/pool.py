@@ -1,6 +1,6 @@
 """The engine: all peers' models as matrices, and one single-thread process a core.
 
-Peers are dealt to the workers in contiguous ranges of about equal data; comparing and mixing are
+Peers are dealt to the workers in contiguous ranges of about equal work; comparing and mixing are
 dealt by columns, so that every value is read once. Nothing outlives an engine: its memory has no
 name (`shares`), and its workers end with the pipe to their parent.
 """
@@ -18,6 +18,7 @@ from peer.errors import UserError
 from peer.learning.budget import spent_by
 from peer.learning.build import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
+from peer.learning.training.schedule import samples_per_round
 from peer.learning.training.tasks import task_for
 from peer.learning.trial import check_samples
 from peer.metrics import METRICS
@@ -125,7 +126,7 @@ class Engine:
 
         self.workers, self.exact = workers, exact
         count = max(1, workers)
-        peers = _ranges(np.array(self.samples), count)
+        peers = _ranges(np.array([samples_per_round(plan, m) for m in self.samples]), count)
         self._columns = _ranges(np.ones(e), count)
         modules = tuple(dict.fromkeys(own.__module__ for own in METRICS.values()))
         jobs = [

@@ -8,9 +8,8 @@ clients which still have a batch are always the first few rows.
 from __future__ import annotations
 
 import copy
-import itertools
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Self
@@ -21,12 +20,15 @@ import torch
 from torch import Tensor
 
 from peer.learning.learner import UNTESTED, Scores
+from peer.learning.training.optimisation import OPTIMISERS, Sgd
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
 from peer.learning.training.scoring import Scorer
 from peer.plan import Plan
 from peer.rng import Purpose, integer_seed
 from simulations.engine.dual import GRAM_BYTES, DualLinear, is_cheaper
-from simulations.engine.layers import Context, Stack, image_batch, loss_gradient, losses
+from simulations.engine.layers import Context, Stack, image_batch
+from simulations.engine.objective import Objective, losses
+from simulations.engine.products import linear
 
 Indices = npt.NDArray[np.int64]
 
@@ -38,20 +40,14 @@ PART = 200
 class Table:
     """Samples that peers draw on: inputs as stored [m, *shape], labels [m], and the inputs' scale.
 
-    For a stack of images the rows are [H, W, C]: channels last, as the layers want them. `priors`
-    are the personal priors [classes] by the plan's index, where it has some.
+    For a stack of images the rows are [H, W, C]: channels last, as the layers want them.
+    `objective_of` takes peers by the plan's index.
     """
 
     x: Tensor
     y: Tensor
     scale: float
-    priors: Mapping[int, Tensor] | None = None
-
-    def shifted(self, logits: Tensor, peers: Iterable[int]) -> Tensor:
-        """Return logits [c, b, classes] with the priors of c `peers`."""
-        if self.priors is None:
-            return logits
-        return logits + torch.stack([self.priors[peer] for peer in peers])[:, None]
+    objective_of: Callable[[Sequence[int] | Indices], Objective]
 
     def inputs(self, rows: Tensor, stack: Stack) -> Tensor:
         """Return scaled inputs of rows [c, b], as `stack` takes them.
@@ -77,6 +73,14 @@ class _Client(NamedTuple):
     batches: Sequence[Indices]
 
 
+@dataclass
+class _Active:
+    """The trainable values [c, trainable] of the clients that still have a batch."""
+
+    trained: Tensor
+    velocity: Tensor
+
+
 class StackTrainer:
     """Trains clients of one stack on the rows of a table, at most `chunk` of them side by side."""
 
@@ -88,8 +92,8 @@ class StackTrainer:
         self._table = table
         self._plan = plan
         self._trainable = trainable
-        plain = table.x.device.type == "cpu" and not plan.training.weight_decay
-        self._split = stack.split() if plain else None
+        plain = plan.training.optimiser == "sgd" and not plan.training.weight_decay
+        self._split = stack.split() if plain and table.x.is_cpu else None
         self._grams: dict[bytes, Tensor] = {}
         self._room = GRAM_BYTES
 
@@ -160,39 +164,40 @@ class StackTrainer:
     ) -> None:
         """Run the clients' schedules, the longest first.
 
-        As on a device (`TorchLearner.fit`), momentum starts at zero every round.
+        As on a device (`TorchLearner.fit`), the optimiser starts anew every round.
         """
         training, device = self._plan.training, models.device
-        lr = learning_rate(self._plan, t)
-        steps = np.array([len(client.batches) for client in clients])
-        velocity = torch.empty(len(models), self._trainable, device=device)
-        generators = self._generators(clients, t, device)
-        bound = 0
-        for step in range(steps[0]):
-            active = int((steps > step).sum())
-            if active != bound:
-                rows, speed = models[:active], velocity[:active]
-                self._stack.bind(rows, speed)
-                trained, bound = rows[:, : self._trainable], active
-            places, sizes = _padded([own.rows[own.batches[step]] for own in clients[:active]])
-            batch = torch.from_numpy(places).to(device)
-            context = Context(sizes, generators[:active])
-            logits = self._stack.forward(self._table.inputs(batch, self._stack), context)
-            logits = self._table.shifted(logits, (own.peer for own in clients[:active]))
-            labels = self._table.y[batch]
-            weights = _weights(sizes, places.shape[1], device)
-            self._stack.backward(
-                loss_gradient(logits, labels, weights), training.momentum if step else 0.0
-            )
-            if training.weight_decay:
-                speed.add_(trained, alpha=training.weight_decay)
-            if anchors is not None:
-                speed.add_(trained - anchors[:active, : self._trainable], alpha=self._plan.proximal)
-            trained.add_(speed, alpha=-lr)
+        places, sizes = _padded(clients)
+        rows = torch.from_numpy(places).to(device)
+        labels, shares = self._table.y[rows], _shares(sizes, places.shape[2], device)
+        trained = models[:, : self._trainable]
+        active = _Active(trained, torch.empty(trained.shape, device=device))
+        optimiser = OPTIMISERS[training.optimiser](active, self._plan, learning_rate(self._plan, t))
+        objective = self._table.objective_of([own.peer for own in clients])
+        generators, bound = self._generators(clients, t, device), 0
+        for step, own_sizes in enumerate(sizes.tolist()):
+            c, b = len(own_sizes) - own_sizes.count(0), max(own_sizes)
+            if c != bound:
+                active.trained, active.velocity = active.trained[:c], active.velocity[:c]
+                anchors = None if anchors is None else anchors[:c, : self._trainable]
+                objective, bound = objective[:c], c
+                optimiser.keep(c)
+                self._stack.bind(models[:c], active.velocity)
+            inputs = self._table.inputs(rows[step, :c, :b], self._stack)
+            outputs = self._stack.forward(inputs, Context(own_sizes[:c], generators[:c]))
+            gradient = objective.gradient(outputs, labels[step, :c, :b], shares[step, :c, :b])
+            # In place of `optimiser.prepare`, the backward pass scales or overwrites the velocity.
+            if isinstance(optimiser, Sgd):
+                self._stack.backward(gradient, training.momentum if step else 0.0)
+                optimiser.step(anchors, objective.damping)
+            else:
+                self._stack.backward(gradient, 0.0)
+                optimiser.step(anchors)
 
     def _takes_dual_form(self, clients: Sequence[_Client]) -> bool:
         samples, seen = len(clients[0].rows), sum(map(len, clients[0].batches))
         alike = all(len(client.rows) == samples for client in clients)
+        alike = alike and self._table.objective_of([clients[0].peer]).damping is None
         return alike and self._split is not None and is_cheaper(self._split[0], samples, seen)
 
     def _train_dual(self, models: Tensor, clients: Sequence[_Client], t: int) -> None:
@@ -213,11 +218,11 @@ class StackTrainer:
         later.bind(models, velocity)
         trained, speed = models[:, rest], velocity[:, rest]
         generators = self._generators(clients, t, models.device)
+        objective = self._table.objective_of([own.peer for own in clients])
         for step, batch in enumerate(steps):
             size = batch.shape[1]
-            logits = later.forward(first.forward(step), Context([size] * len(models), generators))
-            logits = self._table.shifted(logits, (own.peer for own in clients))
-            gradient = loss_gradient(logits, labels.gather(1, batch), 1 / size)
+            outputs = later.forward(first.forward(step), Context([size] * len(models), generators))
+            gradient = objective.gradient(outputs, labels.gather(1, batch), 1 / size)
             by_outputs = later.backward(gradient, momentum if step else 0.0, inputs=True)
             assert by_outputs is not None
             first.backward(by_outputs)
@@ -228,7 +233,7 @@ class StackTrainer:
         """Return X X^T + 1 [m, m] of the table's `rows` [m], whose `inputs` are X [m, in]."""
         gram = self._grams.get(rows.tobytes())
         if gram is None:
-            gram = (inputs @ inputs.T).add_(1)
+            gram = linear(inputs[None], inputs[None])[0].add_(1)
             if gram.nbytes <= self._room:
                 self._grams[rows.tobytes()] = gram
                 self._room -= gram.nbytes
@@ -269,62 +274,71 @@ def evaluate(
     rows: Indices,
     scorer: Scorer,
     *,
-    peers: Sequence[int] = (),
+    peers: Sequence[int],
 ) -> list[Scores]:
-    """Return the scores of each of `models` [c, e] on the same rows [m] of the table. They are
-    those of `peers`, if the table has priors."""
+    """Return the scores of the `models` [c, e] of c `peers` on the same rows [m] of the table."""
     c = len(models)
     if not len(rows):
         return [UNTESTED] * c
     stack.bind(models)
+    objective, tested = table.objective_of(peers), torch.from_numpy(rows).to(table.y.device)
     right, total = (torch.zeros(c, device=models.device) for _ in range(2))
     reduced = []
-    for part in torch.split(torch.from_numpy(rows).to(table.y.device), PART):
+    for part in torch.split(tested, PART):
         labels = table.y[part].expand(c, -1)
-        logits = table.shifted(stack.forward(table.inputs(part.expand(c, -1), stack)), peers)
-        reduced.append(scorer.reduce(logits.float().cpu().numpy()).copy())
-        right += (logits.argmax(dim=2) == labels).sum(dim=1)
-        total += losses(logits, labels).sum(dim=1)
-    truth = table.y[torch.from_numpy(rows).to(table.y.device)].cpu().numpy()
-    means = (total / len(rows)).tolist()
-    found = map(partial(scorer.scores, truth), np.concatenate(reduced, axis=1), means)
+        outputs = objective.shifted(stack.forward(table.inputs(part.expand(c, -1), stack)))
+        reduced.append(scorer.reduce(outputs.float().cpu().numpy()).copy())
+        right += (outputs.argmax(dim=2) == labels).sum(dim=1)
+        total += losses(outputs, labels).sum(dim=1)
+    truth, means = table.y[tested].cpu().numpy(), (total / len(rows)).tolist()
+    found = [*map(partial(scorer.scores, truth), np.concatenate(reduced, axis=1), means)]
+    if table.y.is_floating_point():
+        return found
     accuracies = (right / len(rows)).tolist()  # in float32, as stored runs have them
     return [Scores(a, s.loss, s.own, s.named) for a, s in zip(accuracies, found, strict=True)]
 
 
 def mean_losses(
-    stack: Stack, model: Tensor, table: Table, samples: Sequence[Indices], peers: Sequence[int] = ()
+    stack: Stack, model: Tensor, table: Table, samples: Sequence[Indices], peers: Sequence[int]
 ) -> list[float]:
-    """Return the mean loss of one `model` [e] on each peer's `samples`, rows of the table. They are
-    those of `peers`, if the table has priors.
+    """Return the mean loss of one `model` [e] on the `samples` of each of `peers`, rows of the
+    table; infinity for one that is not finite, as on a device.
 
     The peers that received the same model share its products: its weights are read once.
     """
     stack.bind(model[None])
+    sizes = [len(own) for own in samples]
     rows = torch.from_numpy(np.concatenate(samples)).to(table.y.device)
-    found, owners = [], np.repeat(peers, [*map(len, samples)]) if table.priors else ()
-    for start, part in zip(itertools.count(0, PART), torch.split(rows, PART)):
-        logits = stack.forward(table.inputs(part[None], stack))[0]
-        logits = table.shifted(logits[:, None], owners[start : start + PART])[:, 0]
-        found.append(losses(logits, table.y[part]))
-    return [float(part.mean()) for part in torch.split(torch.cat(found), [len(s) for s in samples])]
+    parts = [stack.forward(table.inputs(part[None], stack)) for part in torch.split(rows, PART)]
+    # Each sample as a client of its own, with the objective of its peer.
+    objective, labels = table.objective_of(np.repeat(peers, sizes)), table.y[rows][:, None]
+    each = losses(objective.shifted(torch.cat(parts, dim=1).transpose(0, 1)), labels)
+    if (weights := objective.weights_of(labels)) is None:
+        means = [part.mean() for part in torch.split(each, sizes)]
+    else:
+        pairs = zip(torch.split(each * weights, sizes), torch.split(weights, sizes), strict=True)
+        means = [part.sum() / weight.sum() for part, weight in pairs]
+    return [mean if math.isfinite(mean) else math.inf for mean in map(float, means)]
 
 
-def _padded(rows: Sequence[Indices]) -> tuple[Indices, list[int]]:
-    """Return the clients' batches as one array [c, longest], and their sizes."""
-    sizes = [len(row) for row in rows]
-    if min(sizes) == max(sizes):
-        return np.stack(rows), sizes
-    padded = np.zeros((len(rows), max(sizes)), dtype=np.int64)
-    for place, row in zip(padded, rows, strict=True):
-        place[: len(row)] = row
-    return padded, sizes
+def _padded(clients: Sequence[_Client]) -> tuple[Indices, Indices]:
+    """Return the table's rows [steps, c, b] of the clients' batches, and their sizes [steps, c].
+
+    Padding repeats a sample of the client: another's might overflow in its model.
+    """
+    sizes = np.zeros((len(clients), len(clients[0].batches)), dtype=np.int64)
+    for own, client in zip(sizes, clients, strict=True):
+        own[: len(client.batches)] = [*map(len, client.batches)]
+    real = np.arange(sizes.max()) < sizes[..., None]
+    places = np.empty(real.shape, dtype=np.int64)
+    places[:] = np.array([client.rows[0] for client in clients])[:, None, None]
+    places[real] = np.concatenate([own.rows[np.concatenate(own.batches)] for own in clients])
+    return np.ascontiguousarray(places.swapaxes(0, 1)), sizes.T
 
 
-def _weights(sizes: Sequence[int], longest: int, device: torch.device) -> Tensor | float:
-    """Return what makes each client's sum of losses its mean: 1 / size, and 0 for padding."""
-    if min(sizes) == longest:
-        return 1 / longest
-    size = torch.tensor(sizes, device=device)[:, None, None]
-    real = torch.arange(longest, device=device)[None, :, None] < size
-    return real / size
+def _shares(sizes: Indices, longest: int, device: torch.device) -> Tensor:
+    """Return [steps, c, longest, 1], what makes a sum of losses its mean: 1 / size, 0 for
+    padding."""
+    size = sizes[..., None]
+    shares = (np.arange(longest) < size) / np.maximum(size, 1)
+    return torch.from_numpy(shares.astype(np.float32)[..., None]).to(device)

@@ -36,7 +36,7 @@ from peer.learning.learner import (
 )
 from peer.learning.partition import PeerData, blank_inputs, is_coded
 from peer.learning.personal import with_personal
-from peer.learning.training.prior import PRIOR, log_prior
+from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import judging, loss_sample
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.sklearn_learner import EstimatorLearner
@@ -51,6 +51,7 @@ from simulations.engine import trainer
 from simulations.engine.alongside import train_alone
 from simulations.engine.gauges import Gauges
 from simulations.engine.layers import Stack, compose
+from simulations.engine.objective import Objective
 from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
 from simulations.engine.trainer import balanced
 
@@ -175,9 +176,8 @@ class Worker(Gauges):
             state = local_state(former)
             state.pop(PRIOR, None)  # it is that of the new samples
             restore(self._learner(i), state)
-        if self._job.stacked and self._priors is not None:
-            self._priors[self._job.first + i] = self._prior(i)
         self.__dict__.pop("_tested_alike", None)
+        self.__dict__.pop("_objective", None)
 
     # Training
 
@@ -338,21 +338,17 @@ class Worker(Gauges):
                 self._tensor(self._arena[f"{name}_x"]),
                 self._tensor(self._arena[f"{name}_y"]),
                 self._job.card.schema.scale,
-                self._priors,
+                lambda peers: self._objective[np.asarray(peers) - self._job.first],
             )
             for name in ("train", "test")
         }
 
     @cached_property
-    def _priors(self) -> dict[int, Tensor] | None:
-        """The personal priors of all the engine's peers: any worker may take their losses."""
-        everyone = range(len(self._models))
-        return {self._job.first + i: self._prior(i) for i in everyone} if self._plan.prior else None
-
-    def _prior(self, i: int) -> Tensor:
-        return self._tensor(
-            log_prior(self._arena["train_y"][self._rows[i]], self._job.card.schema.classes)
-        )
+    def _objective(self) -> Objective:
+        """Return that of all the engine's peers: any worker may take their losses."""
+        labels = [self._arena["train_y"][own] for own in self._rows[: len(self._models)]]
+        classes = self._job.card.schema.classes
+        return Objective.of_peers(self._plan, labels, classes, self._data, self._device)
 
     @cached_property
     def _stack_trainer(self) -> trainer.StackTrainer:
@@ -373,9 +369,7 @@ class Worker(Gauges):
         inputs = torch.zeros(1, *self._job.card.schema.shape)
         bytes_per_sample = 4 * _activations(self._module(), inputs)
         used = self._plan.training.batch * bytes_per_sample + 24 * self._job.manifest.size
-        # Measured: the steps of dense models are short, and Python's share of them is larger.
-        cached = _IN_CACHE if self._stack.images else 2 * _IN_CACHE
-        budget = cached if self._device.type == "cpu" else 1 << 32
+        budget = _IN_CACHE if self._device.type == "cpu" else 1 << 32
         most = 20 if self._device.type == "cpu" else 1 << 10
         return int(max(1, min(most, budget // used)))
 
@@ -544,7 +538,7 @@ class Worker(Gauges):
         }
         if not asked:
             return found
-        scorer = Scorer(self._plan, self._task, self._job.card.schema.classes)
+        scorer = Scorer(self._plan, self._task, self._job.card.schema.classes, self._job.target)
         table = self._tables["test"]
         for members in self._tested_alike:
             chosen = [i for i in members if i in asked]
@@ -589,7 +583,21 @@ class Worker(Gauges):
         if i in self._learners:
             return self._learners[i]
         job, plan = self._job, self._plan
-        place, index = self._held.get(i, i), job.first + i
+        index, data = job.first + i, self._data(i)
+        make = partial(self._plain_learner, index)
+        learner: Learner = (whole := make(plan, data))
+        if plan.blends or plan.has_verdict:
+            own = self._progress[i]
+            learner = Finishing(whole, plan, index, data, task=self._task, make=make, progress=own)
+        learner = with_personal(learner, plan)
+        if not job.stacked:
+            check_same_model(index, digest(learner), job.digest)
+            self._learners[i] = learner
+        return learner
+
+    def _data(self, i: int) -> PeerData:
+        """Return a copy of what peer i holds, as a device has it."""
+        job, place = self._job, self._held.get(i, i)
         data = peer_data(
             self._arena.arrays, place, scale=job.card.schema.scale, classes=job.card.schema.classes
         )
@@ -604,16 +612,7 @@ class Worker(Gauges):
                 np.ascontiguousarray(np.moveaxis(x, 3, 1)) for x in (data.train_x, data.test_x)
             ]
             data = replace(data, train_x=first[0], test_x=first[1], shape=job.card.schema.shape)
-        make = partial(self._plain_learner, index)
-        learner: Learner = (whole := make(plan, data))
-        if plan.blends or plan.has_verdict:
-            own = self._progress[i]
-            learner = Finishing(whole, plan, index, data, task=self._task, make=make, progress=own)
-        learner = with_personal(learner, plan)
-        if not job.stacked:
-            check_same_model(index, digest(learner), job.digest)
-            self._learners[i] = learner
-        return learner
+        return data
 
     def _plain_learner(
         self, index: int, plan: Plan, data: PeerData

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, Protocol
 
 import torch
 from torch import Tensor, nn
 
-from peer.learning.training.flat import FlatModule
 from peer.learning.training.schedule import ADAM_BETA2, ADAM_EPS
 from peer.learning.training.tasks import (
     CLASSIFICATION,
@@ -93,27 +92,44 @@ class MlpGradient:
         self._gradients[1].add_(error.sum(dim=0), alpha=share)
 
 
+class Weights(Protocol):
+    """The `trained` values [trainable] of a model, or [c, trainable] of c models, and the memory
+    of their gradients."""
+
+    trained: Tensor
+    velocity: Tensor
+
+
 class Sgd:
     """One round of torch.optim.SGD: v <- mu v + (g + lambda w); w <- w - lr v.
 
     The parameters' gradients *are* views of v: the backward pass adds g to mu v by itself.
     """
 
-    def __init__(self, flat: FlatModule, plan: Plan, lr: float) -> None:
+    def __init__(self, flat: Weights, plan: Plan, lr: float) -> None:
         self._flat, self._plan, self._lr = flat, plan, lr
+
+    def keep(self, count: int) -> None:
+        """Go on with the first `count` of c models, which `flat` has from now on."""
 
     def prepare(self) -> None:
         """Make `flat.velocity` ready for the next gradient to be added."""
         self._flat.velocity.mul_(self._plan.training.momentum)
 
-    def step(self, anchor: Tensor | None) -> None:
-        """Take a step, with the proximal term towards `anchor` [trainable] if there is one."""
+    def step(self, anchor: Tensor | None, damping: Tensor | None = None) -> None:
+        """Take a step, with the proximal term towards `anchor` [trainable] if there is one.
+
+        `damping` [c, 1] are the factors of the learning rates of c models.
+        """
         w, v = self._flat.trained, self._flat.velocity
         if self._plan.training.weight_decay:
             v.add_(w, alpha=self._plan.training.weight_decay)
         if anchor is not None:
             v.add_(w - anchor, alpha=self._plan.proximal)
-        w.add_(v, alpha=-self._lr)
+        if damping is None:
+            w.add_(v, alpha=-self._lr)
+        else:
+            w.addcmul_(v, damping, value=-self._lr)
 
 
 class AdamW:
@@ -122,11 +138,15 @@ class AdamW:
     torch's own class costs more per step than a small model does, and imports its compiler.
     """
 
-    def __init__(self, flat: FlatModule, plan: Plan, lr: float) -> None:
+    def __init__(self, flat: Weights, plan: Plan, lr: float) -> None:
         self._flat, self._plan, self._lr = flat, plan, lr
         self._mean, self._square = torch.zeros_like(flat.trained), torch.zeros_like(flat.trained)
         self._eps = flat.trained.new_tensor(ADAM_EPS)
         self._steps = 0
+
+    def keep(self, count: int) -> None:
+        """Go on with the first `count` of c models, which `flat` has from now on."""
+        self._mean, self._square = self._mean[:count], self._square[:count]
 
     def prepare(self) -> None:
         """Make `flat.velocity` ready for the next gradient to be added."""

@@ -7,11 +7,14 @@ numbers from here, so that the results agree.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
 import numpy.typing as npt
 
+from peer.learning.datasets.lazy_rows import unread
+from peer.learning.partition import PeerData
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 
@@ -46,6 +49,13 @@ def damping(plan: Plan, x: npt.NDArray[Any]) -> float:
     if plan.task.kind != "regression" or not plain or x.ndim != 2:
         return 1.0
     return min(1.0, 0.5 / (1 + mean_square(x)) / plan.training.lr)
+
+
+def damping_of(plan: Plan, data: PeerData) -> float:
+    """Return the `damping` of a peer's data: of vectors only, and of the first rows if unread."""
+    if data.coded or len(data.shape) != 1:
+        return 1.0
+    return damping(plan, np.asarray(data.train_x[:200] if unread(data.train_x) else data.train_x))
 
 
 def mean_square(x: npt.NDArray[Any]) -> float:
@@ -130,7 +140,7 @@ def batches(order: Indices, size: int, *, fewest: int = 1) -> list[Indices]:
     cuts = list(range(size, len(order), size))
     if cuts and len(order) - cuts[-1] < fewest:
         cuts.pop()
-    return np.split(order, cuts)
+    return [order[start:stop] for start, stop in pairwise([0, *cuts, len(order)])]
 
 
 def loss_sample(plan: Plan, index: int, t: int, samples: int) -> Indices:

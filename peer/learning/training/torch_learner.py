@@ -39,7 +39,7 @@ from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
 from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.schedule import (
     batches,
-    damping,
+    damping_of,
     epoch_orders,
     judging,
     learning_rate,
@@ -90,10 +90,7 @@ class TorchLearner:
         self._module = to_device(module, self._device)
         self._plan = plan
         self._index = index
-        self._damping = 1.0
-        if not data.coded and len(data.shape) == 1:
-            first = data.train_x[:_CHUNK] if unread(data.train_x) else data.train_x
-            self._damping = damping(plan, np.asarray(first))
+        self._damping = damping_of(plan, data)
         self._at_once = module.at_once if isinstance(module, InParts) else None
         self._chunk = self._at_once or max(1, min(_CHUNK, _CHUNK_VALUES // math.prod(data.shape)))
         task = task or task_for(plan)

@@ -15,15 +15,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from peer.learning.learner import Entry, Manifest
 from peer.learning.training.models import cnn, lenet
 from simulations.engine import layers
-from simulations.engine.layers import (
-    Context,
-    NotStackableError,
-    Stack,
-    compose,
-    image_batch,
-    loss_gradient,
-    losses,
-)
+from simulations.engine.layers import Context, NotStackableError, Stack, compose, image_batch
+from simulations.engine.objective import Objective, losses
 
 C, B, CLASSES = 3, 4, 5
 IMAGE, VECTOR = (2, 8, 8), (7,)
@@ -158,7 +151,7 @@ def test_against_autograd(name: str, dtype: torch.dtype) -> None:
     stack.bind(rows, velocity)
     context = Context([B] * C, [torch.Generator().manual_seed(i) for i in range(C)])
     logits = stack.forward(given, context)
-    gradient = loss_gradient(logits, labels, 1 / B)
+    gradient = Objective().gradient(logits, labels, 1 / B)
     stack.backward(gradient, 0.0)
     assert torch.equal(given, kept)
     first = velocity.clone()
@@ -202,7 +195,7 @@ def test_mixed_precision_is_autograd_within_rounding(
     stack.bind(rows, velocity)
     context = Context([B] * C, [torch.Generator().manual_seed(i) for i in range(C)])
     logits = stack.forward(stacked(x.to(stack.dtype), stack), context)
-    gradient = loss_gradient(logits, labels, 1 / B)
+    gradient = Objective().gradient(logits, labels, 1 / B)
     assert logits.dtype == gradient.dtype == torch.float32
     stack.backward(gradient, 0.0)
     first = velocity.clone()
@@ -260,12 +253,12 @@ def test_padding_leaves_no_trace() -> None:
     velocity = torch.empty(C, manifest.trainable, dtype=torch.float64)
     stack.bind(rows, velocity)
     logits = stack.forward(stacked(x, stack), Context(sizes, []))
-    stack.backward(loss_gradient(logits, labels, weights), 0.0)
+    stack.backward(Objective().gradient(logits, labels, weights), 0.0)
     for i, size in enumerate(sizes):
         alone = torch.empty(1, manifest.trainable, dtype=torch.float64)
         stack.bind(rows[i : i + 1], alone)
         logits = stack.forward(stacked(x[i : i + 1, :size], stack), Context([size], []))
-        stack.backward(loss_gradient(logits, labels[i : i + 1, :size], 1 / size), 0.0)
+        stack.backward(Objective().gradient(logits, labels[i : i + 1, :size], 1 / size), 0.0)
         torch.testing.assert_close(velocity[i], alone[0], rtol=1e-10, atol=1e-12)
 
 
