@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -18,6 +19,7 @@ from simulations.cli.options import (
     RayCores,
     RayWait,
     app,
+    plan_argument,
 )
 
 
@@ -72,22 +74,53 @@ def bench(
     relay: Annotated[
         bool, typer.Option("--relay", help="Measure instead a relay's throughput, beside direct.")
     ] = False,
+    live: Annotated[
+        str | None,
+        typer.Option(
+            help="Measure instead live peers of this plan, beside the exact laboratory.",
+            metavar="PLAN",
+        ),
+    ] = None,
+    whole: Annotated[
+        bool,
+        typer.Option("--whole", help="Measure only a whole run, also with one core kept busy."),
+    ] = False,
+    sites: Annotated[
+        Path | None,
+        typer.Option(
+            help="Measure instead the training of the sites in this table.", metavar="FILE"
+        ),
+    ] = None,
+    label: Annotated[
+        str | None, typer.Option(help="With --sites: the column to predict.", metavar="COLUMN")
+    ] = None,
+    site: Annotated[
+        str | None, typer.Option(help="With --sites: the column of the sites.", metavar="COLUMN")
+    ] = None,
+    profile: Annotated[
+        bool,
+        typer.Option("--profile", help="Show instead where the training of --models spends time."),
+    ] = False,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
     ray_wait: RayWait = 0,
 ) -> None:
     """Measure the laboratory's speed against a naive loop and the machine's own peak, and rules."""
-    if tables or relay:
-        (_bench_tables if tables else _bench_relay)(repeats, table)
-        return
-    if images is not None:
-        _bench_images(images, _built_in(models), table)
-        return
-    if large is not None:
-        _bench_peers(large, large_k, large_method, table)
-        return
-    if ray is not None:
-        _bench_ray(ray, ray_cores, ray_wait, table)
+    others: dict[str, tuple[object, Callable[[], None]]] = {
+        "--tables": (tables, lambda: _bench_tables(repeats, table)),
+        "--relay": (relay, lambda: _bench_relay(repeats, table)),
+        "--images": (images, lambda: _bench_images(images or 0, _built_in(models), table)),
+        "--large": (large, lambda: _bench_peers(large or 0, large_k, large_method, table)),
+        "--ray": (ray, lambda: _bench_ray(ray or "", ray_cores, ray_wait, table)),
+        "--live": (live, lambda: _bench_live(live or "", repeats, table)),
+        "--whole": (whole, lambda: _bench_whole(repeats, table)),
+        "--sites": (sites, lambda: _bench_sites(sites, label, site, repeats, table)),
+        "--profile": (profile, lambda: _bench_operations(_built_in(models), table)),
+    }
+    if asked := [flag for flag, (given, _) in others.items() if given not in (None, False)]:
+        if len(asked) > 1:
+            print(f"warning: measures {asked[0]} alone, not {asked[1]}", file=sys.stderr)
+        others[asked[0]][1]()
         return
     from peer.storage.run_directory import write_json
     from simulations.experiments.bench.end_to_end import end_to_end_line, run_end_to_end
@@ -117,7 +150,7 @@ def bench(
         repeats=repeats,
         workers=workers,
         device=device.resolved,
-        progress=lambda what: print(what, file=sys.stderr, flush=True),
+        progress=_progress,
     ):
         rows.append(row)
         if table is not None:
@@ -125,49 +158,89 @@ def bench(
     of_rules = run_rules(repeats=repeats)
     if rules is not None:
         write_json(rules, of_rules)
-    whole = end_to_end_line(run_end_to_end()) if device.resolved == "cpu" else ""
-    print(bench_table(rows), rules_table(of_rules), whole, sep="\n\n")
+    line = end_to_end_line(run_end_to_end()) if device.resolved == "cpu" else ""
+    print(bench_table(rows), rules_table(of_rules), line, sep="\n\n")
+
+
+def _progress(what: str) -> None:
+    print(what, file=sys.stderr, flush=True)
+
+
+def _report(measure: Callable[[], Any], show: Callable[[Any], str], table: Path | None) -> None:
+    """Measure, write the result to the file `table` if there is one, and print it."""
+    from peer.storage.run_directory import write_json
+
+    if table is not None:
+        table.touch()  # to fail now, not after all the measuring
+    found = measure()
+    if table is not None:
+        write_json(table, found)
+    print(show(found))
 
 
 def _bench_tables(repeats: int, table: Path | None) -> None:
     """Print time and memory of reading long and wide tables."""
-    from peer.storage.run_directory import write_json
     from simulations.experiments.bench.table_speed import SHAPES, reading_table, run_tables
 
-    if table is not None:
-        table.touch()
-    told = partial(print, file=sys.stderr, flush=True)
-    rows = list(run_tables(SHAPES, repeats=repeats, progress=told))
-    if table is not None:
-        write_json(table, rows)
-    print(reading_table(rows))
+    _report(
+        lambda: [*run_tables(SHAPES, repeats=repeats, progress=_progress)], reading_table, table
+    )
 
 
 def _bench_relay(repeats: int, table: Path | None) -> None:
     """Print the throughput of pulls on loopback."""
-    from peer.storage.run_directory import write_json
     from simulations.experiments.bench.relay_speed import relay_table, run_relay
 
-    if table is not None:
-        table.touch()
-    rows = run_relay(repeats=repeats)
-    if table is not None:
-        write_json(table, rows)
-    print(relay_table(rows))
+    _report(partial(run_relay, repeats=repeats), relay_table, table)
 
 
 def _bench_ray(address: str, cores: int, wait: int, table: Path | None) -> None:
     """Print how many runs a minute a Ray cluster makes, by its number of nodes."""
-    from peer.storage.run_directory import write_json
     from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
 
-    if table is not None:
-        table.touch()
-    told = partial(print, file=sys.stderr, flush=True)
-    rows = list(run_scaling(address, cores=cores, wait=wait, progress=told))
-    if table is not None:
-        write_json(table, rows)
-    print(scaling_table(rows))
+    measure = partial(run_scaling, address, cores=cores, wait=wait, progress=_progress)
+    _report(lambda: [*measure()], scaling_table, table)
+
+
+def _bench_live(plan: str, repeats: int, table: Path | None) -> None:
+    """Print the seconds of live peers and of the exact laboratory."""
+    from simulations.experiments.bench.live_speed import live_table, run_live
+    from simulations.running.launcher import NO_INPUTS
+    from simulations.running.plans import simulated
+
+    NO_INPUTS.check(simulated(plan_argument(Path(plan))))
+    _report(partial(run_live, plan, repeats=repeats, progress=_progress), live_table, table)
+
+
+def _bench_whole(repeats: int, table: Path | None) -> None:
+    """Print the speed of a whole run."""
+    from simulations.experiments.bench.end_to_end import end_to_end_line, run_end_to_end
+
+    _progress(f"a whole run, the loop, and the run beside a busy core: {repeats} turns")
+    _report(partial(run_end_to_end, repeats=repeats), end_to_end_line, table)
+
+
+def _bench_sites(
+    file: Path | None, label: str | None, site: str | None, repeats: int, table: Path | None
+) -> None:
+    """Print the speed of the training of a table's sites."""
+    from peer.cli import table_options
+    from peer.learning.tables.table import Dialect
+    from simulations.experiments.bench.site_speed import run_sites, sites_line
+
+    if file is None or label is None or site is None:
+        raise UserError("--sites needs the columns of label and site", "give --label and --site")
+    roles = table_options.roles_of(label, None, group=site)
+    spec = table_options.table_spec([file], Dialect(), roles)
+    with table_options.in_terms_of_flags():
+        _report(partial(run_sites, spec, roles, repeats=repeats), sites_line, table)
+
+
+def _bench_operations(models: list[str], table: Path | None) -> None:
+    """Print the shares of the kinds of operations in each model's training."""
+    from simulations.experiments.bench.operations import shares_of, shares_text
+
+    _report(lambda: {model: shares_of(model) for model in models}, shares_text, table)
 
 
 def _built_in(models: str) -> list[str]:
@@ -203,7 +276,6 @@ def _bench_images(count: int, models: list[str], table: Path | None) -> None:
 
 def _bench_peers(megabytes: int, ks: str, method: str, table: Path | None) -> None:
     """Print what real peers with a large model need."""
-    from peer.storage.run_directory import write_json
     from simulations.experiments.bench.large_models import peers_table, run_peers
 
     try:
@@ -212,16 +284,5 @@ def _bench_peers(megabytes: int, ks: str, method: str, table: Path | None) -> No
         numbers = []
     if not numbers or min(numbers) < 1:
         raise UserError(f"--large-k {ks} is not a list of numbers", "write 1,2")
-    if table is not None:
-        table.touch()
-    rows = list(
-        run_peers(
-            megabytes,
-            numbers,
-            method=method,
-            progress=lambda what: print(what, file=sys.stderr, flush=True),
-        )
-    )
-    if table is not None:
-        write_json(table, rows)
-    print(peers_table(rows))
+    measure = partial(run_peers, megabytes, numbers, method=method, progress=_progress)
+    _report(lambda: [*measure()], peers_table, table)

@@ -146,7 +146,7 @@ RayAddress = Annotated[
     typer.Option(
         "--ray",
         help="Run on a Ray cluster: HOST:PORT or ray://HOST:PORT; without an address that of "
-        "RAY_ADDRESS or of this machine, else a new one here. Needs 'panmesh[ray]'.",
+        "RAY_ADDRESS or of this machine, else a new one here. Needs the extra ray.",
         metavar="[ADDRESS]",
     ),
 ]

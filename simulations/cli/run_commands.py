@@ -116,6 +116,10 @@ def run(
     exact: Exact = False,
     device: OnDevice = ComputeDevice.CPU,
     precision: InPrecision = Precision.FLOAT32,
+    evaluate_every: Annotated[
+        int,
+        typer.Option(min=1, help="Laboratory: evaluate in every so many rounds, and in the last."),
+    ] = 1,
     modules: Modules = None,
     attack: AttackName = None,
     attackers: Attackers = 0.2,
@@ -146,7 +150,7 @@ def run(
         False, exact, device.resolved, data, model, threat, precision.value, task
     )
     plain = compute == ComputeOptions(data=data, model=model, task=task)
-    usual = compute == ComputeOptions() and not modules
+    usual = compute == ComputeOptions() and not modules and evaluate_every == 1
     changes = {"method": method, "seed": seed, "rounds": rounds, "n": peers, "task.kind": kind}
     changes["model"] = model_option(model)
     changes["data"] = None if data is None else OWN  # no run says that it had the plan's
@@ -164,6 +168,8 @@ def run(
             raise UserError("--ray is for plans", "simulate sweep runs many scenarios on Ray")
         if targets:
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
+        if evaluate_every != 1:
+            raise UserError("--evaluate-every is for plans, not for scenarios")
         isolation = _isolation(backend, netns=netns)
         if threat is not None:
             raise UserError("--attack is for plans", ATTACKERS_HINT)
@@ -187,7 +193,7 @@ def run(
     _run_plan(
         simulated(changed(chosen, changes), "--peers 8"), backend, compute,
         modules=modules or [], usual=usual, out=out, models=models, overwrite=overwrite,
-        cluster=cluster, shards=ray_shards, targets=targets,
+        cluster=cluster, shards=ray_shards, targets=targets, evaluate_every=evaluate_every,
     )  # fmt: skip
 
 
@@ -227,6 +233,7 @@ def _run_plan(
     cluster: RayOptions | None,
     shards: int | None,
     targets: Sequence[Target],
+    evaluate_every: int,
 ) -> None:
     """Run a plan, by default where it can be with that compute, and say what came of it."""
     from rich.console import Console
@@ -246,13 +253,16 @@ def _run_plan(
     if backend is Backend.PROCESSES:
         if compute != ComputeOptions(data=compute.data, model=compute.model, task=compute.task):
             raise UserError(f"--attack, {EQUIPMENT} the laboratory", "use --backend laboratory")
+        if evaluate_every != 1:
+            raise UserError("live peers evaluate in every round", "use --backend laboratory")
         _check_models(models)
         run = partial(_run_processes, compute=compute, modules=modules)
     else:
         compute = replace(compute, reference=backend is Backend.ONE_PROCESS)
         run = partial(
-            _run_population, compute=compute, cluster=cluster, shards=shards, models=models
-        )
+            _run_population, compute=compute, cluster=cluster, shards=shards, models=models,
+            evaluate_every=evaluate_every,
+        )  # fmt: skip
     with FederationTrackers(targets, target.name, plan) as trackers:
         on_row = trackers.add if targets else None
         summary = run(plan, target, overwrite=overwrite, on_row=on_row)

@@ -7,8 +7,13 @@ the laboratory on all cores.
 from __future__ import annotations
 
 import math
+import os
+import subprocess
+import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -54,18 +59,35 @@ def whole_plan(n: int = 100) -> Plan:
 
 def run_end_to_end(plan: Plan | None = None, *, repeats: int = 3) -> dict[str, Any]:
     """Return client_rounds_per_s and loop_client_rounds_per_s, each the best of `repeats` turns,
-    and their ratio. Raises UserError when the data are not there."""
+    and their ratio; and busy_ratio, how many times as long the run takes beside a program that
+    keeps a core busy. Raises UserError when the data are not there."""
     plan = whole_plan() if plan is None else plan
-    here, loop = math.inf, math.inf
+    torch.set_num_threads(1)
+    here = beside = loop = math.inf
     with PopulationMaker() as maker, tempfile.TemporaryDirectory() as folder:
-        for turn in range(repeats + 1):
+
+        def round_seconds() -> float:
             start = time.perf_counter()
-            run_population(plan, Path(folder) / str(turn), maker=maker, models=False)
-            if turn:  # the first starts the engine
-                here = min(here, (time.perf_counter() - start) / plan.rounds)
-                loop = min(loop, loop_seconds(plan))
+            run_population(plan, Path(folder), maker=maker, models=False, overwrite=True)
+            return (time.perf_counter() - start) / plan.rounds
+
+        round_seconds()  # starts the engine
+        for _ in range(repeats):
+            here, loop = min(here, round_seconds()), min(loop, loop_seconds(plan))
+            with _busy_core():
+                beside = min(beside, round_seconds())
     speeds = {"client_rounds_per_s": plan.n / here, "loop_client_rounds_per_s": plan.n / loop}
-    return {"n": plan.n, **speeds, "ratio": loop / here}
+    return {"n": plan.n, **speeds, "ratio": loop / here, "busy_ratio": beside / here}
+
+
+@contextmanager
+def _busy_core() -> Iterator[None]:
+    spin = f"import os\nwhile os.getppid() == {os.getpid()}: sum(range(10**6))"
+    with subprocess.Popen([sys.executable, "-I", "-S", "-c", spin], process_group=0) as other:
+        try:
+            yield
+        finally:
+            other.kill()
 
 
 def loop_seconds(plan: Plan) -> float:
@@ -96,9 +118,10 @@ def _evaluate(module: nn.Module, inputs: torch.Tensor, labels: torch.Tensor) -> 
 
 
 def end_to_end_line(row: dict[str, Any]) -> str:
-    """Return the row as a sentence."""
+    """Return the row as two sentences."""
     return (
         f"A whole run (random, k = 1, n = {row['n']}, mlp, one epoch of 500 images): "
         f"{row['client_rounds_per_s']:.0f} client-rounds/s, the PyTorch loop "
-        f"{row['loop_client_rounds_per_s']:.0f}, ratio {row['ratio']:.2f}"
+        f"{row['loop_client_rounds_per_s']:.0f}, ratio {row['ratio']:.2f}. "
+        f"With a core kept busy it takes {row['busy_ratio']:.2f} times as long."
     )

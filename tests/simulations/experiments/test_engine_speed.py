@@ -45,6 +45,7 @@ def test_a_whole_run_beside_a_whole_loop() -> None:
     row = run_end_to_end(plan, repeats=1)
     loop = row["loop_client_rounds_per_s"]
     assert row["ratio"] == pytest.approx(row["client_rounds_per_s"] / loop)
+    assert f"busy it takes {row['busy_ratio']:.2f} times" in end_to_end_line(row)
     assert "client-rounds/s" in end_to_end_line(row)
 
 

@@ -297,3 +297,19 @@ def test_a_mistake_is_one_line_and_a_hint(tmp_path: Path) -> None:
     assert error.startswith("error: ")
     assert "is not a run directory" in error
     assert hint.startswith("hint: ")
+
+
+@pytest.mark.system
+def test_a_run_evaluates_every_few_rounds_and_learns_the_same(tmp_path: Path) -> None:
+    (tmp_path / "plan.toml").write_text(changed(PLAN, {"rounds": 5}).to_toml())
+    words = "run", str(tmp_path / "plan.toml"), "--evaluate-every", "2", "--out"
+    done = simulate(*words, str(tmp_path / "few"))
+    assert done.returncode == 0, done.stderr
+    run_population(changed(PLAN, {"rounds": 5}), tmp_path / "all")
+    few, every = (
+        {(row.t, row.index): row.loss for row in read_metrics(tmp_path / name) if row.loss}
+        for name in ("few", "all")
+    )
+    assert few == {key: loss for key, loss in every.items() if key[0] in (2, 4, 5)}
+    refused = simulate(*words, str(tmp_path / "live"), "--backend", "processes")
+    assert (refused.returncode, refused.stderr.count("\n")) == (2, 2)

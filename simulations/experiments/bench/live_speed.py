@@ -1,0 +1,75 @@
+"""Live peers against the exact laboratory: `simulate run` of one plan by both, turn by turn."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from peer.errors import FederationError
+from peer.storage.run_directory import SUMMARY, read_json, read_metrics
+from simulations.engine import children
+
+BACKENDS = {"live": ["--backend", "processes"], "exact": ["--backend", "laboratory", "--exact"]}
+PARTS = ("command_s", "run_s", "rounds_s")
+
+
+def run_live(plan: str, *, repeats: int, progress: Callable[[str], None]) -> dict[str, Any]:
+    """Return for `live` and `exact` the best of `repeats` turns, in seconds: command_s, with its
+    imports and its report; run_s, as the summary has it; rounds_s. `live` has memory_mb, the
+    largest peak of all processes' PSS. `same` tells whether all runs ended with the same scores.
+
+    `plan` is a file or the name of a shipped plan. Raises FederationError when a run fails.
+    """
+    turns: dict[str, list[dict[str, Any]]] = {name: [] for name in BACKENDS}
+    for turn in range(1, repeats + 1):
+        for name, flags in BACKENDS.items():
+            progress(f"{name}, turn {turn} of {repeats}")
+            turns[name].append(_run(plan, flags))
+    best = {
+        name: {part: min(run[part] for run in runs) for part in PARTS}
+        for name, runs in turns.items()
+    }
+    best["live"]["memory_mb"] = max(run["memory_mb"] for run in turns["live"])
+    return {**best, "same": len({run["scores"] for runs in turns.values() for run in runs}) == 1}
+
+
+def _run(plan: str, flags: list[str]) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as folder:
+        out, start = Path(folder) / "run", time.perf_counter()
+        command = [*children.python("simulations"), "run", plan, *flags, "--out", str(out)]
+        done = subprocess.run(
+            command, env=children.environment(), capture_output=True, text=True, check=False
+        )
+        seconds = time.perf_counter() - start
+        if done.returncode:
+            raise FederationError(f"simulate run {plan} failed:\n{done.stderr[-2000:]}")
+        summary, rows = read_json(out / SUMMARY), read_metrics(out)
+    last = max(row.t for row in rows)
+    first_end, last_end = (max(row.time for row in rows if row.t == t) for t in (1, last))
+    return {
+        "command_s": seconds,
+        "run_s": summary["wall_s"],
+        # The laboratory's rows do not say when round 1 began, so it counts as a mean round.
+        "rounds_s": (last_end - first_end) * last / max(1, last - 1),
+        "memory_mb": summary.get("memory_total_mb"),
+        "scores": tuple(sorted((row.index, row.loss) for row in rows if row.t == last)),
+    }
+
+
+def live_table(found: dict[str, Any]) -> str:
+    """Return the result as a Markdown table and a sentence."""
+    live, exact = found["live"], found["exact"]
+    lines = ["| | live, s | exact laboratory, s | ratio |", "|---|---|---|---|"]
+    for part in PARTS:
+        ratio = f"{live[part] / exact[part]:.2f}" if exact[part] else "-"
+        name = part.removesuffix("_s")
+        lines.append(f"| {name} | {live[part]:.1f} | {exact[part]:.1f} | {ratio} |")
+    return "\n".join(lines) + (
+        f"\n\nThe live rounds take {live['rounds_s'] / exact['run_s']:.2f} times the laboratory's "
+        f"run. All live processes hold {live['memory_mb']:,.0f} MB (PSS). The final losses are "
+        f"{'' if found['same'] else 'NOT '}the same."
+    )

@@ -1,0 +1,57 @@
+"""What `simulate bench` measures beside the engine's table. No test depends on a time."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from peer.errors import UserError
+from peer.plan import Plan
+from simulations.cli.main import app
+from simulations.experiments.bench import operations
+from simulations.experiments.bench.live_speed import PARTS
+
+
+def bench(folder: Path, *words: str) -> tuple[dict, str]:
+    file = folder / "found.json"
+    arguments = ["bench", *words, "--repeats", "1", "--json", str(file)]
+    result = CliRunner().invoke(app, arguments, catch_exceptions=False)
+    return json.loads(file.read_text()), result.output
+
+
+@pytest.mark.system
+def test_live_peers_beside_the_exact_laboratory(tmp_path: Path) -> None:
+    (tmp_path / "plan.toml").write_text(Plan(n=4, rounds=3).to_toml())
+    found, said = bench(tmp_path, "--live", str(tmp_path / "plan.toml"))
+    assert found["same"]
+    for backend in ("live", "exact"):
+        command, run, rounds = (found[backend][part] for part in PARTS)
+        assert command > run > rounds > 0
+    assert f"| {found['live']['run_s'] / found['exact']['run_s']:.2f} |" in said
+
+
+@pytest.mark.system
+def test_sites_beside_a_loop(tmp_path: Path) -> None:
+    rows = [f"{i % 7},{i % 7 / 3 + i / 100},{'a' if i < 20 else 'b'}" for i in range(70)]
+    (tmp_path / "t.csv").write_text("\n".join(["x,y,place", *rows]))
+    words = "--sites", str(tmp_path / "t.csv"), "--label", "y"
+    found, said = bench(tmp_path, *words, "--site", "place")
+    assert (found["n"], found["least"], found["most"], found["task"]) == (2, 16, 40, "regression")
+    assert f"ratio {found['loop_s'] / found['batched_s']:.1f}" in said
+    with pytest.raises(UserError, match="columns of label and site"):
+        bench(tmp_path, *words)
+
+
+@pytest.mark.system
+def test_the_profile_tells_convolutions_from_products(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(operations, "bench_plan", lambda model, _: Plan(n=4, model=model))
+    found, said = bench(tmp_path, "--profile", "--models", "mlp,cnn")
+    assert found["mlp"]["convolutions"] == 0 < found["mlp"]["products"]
+    assert min(found["cnn"].values()) > 0
+    assert sum(found["cnn"].values()) == pytest.approx(1)
+    assert said.startswith("mlp: convolutions 0 %")
