@@ -34,6 +34,7 @@ from peer.network.messages import (
     Consult,
     Lookup,
     Model,
+    PeerRecord,
     Probe,
     Pull,
     Reached,
@@ -143,6 +144,9 @@ class SnapshotExchange:
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         self._deadline = 0.0
         self._overdue: set[tuple[int, str]] = set()
+        self._shown: dict[int, tuple[PeerRecord, int]] = {}
+        """The round of each peer's last snapshot: it has finished those before, and need not be
+        asked."""
         values = initial.size + (trainable if plan.matching.evidence == "exact" else 0)
         size = values * WIDTH[plan.network.precision]
         transport.allow(Allowance.of_snapshots(size, plan.network.history))
@@ -448,8 +452,14 @@ class SnapshotExchange:
         return {
             index
             for index in self._swarm.trusted(round_)
-            if (member := self._swarm.member(index)) and member.status.finished < round_
+            if (member := self._swarm.member(index))
+            and member.status.finished < round_
+            and not self._is_beyond(member.record, round_)
         } - {index for index, _ in self._overdue}
+
+    def _is_beyond(self, record: PeerRecord, round_: int) -> bool:
+        who, shown = self._shown.get(record.index, (None, 0))
+        return shown > round_ and who == record
 
     def _give_up(self, index: int, kind: str) -> None:
         """Note that a live peer delivered nothing for a whole `round_timeout`.
@@ -485,6 +495,8 @@ class SnapshotExchange:
             self._swarm.unreachable(index, address, error)
             raise
         self._swarm.answered(index, address)
+        if isinstance(reply, Sketches | Model):
+            self._shown[index] = member.record, reply.round
         return reply, chunks
 
     async def _persist(

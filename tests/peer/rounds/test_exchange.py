@@ -279,6 +279,18 @@ async def test_sketches_and_newest_models_are_of_the_plans_rounds(staleness: int
     assert other.offences == [Offence.MALFORMED] * 2
 
 
+async def test_who_has_sent_a_snapshot_is_not_asked_about_earlier_rounds() -> None:
+    other = Scripted()
+    exchange = exchange_with(other, 0)
+    exchange.begin_round()
+    await pulled(other, exchange, sketched=4, sent=4)
+    assert (exchange._behind(3), exchange._behind(4)) == (set(), {1})
+    former = other.member(1)
+    successor = former.record.model_copy(update={"peer": "2" * 32})
+    other.member = lambda _: former.model_copy(update={"record": successor})
+    assert exchange._behind(3) == {1}
+
+
 async def test_progress_beyond_the_last_round_is_a_lie() -> None:
     other = Scripted()
     exchange = exchange_with(other, 0)
