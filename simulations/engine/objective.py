@@ -6,7 +6,7 @@ are classes, Huber's loss where they are numbers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Self
 
@@ -37,27 +37,21 @@ class Objective:
     damping: Tensor | None = None
 
     @classmethod
-    def of_peers(
-        cls,
-        plan: Plan,
-        labels: Sequence[npt.NDArray[np.int64]],
-        classes: int,
-        data: Callable[[int], PeerData],
-        device: torch.device,
-    ) -> Self:
-        """Return that of peers with training `labels` [m]; `data(i)` is called only if need be."""
-        peers = range(len(labels))
-        weighs = plan.task.class_weights is not None
-        weights = [class_weights(plan, data(i)) if weighs else None for i in peers]
-        priors = [log_prior(labels[i], classes, weights[i]) for i in peers if plan.prior]
-        factors = [[damping_of(plan, data(i))] for i in peers if plan.task.kind == "regression"]
+    def of_peers(cls, plan: Plan, peers: Iterable[PeerData], device: torch.device) -> Self:
+        """Return that of some peers, of whose data a classification needs the labels only."""
+        priors, weights, factors = [], [], []
+        for data in peers:
+            weights.append(class_weights(plan, data))
+            if plan.prior:
+                priors.append(log_prior(data.train_y, data.classes, weights[-1]))
+            factors.append([damping_of(plan, data)])
 
         def matrix(rows: Sequence[object]) -> Tensor:
             return torch.from_numpy(np.array(rows, dtype=np.float32)).to(device)
 
         return cls(
             matrix(priors) if priors else None,
-            matrix(weights) if weighs else None,
+            matrix(weights) if plan.task.class_weights is not None else None,
             matrix(factors) if min(factors, default=[1.0]) < [1.0] else None,
         )
 

@@ -244,9 +244,10 @@ def rows_of(arrays: Mapping[str, Array], name: str) -> list[Array]:
     return np.split(arrays[f"{name}_rows"], np.cumsum(arrays[f"{name}_counts"])[:-1])
 
 
-def peer_data(arrays: Mapping[str, Array], index: int, *, scale: float, classes: int) -> PeerData:
-    """Return what `peer.learning.partition.deal` gives peer `index`, from tables as stored."""
-    train, test = (rows_of(arrays, name)[index] for name in ("train", "test"))
+def peer_data(
+    arrays: Mapping[str, Array], train: Array, test: Array, *, scale: float, classes: int
+) -> PeerData:
+    """Return what `peer.learning.partition.deal` gives the peer with these rows of the tables."""
     return PeerData(
         to_inputs(arrays["train_x"][train], scale),
         arrays["train_y"][train],

@@ -163,13 +163,11 @@ class Worker(Gauges):
             self._sketch = CountSketch(trainable, arena["sketches"].shape[2], job.plan.seed)
         self._learners: dict[int, Learner] = {}
         self._progress: dict[int, Progress] = defaultdict(Progress)
-        self._held: dict[int, int] = {}
         if not job.stacked and self._own(None):  # beside a large site, a worker may have no peer
             self._learner(job.peers[0])  # whether the factory makes the same model here
 
     def hold(self, i: int, place: int) -> None:
         """From now on peer i has what holding `place` says, one after the n-th."""
-        self._held[i] = place
         self._rows[i], self._test_rows[i] = self._rows[place], self._test_rows[place]
         former = self._learners.pop(i, None)
         if former is not None:
@@ -346,9 +344,9 @@ class Worker(Gauges):
     @cached_property
     def _objective(self) -> Objective:
         """Return that of all the engine's peers: any worker may take their losses."""
-        labels = [self._arena["train_y"][own] for own in self._rows[: len(self._models)]]
-        classes = self._job.card.schema.classes
-        return Objective.of_peers(self._plan, labels, classes, self._data, self._device)
+        inputs = self._plan.task.kind == "regression"
+        peers = (self._data(i, labels_only=not inputs) for i in range(len(self._models)))
+        return Objective.of_peers(self._plan, peers, self._device)
 
     @cached_property
     def _stack_trainer(self) -> trainer.StackTrainer:
@@ -595,15 +593,16 @@ class Worker(Gauges):
             self._learners[i] = learner
         return learner
 
-    def _data(self, i: int) -> PeerData:
-        """Return a copy of what peer i holds, as a device has it."""
-        job, place = self._job, self._held.get(i, i)
-        data = peer_data(
-            self._arena.arrays, place, scale=job.card.schema.scale, classes=job.card.schema.classes
-        )
+    def _data(self, i: int, *, labels_only: bool = False) -> PeerData:
+        """Return a copy of what peer i holds, as a device has it; or its training labels only."""
+        job, rows = self._job, (self._rows[i], self._test_rows[i])
+        schema, arrays = job.card.schema, self._arena.arrays
+        taken = (rows[0][:0], rows[1][:0]) if labels_only else rows
+        data = peer_data(arrays, *taken, scale=schema.scale, classes=schema.classes)
         data = replace(
             data,
-            class_names=job.card.schema.class_names,
+            train_y=arrays["train_y"][rows[0]],
+            class_names=schema.class_names,
             target=job.target,
             coded=is_coded(job.card),
         )

@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+from torch import nn
 
 from peer.learning.learner import Scores
 from peer.plan import Plan
@@ -48,12 +49,12 @@ def figures(scores: Scores) -> dict[str, float]:
 
 
 def assert_alike(batched: Engine, exact: Engine, t: int) -> None:
-    everyone = range(batched.plan.n)
+    everyone = range(len(batched.peers))
     for engine in (batched, exact):
         engine.train(t)
     assert np.abs(exact.trained - exact.models).max(axis=1).min() > 1e-3
     np.testing.assert_allclose(batched.trained, exact.trained, rtol=0, atol=2e-5)
-    pairs = [(i, j) for i in everyone for j in (0, 5)]
+    pairs = [(i, j) for i in everyone for j in (0, everyone[-1])]
     assert batched.losses(t, pairs) == pytest.approx(exact.losses(t, pairs), rel=1e-4)
     for engine in (batched, exact):
         engine.reset(exact.trained)
@@ -74,6 +75,20 @@ def test_batched_sites_train_compare_and_evaluate_as_devices_do(tmp_path: Path, 
         if plan.proximal:
             near = [own.fit_alone(5, exact.models[5], 3, exact.initial) for own in (batched, exact)]
             np.testing.assert_allclose(*near, rtol=0, atol=2e-5)
+
+
+def normed(shape: tuple[int, ...], outputs: int) -> nn.Module:
+    hidden = nn.Linear(shape[0], 16, bias=False), nn.BatchNorm1d(16), nn.ReLU(), nn.Dropout(0.3)
+    return nn.Sequential(*hidden, nn.Linear(16, outputs))
+
+
+@pytest.mark.parametrize("shard", [None, range(3, 6)])
+def test_batch_norm_and_dropout_with_adamw_also_in_a_shard(tmp_path: Path, shard: range) -> None:
+    plan, data = sites(tmp_path, CASES["class weights, prior, adamw"] | {"model": "custom"})
+    options = {"data": data, "workers": 0, "model": f"{__name__}:normed", "shard": shard}
+    with Engine(plan, **options) as batched, Engine(plan, exact=True, **options) as exact:
+        assert batched.stacked
+        assert_alike(batched, exact, 1)
 
 
 @pytest.mark.parametrize("case", ["regression, damped", "class weights, prior, adamw"])
