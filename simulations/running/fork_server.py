@@ -27,7 +27,6 @@ import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NoReturn
 
 import psutil
 
@@ -231,20 +230,25 @@ def main() -> None:
     try:
         runpy.run_module(module, run_name="__main__", alter_sys=True)
     except SystemExit as end:
-        if not isinstance(end.code, int):
-            raise
-        _exit(end.code)
+        if isinstance(end.code, int):
+            _exit_quickly(end.code)
+        raise
 
 
-def _exit(code: int) -> NoReturn:
-    """Exit as the interpreter does, without freeing each object: that would copy every page."""
+def _exit_quickly(code: int) -> None:
+    """Exit as the interpreter does, but without freeing each object, which would copy every page.
+
+    Returns if a file is still open: a user's module may count on its being closed at the end.
+    """
     threading._shutdown()  # type: ignore[attr-defined]
     atexit._run_exitfuncs()
-    for own in (*gc.get_objects(), sys.stdout, sys.stderr):  # frozen objects are not among them
-        if issubclass(type(own), io.IOBase):
-            with suppress(OSError, ValueError):
-                own.flush()
-    os._exit(code)
+    gc.collect()
+    with suppress(OSError, ValueError):
+        made = gc.get_objects()  # since the fork: frozen objects are not among them
+        if all(own.closed for own in made if issubclass(type(own), io.IOBase)):
+            sys.stdout.flush()
+            sys.stderr.flush()
+            os._exit(code)
 
 
 if __name__ == "__main__":

@@ -302,6 +302,8 @@ class FederationProcesses:
         """
         for number, reader in enumerate(self._readers):
             for row in reader.poll():
+                if (number, row.t) == (0, 1):  # the peers have their data and models by now
+                    self._next_memory = 0.0
                 if on_row is not None:
                     on_row(number, row)
         if time.monotonic() >= self._next_memory:

@@ -69,7 +69,6 @@ def live_table(found: dict[str, Any]) -> str:
         name = part.removesuffix("_s")
         lines.append(f"| {name} | {live[part]:.1f} | {exact[part]:.1f} | {ratio} |")
     return "\n".join(lines) + (
-        f"\n\nThe live rounds take {live['rounds_s'] / exact['run_s']:.2f} times the laboratory's "
-        f"run. All live processes hold {live['memory_mb']:,.0f} MB (PSS). The final losses are "
+        f"\n\nAll live processes hold {live['memory_mb']:,.0f} MB (PSS). The final losses are "
         f"{'' if found['same'] else 'NOT '}the same."
     )

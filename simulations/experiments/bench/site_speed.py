@@ -30,7 +30,8 @@ from simulations.experiments.sites.planning import plan_sites
 
 def run_sites(spec: str, roles: TablePlan, *, repeats: int) -> dict[str, Any]:
     """Return the sites' number n, least and most training rows, task, and the best seconds of a
-    round in `repeats` turns: batched_s, exact_s and loop_s. Raises UserError."""
+    round in `repeats` turns: batched_s, exact_s and loop_s, the first two by so many workers.
+    Raises UserError."""
     plan = plan_sites(spec, roles, None, [ALONE], {}).plan
     torch.set_num_threads(1)
     dataset = load_data(plan, spec, dealt=True)
@@ -48,6 +49,7 @@ def run_sites(spec: str, roles: TablePlan, *, repeats: int) -> dict[str, Any]:
             work()
             best[name] = min(best[name], time.perf_counter() - start)
         rows = batched.samples
+        best["workers"] = batched.workers
     return {"n": plan.n, "least": min(rows), "most": max(rows), "task": plan.task.kind, **best}
 
 
@@ -71,7 +73,8 @@ def sites_line(row: dict[str, Any]) -> str:
     loop = row["loop_s"]
     return (
         f"{row['n']} sites of {row['least']} to {row['most']} rows, {row['task']}, AdamW: "
-        f"a round of the PyTorch loop takes {loop:.3f} s; batched {row['batched_s']:.3f} s, ratio "
+        f"a round of the PyTorch loop on one thread takes {loop:.3f} s; "
+        f"batched on {row['workers']} workers {row['batched_s']:.3f} s, ratio "
         f"{loop / row['batched_s']:.1f}; with --exact {row['exact_s']:.3f} s, ratio "
         f"{loop / row['exact_s']:.1f}"
     )

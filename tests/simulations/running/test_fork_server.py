@@ -3,6 +3,7 @@ own."""
 
 from __future__ import annotations
 
+import gzip
 import json
 import os
 import signal
@@ -22,7 +23,7 @@ from simulations.running.launcher import FederationProcesses, ManagedProcess, pr
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="forks are for Linux")
 
 PROGRAM = """
-import atexit, json, os, random, sys, time
+import atexit, gzip, json, os, random, sys, time
 import numpy as np, psutil
 import loaded
 
@@ -34,8 +35,9 @@ if word == "tell":
 elif word == "sleep":
     time.sleep(60)
 elif word == "unclosed":
-    file = open(sys.argv[2], "w")
-    file.write("written")
+    loaded.file = gzip.open(sys.argv[2], "wt")
+    loaded.file.write("written")
+elif word == "atexit":
     atexit.register(print, "at exit")
 elif word == "raise":
     raise ValueError("its own words")
@@ -85,8 +87,9 @@ def test_a_fork_ends_as_a_new_process_does(forks: Forks, tmp_path: Path) -> None
     assert forks.run("2") == (2, "")
     code, said = forks.run("raise")
     assert (code, said.splitlines()[-1]) == (1, "ValueError: its own words")
-    assert forks.run("unclosed", str(tmp_path / "file")) == (0, "at exit")
-    assert (tmp_path / "file").read_text() == "written"
+    assert forks.run("unclosed", str(tmp_path / "file")) == (0, "")
+    assert gzip.decompress((tmp_path / "file").read_bytes()) == b"written"
+    assert forks.run("atexit") == (0, "at exit")
     sleeper = forks.start("sleep")
     with pytest.raises(subprocess.TimeoutExpired):
         sleeper.process.wait(0.01)
