@@ -12,7 +12,7 @@ rounding. A bias is the weight of one more input, which is always 1.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import torch
 from torch import Tensor
@@ -21,6 +21,9 @@ from simulations.engine.products import add_outer, linear
 
 _WIDE = 256
 """Inputs from which on the products take longer than the calls that the dual form adds."""
+_STEPWISE = 1.3
+"""Measured: the products of small batches, with a pass over the weights after each, take so many
+times as long as large ones."""
 GRAM_BYTES = 1 << 29
 """Bytes of Gram matrices that a worker keeps. It computes further ones again in every round."""
 
@@ -33,7 +36,7 @@ def is_cheaper(shape: tuple[int, ...], samples: int, seen: int) -> bool:
     outputs, inputs = shape
     dual = 2 * samples * inputs + seen**2 / 2
     fits = inputs >= _WIDE and samples**2 <= 2 * inputs * outputs
-    return fits and dual < 2 * seen * inputs
+    return fits and dual < _STEPWISE * 2 * seen * inputs
 
 
 class DualLinear:
@@ -42,21 +45,24 @@ class DualLinear:
     def __init__(
         self,
         parameters: tuple[Tensor, Tensor],
-        inputs: Tensor,
+        inputs: Callable[[int], Tensor],
         grams: Sequence[Tensor],
         batches: Sequence[Tensor],
         *,
         lr: float,
         momentum: float,
     ) -> None:
-        """`parameters`: weights [c, out, in] and biases [c, out]. `inputs`: X [c, m, in]. `grams`:
-        each client's X X^T + 1 [m, m]. `batches`: the rows of X of every step, each [c, b]."""
+        """`parameters`: weights [c, out, in] and biases [c, out]. `inputs`: makes X [1, m, in] of
+        one client, which is too large to keep. `grams`: each client's X X^T + 1 [m, m]. `batches`:
+        the rows of X of every step, each [c, b]."""
         self._weight, self._bias = parameters
         self._inputs, self._batches = inputs, batches
-        c, m, _ = inputs.shape
+        c, m = len(grams), len(grams[0])
         self._first_rows = torch.arange(c)[:, None] * m
         self._grams = grams
-        self._outputs = linear(inputs, self._weight, self._bias).flatten(0, 1)
+        self._outputs = torch.empty(c * m, self._bias.shape[1])
+        for i, outputs in enumerate(torch.split(self._outputs, m)):
+            outputs.copy_(linear(inputs(i), self._weight[i : i + 1], self._bias[i : i + 1])[0])
         self._order = torch.cat([*batches], dim=1)
         self._gradients = torch.empty(c, self._order.shape[1], self._bias.shape[1])
         self._seen = 0
@@ -73,7 +79,7 @@ class DualLinear:
         if not seen:
             return outputs
         earlier = self._order[:, None, :seen].expand(*batch.shape, seen)
-        grams = torch.empty(*batch.shape, self._inputs.shape[1])
+        grams = torch.empty(*batch.shape, len(self._grams[0]))
         for gram, own, out in zip(self._grams, batch, grams, strict=True):
             torch.index_select(gram, 0, own, out=out)
         grams = grams.gather(2, earlier).mul_(self._factors[step, :seen])
@@ -86,8 +92,8 @@ class DualLinear:
 
     def finish(self) -> None:
         """Apply all steps to the weights and biases."""
-        scaled = self._gradients.mul_(self._factors[-1, :, None]).flatten(0, 1)
-        rows = (self._order + self._first_rows).flatten()
-        sums = self._outputs.zero_().index_add_(0, rows, scaled).view(*self._inputs.shape[:2], -1)
-        add_outer(self._weight, sums, self._inputs, beta=1)
-        self._bias.add_(sums.sum(dim=1))
+        sums = self._outputs[: len(self._grams[0])]
+        for i, (gradients, order) in enumerate(zip(self._gradients, self._order, strict=True)):
+            sums.zero_().index_add_(0, order, gradients.mul_(self._factors[-1, :, None]))
+            add_outer(self._weight[i : i + 1], sums[None], self._inputs(i), beta=1)
+            self._bias[i].add_(sums.sum(dim=0))

@@ -32,6 +32,8 @@ from simulations.engine.products import linear
 
 Indices = npt.NDArray[np.int64]
 
+DUAL_CHUNKS = 4
+"""Chunks that work side by side in the dual form, whose steps touch no large weights."""
 PART = 200
 """Samples a forward pass when nothing is trained: bounds the memory of activations."""
 
@@ -123,8 +125,10 @@ class StackTrainer:
         schedules = [
             self._schedule(peer, len(own), t) for peer, own in zip(peers, rows, strict=True)
         ]
-        for places in self._chunks(schedules):
-            clients = [_Client(peers[place], rows[place], schedules[place]) for place in places]
+        everyone = [*map(_Client, peers, rows, schedules)]
+        is_dual = anchors is None and bool(everyone) and self._takes_dual_form(everyone)
+        for places in self._chunks(schedules, self.chunk * (DUAL_CHUNKS if is_dual else 1)):
+            clients = [everyone[place] for place in places]
             results = models.index_select(0, torch.tensor(places, device=models.device))
             if anchors is None and self._takes_dual_form(clients):
                 self._train_dual(results, clients, t)
@@ -145,7 +149,7 @@ class StackTrainer:
             for batch in batches(order, self._plan.training.batch, fewest=fewest)
         ]
 
-    def _chunks(self, schedules: Sequence[Sequence[Indices]]) -> Iterator[list[int]]:
+    def _chunks(self, schedules: Sequence[Sequence[Indices]], chunk: int) -> Iterator[list[int]]:
         """Yield the places of the clients that work side by side, those of most steps first.
 
         Clients of one schedule stay in order.
@@ -157,7 +161,7 @@ class StackTrainer:
             cuts = [i for i in range(1, len(order)) if sizes[order[i]] != sizes[order[i - 1]]]
             groups = [part.tolist() for part in np.split(np.array(order, dtype=np.int64), cuts)]
         for group in groups:
-            yield from balanced(group, self.chunk)
+            yield from balanced(group, chunk)
 
     def _train(
         self, models: Tensor, clients: Sequence[_Client], t: int, anchors: Tensor | None
@@ -206,14 +210,20 @@ class StackTrainer:
         shape, later = self._split
         lr, momentum = learning_rate(self._plan, t), self._plan.training.momentum
         rows = torch.from_numpy(np.stack([client.rows for client in clients]))
-        inputs, labels = self._table.inputs(rows, self._stack), self._table.y[rows]
-        grams = [self._gram(client.rows, x) for client, x in zip(clients, inputs, strict=True)]
+        labels, grams = self._table.y[rows], [self._gram(client.rows) for client in clients]
         order = torch.from_numpy(np.stack([np.concatenate(own.batches) for own in clients]))
         steps = torch.split(order, [len(batch) for batch in clients[0].batches], dim=1)
         weights = math.prod(shape)
         rest = slice(weights + shape[0], self._trainable)
         parameters = models[:, :weights].view(-1, *shape), models[:, weights : rest.start]
-        first = DualLinear(parameters, inputs, grams, steps, lr=lr, momentum=momentum)
+        first = DualLinear(
+            parameters,
+            lambda i: self._inputs(clients[i].rows),
+            grams,
+            steps,
+            lr=lr,
+            momentum=momentum,
+        )
         velocity = torch.empty(len(models), self._trainable)
         later.bind(models, velocity)
         trained, speed = models[:, rest], velocity[:, rest]
@@ -229,11 +239,15 @@ class StackTrainer:
             trained.add_(speed, alpha=-lr)
         first.finish()
 
-    def _gram(self, rows: Indices, inputs: Tensor) -> Tensor:
-        """Return X X^T + 1 [m, m] of the table's `rows` [m], whose `inputs` are X [m, in]."""
+    def _inputs(self, rows: Indices) -> Tensor:
+        return self._table.inputs(torch.from_numpy(rows)[None], self._stack)
+
+    def _gram(self, rows: Indices) -> Tensor:
+        """Return X X^T + 1 [m, m] of the table's `rows` [m]."""
         gram = self._grams.get(rows.tobytes())
         if gram is None:
-            gram = linear(inputs[None], inputs[None])[0].add_(1)
+            inputs = self._inputs(rows)
+            gram = linear(inputs, inputs)[0].add_(1)
             if gram.nbytes <= self._room:
                 self._grams[rows.tobytes()] = gram
                 self._room -= gram.nbytes

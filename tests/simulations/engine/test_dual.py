@@ -16,7 +16,13 @@ from simulations.running.run import changed
 
 
 @pytest.mark.parametrize(
-    "changes", [{}, {"training.momentum": 0.0, "training.epochs": 3}, {"defence.gate": True}]
+    "changes",
+    [
+        {},
+        {"training.momentum": 0.0, "training.epochs": 3},
+        {"defence.gate": True},
+        {"training.epochs": 1},
+    ],
 )
 def test_it_agrees_with_plain_sgd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, changes: dict[str, Any]
@@ -38,7 +44,8 @@ def test_it_agrees_with_plain_sgd(
     assert len(rounds) == 2
 
 
-def test_it_is_taken_where_it_needs_fewer_products() -> None:
+def test_it_is_taken_where_it_is_faster() -> None:
     assert is_cheaper((200, 784), 500, 1000)
-    assert not is_cheaper((200, 784), 500, 500)
+    assert is_cheaper((200, 784), 500, 500)
+    assert not is_cheaper((200, 784), 500, 250)
     assert not is_cheaper((200, 784), 5000, 10_000)
