@@ -114,7 +114,10 @@ def bench(
         "--ray": (ray, lambda: _bench_ray(ray or "", ray_cores, ray_wait, table)),
         "--live": (live, lambda: _bench_live(live or "", repeats, table)),
         "--whole": (whole, lambda: _bench_whole(repeats, table)),
-        "--sites": (sites, lambda: _bench_sites(sites, label, site, repeats, table)),
+        "--sites": (
+            sites or label or site,
+            lambda: _bench_sites(sites, label, site, repeats, table),
+        ),
         "--profile": (profile, lambda: _bench_operations(_built_in(models), table)),
     }
     if asked := [flag for flag, (given, _) in others.items() if given not in (None, False)]:
@@ -207,7 +210,12 @@ def _bench_live(plan: str, repeats: int, table: Path | None) -> None:
     from simulations.experiments.bench.live_speed import live_table, run_live
     from simulations.running.launcher import NO_INPUTS
     from simulations.running.plans import simulated
+    from simulations.scenarios.spec.scenario import find, is_scenario
 
+    if is_scenario(find(Path(plan))):
+        raise UserError(
+            f"{plan} is a scenario, and --live takes a plan", "simulate list shows both"
+        )
     NO_INPUTS.check(simulated(plan_argument(Path(plan))))
     _report(partial(run_live, plan, repeats=repeats, progress=_progress), live_table, table)
 
@@ -229,7 +237,9 @@ def _bench_sites(
     from simulations.experiments.bench.site_speed import run_sites, sites_line
 
     if file is None or label is None or site is None:
-        raise UserError("--sites needs the columns of label and site", "give --label and --site")
+        raise UserError(
+            "--sites, --label and --site go together", "give a table, and two of its columns"
+        )
     roles = table_options.roles_of(label, None, group=site)
     spec = table_options.table_spec([file], Dialect(), roles)
     with table_options.in_terms_of_flags():

@@ -98,9 +98,9 @@ def run(
     backend: Annotated[
         Backend | None,
         typer.Option(
-            help="Real processes (if not given: for methods of peers among themselves, without "
-            "--data, --model or the like), the laboratory, its one-process reference, or for "
-            "scenarios the virtual network (if not given) or containers."
+            help="A plan runs by real processes if not given, but in the laboratory with a "
+            "coordinator or with options such as --data, --model or --evaluate-every. one-process "
+            "is the plain reference of --exact. Scenarios run on the virtual network if not given."
         ),
     ] = None,
     netns: Annotated[

@@ -316,8 +316,9 @@ class FederationProcesses:
             if code not in (None, 0) and not worker.killed and not worker.untrained:
                 if (mistake := worker.mistake()) is not None:
                     raise mistake
+                how = f"was killed by signal {-code}" if code and code < 0 else f"ended with {code}"
                 raise FederationError(
-                    f"{worker.name} ended with {code}; the end of {worker.log}:\n{worker.tail()}"
+                    f"{worker.name} {how}; the end of {worker.log}:\n{worker.tail()}"
                 )
 
     def wait(self, timeout: float, on_row: OnRow | None = None) -> None:
@@ -457,7 +458,7 @@ def preloaded(plan: Plan) -> list[str]:
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model in ESTIMATORS:
-        modules += ["sklearn.linear_model", "sklearn.neural_network"]
+        modules += ["scipy.stats"]  # scikit-learn itself may import pyarrow, which starts a thread
     else:
         modules += ["peer.learning.training.torch_learner"]
     if plan.blends or plan.has_verdict or plan.privacy.enabled:

@@ -70,11 +70,10 @@ def _loop(modules: list[nn.Module], sites: list[PeerData], plan: Plan) -> None:
 
 def sites_line(row: dict[str, Any]) -> str:
     """Return the result as a sentence."""
-    loop = row["loop_s"]
+    loop, batched, exact = row["loop_s"], row["batched_s"], row["exact_s"]
     return (
-        f"{row['n']} sites of {row['least']} to {row['most']} rows, {row['task']}, AdamW: "
-        f"a round of the PyTorch loop on one thread takes {loop:.3f} s; "
-        f"batched on {row['workers']} workers {row['batched_s']:.3f} s, ratio "
-        f"{loop / row['batched_s']:.1f}; with --exact {row['exact_s']:.3f} s, ratio "
-        f"{loop / row['exact_s']:.1f}"
+        f"{row['n']} sites of {row['least']} to {row['most']} training rows, {row['task']}, AdamW. "
+        f"A round of the PyTorch loop on one thread takes {loop:.3f} s.\n"
+        f"Batched, {row['workers']} workers take {batched:.3f} s: {loop / batched:.1f} times as "
+        f"fast. With --exact they take {exact:.3f} s: {loop / exact:.1f} times as fast."
     )

@@ -40,9 +40,22 @@ def test_sites_beside_a_loop(tmp_path: Path) -> None:
     words = "--sites", str(tmp_path / "t.csv"), "--label", "y"
     found, said = bench(tmp_path, *words, "--site", "place")
     assert (found["n"], found["least"], found["most"], found["task"]) == (2, 16, 40, "regression")
-    assert f"ratio {found['loop_s'] / found['batched_s']:.1f}" in said
-    with pytest.raises(UserError, match="columns of label and site"):
-        bench(tmp_path, *words)
+    assert f"{found['loop_s'] / found['batched_s']:.1f} times as fast" in said
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        ("--sites t.csv --label y", "go together"),
+        ("--label y", "go together"),
+        ("--live partition-heals", "is a scenario"),
+    ],
+)
+def test_mistakes_are_told_before_anything_is_measured(
+    tmp_path: Path, words: str, why: str
+) -> None:
+    with pytest.raises(UserError, match=why):
+        bench(tmp_path, *words.split())
 
 
 @pytest.mark.system
