@@ -137,7 +137,7 @@ class ForkServer:
             raise
 
     def close(self) -> None:
-        """End the server; end its forks first."""
+        """End the server. The caller ends the forks before, or their exit codes are `LOST`."""
         if self._server is not None:
             self._end()
             self._server.kill()

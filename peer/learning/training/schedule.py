@@ -20,6 +20,8 @@ from peer.rng import Purpose, generator
 
 Indices = npt.NDArray[np.int64]
 
+_FIRST_ROWS = 200
+"""Rows that stand for inputs which are read batch by batch."""
 ADAM_BETA2 = 0.999
 ADAM_EPS = 1e-3
 """[choice] Far above torch's 1e-8. An optimiser that is fresh every round would otherwise move
@@ -55,7 +57,8 @@ def damping_of(plan: Plan, data: PeerData) -> float:
     """Return the `damping` of a peer's data: of vectors only, and of the first rows if unread."""
     if data.coded or len(data.shape) != 1:
         return 1.0
-    return damping(plan, np.asarray(data.train_x[:200] if unread(data.train_x) else data.train_x))
+    x = data.train_x
+    return damping(plan, np.asarray(x[:_FIRST_ROWS] if unread(x) else x))
 
 
 def mean_square(x: npt.NDArray[Any]) -> float:

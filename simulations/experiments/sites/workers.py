@@ -14,7 +14,7 @@ from typing import Any, Self
 
 from peer.errors import FederationError
 from peer.learning.local_import import import_module
-from simulations.engine.children import search_path
+from simulations.engine.children import ONE_THREAD, search_path
 from simulations.engine.machine import cores
 
 MOST_WORKERS = 8
@@ -32,7 +32,7 @@ class Workers:
         self._pool = None
         if count > 1:
             # Libraries read these when a worker imports them.
-            os.environ.update(OMP_NUM_THREADS="1", OPENBLAS_NUM_THREADS="1", MKL_NUM_THREADS="1")
+            os.environ.update(ONE_THREAD)
             sys.path[:] = search_path()  # workers get a copy
             context = multiprocessing.get_context("spawn")
             self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
