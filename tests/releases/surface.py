@@ -13,6 +13,7 @@ import typing
 from contextlib import suppress
 from enum import Enum
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 import typer
@@ -23,10 +24,13 @@ PUBLIC = {
     "panmesh": _TOP,
     "peer": _TOP,
     "peer.plan": "Plan",
+    "peer.catalog": "DATA_SETS",
     "peer.errors": "PanmeshError UserError StateError NewerReleaseError",
     "peer.metrics": "metric MetricRow",
     "peer.learning.build": "make_learner",
     "peer.learning.learner": "Learner Stateful Scores Manifest Entry",
+    "peer.learning.partition": "SKEWS TRANSFORMS",
+    "peer.learning.training.tasks": "Task",
     "peer.learning.trial": "Tried",
     "peer.matching.base": "Choice Evidence Matcher MatcherSettings PulledModels WeighingMatcher",
     "peer.matching.common": "BaseMatcher Round",
@@ -34,12 +38,19 @@ PUBLIC = {
     "peer.matching.selection": "check_keys check_round draw most_similar",
     "peer.rounds.gossip": "Result",
     "peer.rounds.hooks": "Hooks",
+    "peer.rounds.result": "Result",
     "peer.runtime.health": "Health",
     "peer.runtime.node": "Peer",
     "peer.runtime.runner": "host run",
     "peer.runtime.settings": "PeerSettings",
     "peer.storage.export": "LearnedModel export_model load_model predict_file",
     "bootstrap.server": "BootstrapNode",
+    "simulations.populations.attacks": "Attack View attack",
+    "simulations.reports.partners": "partners",
+    # What the installed commands import.
+    "peer.cli.main": "main",
+    "bootstrap.cli": "main",
+    "simulations.cli.main": "main",
     # The paths of release f270cb2.
     "peer.export": "LearnedModel export_model load_model predict_file",
     "peer.hosting": "host run",
@@ -50,6 +61,7 @@ PUBLIC = {
     "peer.vitals": "Vitals",
 }
 COMMANDS = {"peer": "peer.cli", "bootstrap": "bootstrap.cli", "simulate": "simulations.cli"}
+PACKAGES = ("panmesh", "peer", "bootstrap", "simulations")
 
 
 def _first(*paths):
@@ -85,7 +97,7 @@ def _callable(name, found):
     if not inspect.isclass(found):
         yield from _signature(name, found)
         return
-    own = [base for base in found.__mro__ if base.__module__.startswith(("peer", "bootstrap"))]
+    own = [base for base in found.__mro__ if base.__module__.startswith(PACKAGES)]
     if not issubclass(found, BaseModel | BaseException | Enum):
         with suppress(ValueError):
             yield from _signature(name, found)
@@ -104,9 +116,17 @@ def _names():
         for name in names.split():
             if (found := _first(f"{module}:{name}")) is not None:
                 yield f"name {module}.{name}"
-                if name not in described:
+                if callable(found) and name not in described:
                     yield from _callable(name, found)
                 described.add(name)
+
+
+def _programs():
+    """Yield the packages that `python -m` runs."""
+    for package in ("peer", "bootstrap", "simulations"):
+        with suppress(ImportError):
+            if find_spec(f"{package}.__main__") is not None:
+                yield f"command python -m {package}"
 
 
 def _choices(annotation):
@@ -149,7 +169,7 @@ def _keys(name, annotation):
 
 def surface():
     """Return the facts of the release that is imported."""
-    facts = set(_names())
+    facts = {*_names(), *_programs()}
     for name, module in COMMANDS.items():
         app = _first(f"{module}.main:app", f"{module}:app")
         facts |= set(_flags(name, typer.main.get_command(app)))
