@@ -1,0 +1,199 @@
+"""The stores of 4d309dc open whole: tickets, open rounds, blends, sites and a pretrained head."""
+
+import json
+import shutil
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from safetensors import safe_open
+from typer.testing import CliRunner
+
+from panmesh import Plan, export_model, load_model
+from peer.errors import UserError
+from simulations.cli.main import app
+from simulations.running.launcher import free_port
+from tests.releases.archives import assert_same_weights, files_in, forget_ports, unpack
+from tests.releases.write import simulate
+from tests.releases.write_tickets import (
+    CUT,
+    EXPORTS,
+    JUDGED,
+    MEMBERS,
+    SITES,
+    answers_of,
+    bootstrap,
+    serving,
+    take_part,
+    verdicts_of,
+    write_keys,
+)
+from tests.support.bootstrapped import federate
+
+HEAD = pytest.param("head", marks=pytest.mark.system)
+"""transformers takes seconds to import."""
+
+
+@pytest.fixture(autouse=True)
+def answers(tmp_path, monkeypatch):
+    """The release's answers. The test runs in its own copy of the stores."""
+    monkeypatch.chdir(unpack("4d309dc", tmp_path / "stores"))
+    monkeypatch.setenv("PANMESH_CACHE", str(tmp_path / "cache"))
+    return json.loads(Path("answers.json").read_bytes())
+
+
+def assert_same_answers(path, theirs):
+    ours = answers_of(path)
+    assert (ours["plan"], ours["round"]) == (theirs["plan"], theirs["round"]), path
+    for key in ("predictions", "scores"):
+        np.testing.assert_allclose(ours[key], theirs[key], rtol=1e-5, atol=1e-5, err_msg=path)
+
+
+def assert_same_verdicts(ours, theirs):
+    """New keys may appear."""
+    assert ours.keys() == theirs.keys()
+    for name, verdict in theirs.items():
+        for key, value in verdict.items():
+            assert ours[name][key] == pytest.approx(value, abs=1e-4), (name, key)
+
+
+def test_plans_keep_their_digests(answers):
+    assert {file: Plan.load(Path(file)).digest for file in answers["digests"]} == answers["digests"]
+
+
+@pytest.mark.parametrize("store", ["finished", "interrupted", "invited", "sites", HEAD])
+def test_states_and_exports_predict_the_same(store, answers):
+    before = files_in(Path())
+    models = {path: own for path, own in answers["models"].items() if store in path}
+    assert len(models) >= 2
+    for path, theirs in models.items():
+        assert_same_answers(path, theirs)
+    assert files_in(Path()) == before
+
+
+@pytest.mark.parametrize("store", ["finished", "invited", HEAD])
+def test_a_state_exports_the_same_tensors_and_card(store):
+    new, old = Path("new.safetensors"), f"exports/{store}.safetensors"
+    model = load_model(EXPORTS[old], model="hf:base" if store == "head" else None)
+    model.export(new, "safetensors")
+    assert_same_weights(new, Path(old), tolerance=0)
+    with safe_open(new, "numpy") as ours, safe_open(old, "numpy") as theirs:
+        now, before = ours.metadata(), theirs.metadata()
+    assert (now["plan"], now["round"]) == (before["plan"], before["round"])
+    assert json.loads(now["card"]).keys() >= json.loads(before["card"]).keys()
+    assert load_model(new).card == load_model(old, model="hf:base").card
+
+
+@pytest.mark.system
+def test_a_blend_exports_the_same_program(answers):
+    state = "finished/peer-0"
+    rows = torch.from_numpy(load_model(state).cells(pd.read_csv("new.csv")))
+    export_model(state, "new.pt2")
+    old = torch.export.load("exports/finished.pt2").module()(rows)
+    assert old.argmax(1).tolist() == answers["models"][state]["predictions"]
+    torch.testing.assert_close(torch.export.load("new.pt2").module()(rows), old)
+
+
+@pytest.mark.parametrize("store", JUDGED)
+def test_verdicts_read_the_same(store, answers):
+    ours, theirs = verdicts_of(JUDGED[store]), answers["verdicts"][store]
+    assert {name: {key: ours[name][key] for key in own} for name, own in theirs.items()} == theirs
+
+
+@pytest.mark.parametrize(
+    ("stage", "store"),
+    [
+        ("interrupted", "finished"),
+        pytest.param("finished", "finished", marks=pytest.mark.system),
+        pytest.param("head", "head", marks=pytest.mark.system),
+    ],
+)
+def test_a_federation_resumes_to_the_same_models_and_verdicts(stage, store, answers):
+    plan = Plan.load(Path("head.toml" if store == "head" else "auto.toml"))
+    folder = shutil.copytree(stage, Path(f"resumed-{stage}"))
+    forget_ports(folder)
+    states = [folder / f"peer-{index}" for index in range(plan.n)]
+    logs = [(state / "metrics.jsonl").read_text().splitlines()[:CUT] for state in states]
+    if store == "head":
+        federate(plan, folder, "texts-{}.csv", model="hf:base")
+    else:
+        federate(plan, folder, "{}.csv")
+    for index, state in enumerate(states):
+        old, model = Path(store, state.name), f"models/peer-{index:03}.safetensors"
+        assert_same_weights(state / model, old / model)
+        assert_same_answers(state, answers["models"][old.as_posix()])
+        # The rows hold their times, so a repeated round would show.
+        assert (state / "metrics.jsonl").read_text().splitlines()[:CUT] == logs[index]
+    assert_same_verdicts(verdicts_of(map(str, states)), answers["verdicts"][store])
+
+
+@pytest.fixture
+def address():
+    """Serve the federation with tickets at a free address, and return that."""
+    write_keys(Path("invited"))
+    own = f"127.0.0.1:{free_port()}"
+    with serving(Path("invited"), own):
+        yield own
+
+
+async def test_members_go_on_and_only_the_unused_ticket_admits_a_device(address, answers):
+    folder = Path("invited")
+    for name, ticket, refusal in (
+        ("lost", "lost", "lost was revoked"),
+        ("lost", "north", "the ticket for north was used already"),
+        ("west", None, "west was revoked"),  # last: only a device with a ticket awaits the node
+    ):
+        contacts = [address] if ticket is None else [f"invited/{ticket}.ticket", address]
+        with pytest.raises(UserError, match=refusal):
+            await take_part(folder, {name: contacts}, lambda _: True)
+
+    stored = {name: last_round(folder / name) for name in MEMBERS}
+    contacts = {name: [address] for name in MEMBERS} | {"east": ["invited/east.ticket", address]}
+
+    def renewed_together(rows):
+        return all(any(row.verdict and row.bag_size == 2 for row in own) for own in rows.values())
+
+    rows = await take_part(folder, contacts, renewed_together)
+    assert {name: own[0].index for name, own in rows.items()} == {"north": 0, "south": 1, "east": 3}
+    for name in MEMBERS:
+        assert rows[name][0].t == stored[name] + 1
+        before, now = answers["models"][f"invited/{name}"], answers_of(folder / name)
+        assert now["plan"] == before["plan"]
+        assert now["round"] > before["round"]
+
+
+def last_round(state):
+    return json.loads((state / "metrics.jsonl").read_text().splitlines()[-1])["t"]
+
+
+@pytest.mark.system
+def test_the_node_keeps_its_devices_and_invites_another():
+    write_keys(Path("invited"))
+    assert "revoked before" in bootstrap("revoke", "west", "--state", "invited/node")
+    assert "cancelled the ticket" in bootstrap("revoke", "east", "--state", "invited/node")
+    assert "revoked south" in bootstrap("revoke", "south", "--state", "invited/node")
+    assert bootstrap("invite", "new", "--state", "invited/node").startswith("panmesh1")
+
+
+@pytest.mark.system
+def test_a_folder_of_sites_is_reported_and_not_run_again():
+    runs = files_in(Path("sites"))
+    simulate("report", "sites")
+    assert "auto" in Path("sites/report.html").read_text(encoding="utf-8")
+    result = CliRunner().invoke(app, [*SITES, "sites"])
+    assert "holds a finished experiment" in f"{result.output}{result.exception}"
+    assert files_in(Path("sites")).items() >= runs.items()
+
+
+@pytest.mark.system
+def test_the_command_of_the_sites_gives_the_same_runs():
+    old = shutil.copytree("sites", Path("old"))
+    simulate(*SITES, "sites", "--overwrite")
+    cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (Path("sites"), old)]
+    assert cells[0] == cells[1]
+    for name in ("scores.csv", "predictions.csv"):
+        theirs = pd.read_csv(old / name)
+        ours = pd.read_csv(Path("sites", name))[theirs.columns]
+        pd.testing.assert_frame_equal(ours, theirs, rtol=1e-2)  # auto rounds its models at random
