@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from pathlib import Path
 
 import msgpack
@@ -14,6 +16,7 @@ import numpy as np
 import pytest
 import zmq
 import zmq.asyncio
+from safetensors.numpy import load_file
 
 from panmesh import Peer, PeerSettings, Plan
 from peer.errors import UserError, VersionError
@@ -22,6 +25,7 @@ from peer.network.messages import PROTOCOL
 from peer.network.versions import PATIENCE, VersionWatch
 from peer.storage.run_directory import read_topology
 from simulations.running.launcher import free_port
+from tests.releases.write_tickets import verdicts_of, write_table
 
 ROOT = Path(__file__).parents[2]
 PLAN = 'n = 2\nrounds = 4\ndata = "own"\nmatching = {l = 1, k = 1}\ntraining.batch = 10\n'
@@ -106,11 +110,19 @@ def start(code_of, tmp_path):
         rows = [f"{a},{b},{c},{'worn' if a > b else 'ok'}" for a, b, c in x]
         (tmp_path / f"{index}.csv").write_text("\n".join(["z,m,a,y", *rows]))
 
+    with starter(code_of, tmp_path) as started:
+        yield started
+
+
+@contextmanager
+def starter(code_of, folder):
+    """Yield what starts `python -m` in a folder with a commit's code; the end kills all."""
+
     @contextmanager
     def running(commit, command):
         with subprocess.Popen(
             [sys.executable, "-m", *command.split()],
-            cwd=tmp_path, env=os.environ | {"PYTHONPATH": str(code_of(commit))},
+            cwd=folder, env=os.environ | {"PYTHONPATH": str(code_of(commit))},
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         ) as process:  # fmt: skip
             try:
@@ -194,3 +206,99 @@ def test_a_new_peer_is_told_how_to_join_a_frozen_model_of_5db6c07(start, tmp_pat
         output, _ = process.communicate()
         assert process.returncode == 0, output
     assert [row.neighbours for row in read_topology(tmp_path / "s1")] == [[0]] * 4
+
+
+TICKETS = "4d309dc"
+"""The first release with tickets and blends."""
+BLENDED = """n = 2
+rounds = 6
+data = "own"
+table.label = "state"
+training = {batch = 10, prior = true}
+final.blend = true
+"""
+EXCHANGED = {
+    "auto": {"met", "shared", "model", "summary"},
+    "panm-grad": {"met", "shared", "sketches", "model", "summary"},
+    "fedavg": {"met", "shared", "parcel", "assignment"},
+}
+"""The replies that each peer must get: for the encoding, the rounds, and the blend."""
+
+
+def output_of(process):
+    output, _ = process.communicate()
+    assert process.returncode == 0, output
+    return output
+
+
+def learn(code_of, folder, method, node, commits, *, tickets):
+    """Run a bootstrap node and two peers with the code of commits; return the peers' states."""
+    (folder / "plan.toml").write_text(f'{BLENDED}method = "{method}"\n')
+    address = f"127.0.0.1:{free_port()}"
+    with starter(code_of, folder) as start:
+        if tickets:
+            output_of(start(node, f"bootstrap init node --plan plan.toml --listen {address}"))
+            for index in range(2):  # a device takes the ticket out of the other words
+                invitation = output_of(start(node, f"bootstrap invite {index} --state node"))
+                (folder / f"{index}.ticket").write_text(invitation)
+            start(node, "bootstrap --state node")
+        else:
+            start(node, f"bootstrap --plan plan.toml --listen {address} --state node")
+        peers = []
+        for index, commit in enumerate(commits):
+            write_table(folder / f"{index}.csv", index, rows=100)
+            contact = f"{index}.ticket" if tickets else f"{address} --index {index}"
+            flags = f"--state s{index} --data {index}.csv --bootstrap {contact}"
+            peers.append(start(commit, f"peer {flags}"))
+        for process in peers:
+            output_of(process)
+    return [folder / f"s{index}" for index in range(2)]
+
+
+@pytest.fixture(scope="module")
+def released(code_of, tmp_path_factory):
+    """Return the states of a method's federation in which every node is of `TICKETS`."""
+
+    @cache
+    def states(method):
+        folder = tmp_path_factory.mktemp(method)
+        return learn(code_of, folder, method, TICKETS, [TICKETS] * 2, tickets=False)
+
+    return states
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("method", "tickets", "node", "commits"),
+    [
+        # Peer 0 leads the agreement on the encoding, so each release takes both parts.
+        ("auto", False, TICKETS, (TICKETS, None)),
+        ("auto", True, TICKETS, (None, TICKETS)),
+        ("auto", True, None, (TICKETS, None)),
+        # auto compares losses, and sends no sketches.
+        ("panm-grad", False, None, (None, TICKETS)),
+        ("fedavg", False, TICKETS, (None, TICKETS)),
+        ("fedavg", True, None, (TICKETS, None)),
+    ],
+    ids=lambda value: "+".join(map(str, value)) if isinstance(value, tuple) else None,
+)
+def test_a_peer_of_4d309dc_and_a_new_one_learn_what_two_of_4d309dc_learn(
+    method, tickets, node, commits, *, released, code_of, tmp_path
+):
+    expected = released(method)
+    states = learn(code_of, tmp_path, method, node, commits, tickets=tickets)
+    for index, (state, reference) in enumerate(zip(states, expected, strict=True)):
+        traffic = json.loads((state / "traffic.json").read_bytes())
+        assert traffic["received"].keys() >= EXCHANGED[method]
+        assert traffic["faults"].keys() <= {"late"}  # on a busy machine, a ping's reply is late
+        card = str(json.loads((state / "model.json").read_bytes()))
+        assert ("Süd", "west")[index] in card  # the ward that only the other site has
+        name = f"models/peer-{index:03}.safetensors"
+        ours, theirs = load_file(state / name), load_file(reference / name)
+        assert {key: own.tobytes() for key, own in ours.items()} == {
+            key: own.tobytes() for key, own in theirs.items()
+        }
+    # The weights of a blend depend on the other peer's summary, unless it has one part only.
+    ours, theirs = (verdicts_of(map(str, own)) for own in (states, expected))
+    assert ours == theirs
+    assert any(len(verdict["parts"]) > 1 for verdict in ours.values())
