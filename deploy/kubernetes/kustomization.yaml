@@ -17,7 +17,7 @@ configMapGenerator:
 images:
   - name: panmesh
     newName: panmesh
-    newTag: latest
+    newTag: 0.3.0
 labels:
   - pairs:
       app.kubernetes.io/name: panmesh
