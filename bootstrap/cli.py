@@ -20,7 +20,7 @@ from bootstrap.view import print_results
 from peer.cli.process import VERSION_HELP, Commands, end_on_signal, run_command
 from peer.errors import UserError
 from peer.formatting import rounds_of
-from peer.learning.local_import import import_module
+from peer.learning.user_code import import_module
 from peer.logs import configure_logging
 from peer.network.address import BOOTSTRAP_PORT
 from peer.network.messages import plan_text

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from peer.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.errors import NewerReleaseError, StateError
@@ -14,13 +14,8 @@ from peer.headline import headline_of
 from peer.network.messages import Conclusion, State, Update
 from peer.plan import Plan
 
-if TYPE_CHECKING:
-    from bootstrap.tickets.invitations import Invitation
-
 log = logging.getLogger(__name__)
 
-FIRST_WORD: Final = 20.0
-"""Seconds after the redemption of its ticket within which a device is connected."""
 SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
 
@@ -89,32 +84,16 @@ class DeviceLog:
             if index not in present and report.state in (DeviceState.ALIVE, DeviceState.JOINING):
                 self._set(index, state=DeviceState.DEAD, since=self._heard.get(index))
 
-    def reports(
-        self,
-        invitations: Iterable[Invitation] = (),
-        path_of: Callable[[Invitation], str] = lambda _: "",
-    ) -> list[DeviceReport]:
-        """Return a report of every device that was heard or invited, by index."""
-        reports = {
-            index: report.model_copy(update={"heard": self._heard.get(index)})
-            for index, report in [*self._reports.items()]  # a live table asks from its thread
-        }
-        for own in invitations:
-            told: dict[str, object] = {"name": own.name, "path": path_of(own)}
-            if own.card is None or self._peers.get(own.index) != own.card.peer:
-                state = DeviceState.INVITED if own.card is None else DeviceState.JOINING
-                if own.card and not told["path"] and time.time() > own.changed + FIRST_WORD:
-                    state = DeviceState.DEAD  # it came, and ended before it had a model
-                is_late = own.is_spare(time.time())
-                reports[own.index] = DeviceReport(
-                    index=own.index,
-                    state=DeviceState.EXPIRED if is_late else state,
-                    since=own.expires if is_late else own.changed,
-                )
-            if own.revoked:
-                told |= {"state": DeviceState.REVOKED, "since": own.changed}
-            reports[own.index] = reports[own.index].model_copy(update=told)
-        return [reports[index] for index in sorted(reports)]
+    def reports(self) -> list[DeviceReport]:
+        """Return a report of every device that was heard, by index."""
+        return [
+            report.model_copy(update={"heard": self._heard.get(index)})
+            for index, report in sorted([*self._reports.items()])  # a live table has its own thread
+        ]
+
+    def peer_of(self, index: int) -> str | None:
+        """Return the id of the peer that was last heard by an index."""
+        return self._peers.get(index)
 
     def save(self, *, at_once: bool = False) -> None:
         """Write the file if that is due."""

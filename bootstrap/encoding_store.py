@@ -12,11 +12,21 @@ from pathlib import Path
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.files.checksummed import Checksummed
-from peer.network.agreement.requests import download, knows_agreement, shared
+from peer.network.agreement.requests import download, knows_agreement
 from peer.network.counters import Fault
-from peer.network.enrolment import RENDEZVOUS_TIMEOUT
-from peer.network.messages import Meet, Met, PeerRecord, Reason, Reply, Share, Stage, Standing
-from peer.network.transport import Buffer, Transport
+from peer.network.messages import (
+    Buffer,
+    Meet,
+    Met,
+    PeerRecord,
+    Reason,
+    Reply,
+    Share,
+    Stage,
+    Standing,
+    shared,
+)
+from peer.network.transport import RENDEZVOUS_TIMEOUT, Transport
 
 log = logging.getLogger(__name__)
 

@@ -17,8 +17,8 @@ from peer.errors import StateError
 from peer.files.checksummed import Checksummed
 from peer.headline import headline_of
 from peer.network.messages import Digest, Index, PeerId, Round, Status
-from peer.periods import continued
 from peer.plan import Plan
+from peer.plan_history import continued
 
 RESULTS = "results.json"
 """The file of a bootstrap node's state directory that holds them."""
@@ -185,10 +185,7 @@ class Results:
 
     def score_of(self, index: int) -> float | None:
         """Return the headline metric of a peer; None unless it has finished and reported it."""
-        if not self.has_finished(index):
-            return None
-        result = self.peers[index]
-        return result.accuracy if self.headline.is_accuracy else result.score
+        return self.headline.of_status(self.peers[index]) if self.has_finished(index) else None
 
     def summary(self) -> dict[str, Any]:
         """Return what was run and the figures of merit, by the names of a summary.json."""

@@ -27,7 +27,6 @@ from bootstrap.index_registry import FILE as REGISTRY
 from bootstrap.index_registry import Registry
 from bootstrap.reachability import Reachability
 from bootstrap.results import Results, plan_in
-from peer.compat.digests import former_digests
 from peer.compat.formats import STATE
 from peer.compat.originals import keep_original
 from peer.devices import REPORTS, DeviceReport
@@ -35,12 +34,13 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.files.atomic import hold_directory
 from peer.formatting import round_of
 from peer.headline import mean_reported
-from peer.network.agreement.requests import Roster, introduction, is_greeting, shared
+from peer.network.agreement.requests import Roster, introduction, is_greeting
 from peer.network.counters import Counters
 from peer.network.messages import (
     CHUNK,
     MAX_DESCRIPTION,
     Announce,
+    Buffer,
     Conclusion,
     Describe,
     Description,
@@ -68,9 +68,11 @@ from peer.network.messages import (
     Update,
     fitting,
     plan_text,
+    shared,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.plan import Plan
+from peer.plan_history import former_digests
 from peer.storage.run_directory import HEALTH, write_json
 
 if TYPE_CHECKING:
@@ -236,7 +238,7 @@ class BootstrapNode:
         """Return the state, last round and verdict of every device, by index."""
         if self._admissions is None:
             return self._devices.reports()
-        return self._devices.reports(self._admissions.saved.invitations, self._admissions.path_of)
+        return self._admissions.reports(self._devices)
 
     async def __aenter__(self) -> Self:
         async with AsyncExitStack() as entered:

@@ -9,6 +9,7 @@ import typer
 
 from bootstrap.device_log import DeviceLog
 from bootstrap.ticket_cli import State
+from bootstrap.tickets.reports import with_invitations
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import ADMISSION
@@ -59,6 +60,6 @@ def _stored(directory: FederationDirectory) -> FederationLog:
     plan = Plan.from_toml(saved.plan) if saved.plan else directory.plan()
     devices = DeviceLog(plan, directory.run)
     devices.load()
-    log = log_of(plan, devices.reports(saved.invitations), is_current=False)
+    log = log_of(plan, with_invitations(devices, saved.invitations), is_current=False)
     log.set_trouble("the bootstrap node is not running; this is what it has stored")
     return log

@@ -35,6 +35,8 @@ HUB = "hf:"
 HUB_NAME = r"(?:[A-Za-z0-9][A-Za-z0-9._-]{0,95}/)?[A-Za-z0-9_][A-Za-z0-9._-]{0,95}"
 LANGUAGE_MODEL = "language-model"
 """The task of predicting every token of a text from those before it."""
+HEAD, NORMALISATION = "head", "normalisation"
+"""The words of training.personal that stand for groups of layers."""
 
 
 class DataSet(NamedTuple):

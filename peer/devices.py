@@ -8,10 +8,9 @@ from typing import Annotated, Final
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from peer.files.checksummed import Checksummed
-from peer.headline import MAX_SCORE
 from peer.network.messages import PeerId
 from peer.plan import MAX_PEERS
-from peer.verdict import Verdict
+from peer.verdict import MAX_SCORE, Verdict
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""

@@ -5,17 +5,23 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from peer.formatting import percent, significant
+from peer.verdict import MAX_SCORE
 
 if TYPE_CHECKING:
     from peer.metrics import MetricRow
-    from peer.network.messages import Status
     from peer.plan import Plan
 
-MAX_SCORE = 1e100
-"""Largest size of a score: sums and squares of many stay finite."""
+
+class Reported(Protocol):
+    """What a peer reports of itself: `score` is the headline metric, unless that is accuracy."""
+
+    @property
+    def accuracy(self) -> float | None: ...
+    @property
+    def score(self) -> float | None: ...
 
 
 @dataclass(frozen=True)
@@ -69,7 +75,7 @@ class Headline:
             value = row.metrics.get(self.name)
         return value if value is not None and abs(value) <= MAX_SCORE else None
 
-    def of_status(self, status: Status) -> float | None:
+    def of_status(self, status: Reported) -> float | None:
         """Return the score that a peer reports, None if it reports none."""
         return status.accuracy if self.is_accuracy else status.score
 
@@ -195,7 +201,7 @@ def balanced_beside(plan: Plan, row: MetricRow) -> float | None:
     return BALANCED_ACCURACY.of(row) if headline_of(plan).is_accuracy else None
 
 
-def mean_reported(plan: Plan, statuses: Iterable[Status]) -> str:
+def mean_reported(plan: Plan, statuses: Iterable[Reported]) -> str:
     """Return the mean of what peers report, for a log: "mean accuracy 97.5 %"."""
     headline = headline_of(plan)
     return f"mean {headline.text(headline.mean(map(headline.of_status, statuses)))}"

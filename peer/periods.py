@@ -1,16 +1,9 @@
-"""When a federation renews its usable models, and how a plan goes on past its first T rounds.
-
-A federation is known by the plan that it was founded with. Later rounds are stated beside that
-plan (`until`), so raising them changes no digest, and every state stays valid.
-"""
+"""The rounds in which a federation renews its usable models, and durations in a plan."""
 
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final, NamedTuple
-
-if TYPE_CHECKING:
-    from peer.plan import Plan
+from typing import Final, NamedTuple
 
 OPEN: Final = "open"
 ENDLESS: Final = 10**9 - 1
@@ -49,23 +42,3 @@ def seconds_of(text: str) -> float:
     if found is None:
         raise ValueError("write a number with s, m, h or d, such as 10m")
     return float(found[1]) * _SECONDS[(found[2] or "s")[0]]
-
-
-def continued(wanted: Plan, before: Plan, t: int) -> Plan:
-    """Return the plan by which a node goes on that has run `before` to round t.
-
-    That is `before` with the end and the pace of `wanted`. Where `wanted` differs in more, it is
-    returned as it is. [choice] An end that has passed becomes round t + 1, for a last model.
-    """
-    founded = wanted.model_copy(update={"rounds": before.rounds})
-    shortened = wanted.last < before.rounds and before.until is None
-    if shortened or founded.digest != before.digest:
-        return wanted
-    last = max(wanted.last, before.rounds, min(before.last, t + 1))
-    until: int | str | None = OPEN if wanted.until == OPEN else last
-    if last == before.rounds and before.until is None:
-        until = None
-    rolling = wanted.rolling
-    if rolling is None and before.rolls and until != OPEN:
-        rolling = True  # an open federation that gets an end stays what it was
-    return founded.model_copy(update={"until": until, "rolling": rolling})

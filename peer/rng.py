@@ -7,6 +7,10 @@ live one draws.
 
 from __future__ import annotations
 
+import random
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 
 import numpy as np
@@ -64,3 +68,18 @@ def generator(
 def integer_seed(seed: int, purpose: Purpose, *, index: int = FEDERATION, t: int = 0) -> int:
     """Return a seed in [0, 2^31) for libraries with a generator of their own (torch, sklearn)."""
     return int(generator(seed, purpose, index=index, t=t).integers(2**31))
+
+
+GLOBAL_RNG = threading.RLock()
+"""Held while torch's global generator is seeded: several peers may live in one process."""
+
+
+@contextmanager
+def generators_kept() -> Iterator[None]:
+    """Put back, at the end, the state of Python's and numpy's generators."""
+    numpy_state, python_state = np.random.get_state(), random.getstate()
+    try:
+        yield
+    finally:
+        np.random.set_state(numpy_state)
+        random.setstate(python_state)

@@ -9,8 +9,8 @@ from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from peer.headline import MAX_SCORE
-
+MAX_SCORE = 1e100
+"""Largest size of a score: sums and squares of many stay finite."""
 Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
 Outcome = Literal["gain", "loss", "unclear", "too few rows"]

@@ -117,7 +117,7 @@ def test_the_method_is_a_matcher_in_every_respect(
 ) -> None:
     import numpy as np
 
-    from peer.learning.local_import import import_module
+    from peer.learning.user_code import import_module
     from peer.matching import registry
     from peer.matching.base import MatcherSettings
     from peer.methods import METHODS

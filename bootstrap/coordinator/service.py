@@ -46,6 +46,7 @@ from peer.network.address import deserted
 from peer.network.counters import Fault
 from peer.network.messages import (
     Assignment,
+    Buffer,
     Fetch,
     Parcel,
     PeerRecord,
@@ -58,7 +59,7 @@ from peer.network.messages import (
 from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.security.reputation import Reputation
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.network.vectors import WIDTH, decode_vector, encode_vector, split
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment

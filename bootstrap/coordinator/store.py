@@ -16,11 +16,11 @@ from pydantic import BaseModel, ConfigDict, Field
 from bootstrap.coordination.exchanges import ClusterRounds, Method, ModelRounds
 from bootstrap.coordination.tensor_store import TensorDigest, TensorFiles
 from bootstrap.coordination.tree_store import TREE, TreeStore
-from peer.compat.digests import former_digests
 from peer.errors import StateError
 from peer.files.checksummed import Checksummed
 from peer.network.messages import Digest, Index, ModelNumber, PeerId, Round
 from peer.plan import Plan
+from peer.plan_history import former_digests
 from peer.rounds.assignment import ClusterAssignment
 from peer.storage.run_directory import holds_rows
 

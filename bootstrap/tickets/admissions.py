@@ -10,12 +10,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
+from bootstrap.device_log import DeviceLog
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.invitations import Invitation
+from bootstrap.tickets.reports import with_invitations
+from peer.devices import DeviceReport
 from peer.errors import DeniedError, RefusedError, StateError, UserError
-from peer.network.agreement.requests import shared
 from peer.network.counters import Counters, Fault
-from peer.network.messages import MAX_SHARED, FetchStart, Reason, Reply
+from peer.network.messages import MAX_SHARED, Buffer, FetchStart, Reason, Reply, shared
 from peer.network.reach.board import Routes
 from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.gateway import Visit
@@ -24,7 +26,7 @@ from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import Statement
 from peer.network.security.membership_file import Card
-from peer.network.transport import Buffer, Handler
+from peer.network.transport import Handler
 from peer.storage.admission import Admission
 from peer.storage.run_directory import START, panmesh_version
 
@@ -99,6 +101,10 @@ class Admissions:
         """Return the index of a member."""
         device = self.overlay.credentials.device(peer)
         return None if device is None or device.revoked else device.index
+
+    def reports(self, devices: DeviceLog) -> list[DeviceReport]:
+        """Return a report of every device that was heard or invited, by index."""
+        return with_invitations(devices, self.saved.invitations, self.path_of)
 
     def path_of(self, invitation: Invitation) -> str:
         """Return `DeviceReport.path` of a device; empty while it has no reservation here."""

@@ -14,7 +14,7 @@ from peer.periods import OPEN
 from peer.task_check import task_kind
 
 if TYPE_CHECKING:
-    from peer.learning.learner import ModelCard
+    from peer.learning.pretrained.card import ModelCard
 
 STEPS: Final = 20
 

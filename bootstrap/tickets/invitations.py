@@ -20,7 +20,7 @@ from pydantic import BaseModel, ConfigDict
 
 from peer.errors import DeniedError, StateError, UserError
 from peer.files.checksummed import Checksummed
-from peer.learning.schema import shown
+from peer.names import shown
 from peer.network.messages import Index, PeerId
 from peer.network.reach.calls import Denial
 from peer.network.security.member_list import Device, MemberList, ticket_key

@@ -22,8 +22,8 @@ from peer.learning.datasets.tabular.table_data import TableData
 from peer.learning.encoding.inputs import UNSEEN, cells_of, width_of
 from peer.learning.encoding.merging import CLIP, merge
 from peer.learning.encoding.summary import LEAST_ROWS, ColumnSummary, Moments
-from peer.learning.schema import printable, shown
 from peer.learning.training.tasks import task_for
+from peer.names import printable, shown
 from peer.plan import Plan
 from peer.task_check import task_kind
 

@@ -21,7 +21,7 @@ from peer.files.environment import CONFIG
 from peer.files.user_files import user_path, write_output
 from peer.formatting import round_of
 from peer.headline import score_fields
-from peer.learning.local_import import import_module
+from peer.learning.user_code import import_module
 from peer.logs import configure_logging
 from peer.metrics import MetricRow
 from peer.plan import Plan

@@ -15,10 +15,9 @@ from peer.learning.datasets.prediction import image_inputs, read_inputs
 from peer.learning.datasets.sources.texts import prompt_inputs
 from peer.learning.datasets.tabular.new_rows import Given
 from peer.learning.pretrained.new_items import TEXT_SUFFIXES
-from peer.learning.schema import shown
 from peer.learning.tables.reading import read_prose
 from peer.logs import warn_once
-from peer.names import natural
+from peer.names import natural, shown
 from peer.storage.export import LearnedModel
 
 

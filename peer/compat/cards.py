@@ -10,7 +10,7 @@ from typing import Any
 from pydantic import TypeAdapter
 
 from peer.compat.formats import CARD
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.schema import COLOURS, Schema
 
 

@@ -9,10 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from peer.plan import Plan
+from typing import Any
 
 
 def _dotted(top: str, **tables: str) -> frozenset[str]:
@@ -67,17 +64,6 @@ def _only(
     return kept
 
 
-def former_digests(plan: Plan) -> tuple[str, ...]:
-    """Return the digest that release f270cb2 gave a plan; none if that release had no such plan."""
-    explicit = plan.model_copy(update={"defence": plan.defence_in_use})
-    table = _only(explicit.model_dump(mode="json"), _KEYS_1, {})
-    try:
-        same = plan.model_validate(table).digest == plan.digest
-    except ValueError:  # a value that needs a later key
-        same = False
-    return (digest_of(table),) if same else ()
-
-
-def is_digest_of(digest: str, plan: Plan) -> bool:
-    """Return whether any release gave a plan this digest."""
-    return digest == plan.digest or digest in former_digests(plan)
+def first_keys(table: dict[str, Any]) -> dict[str, Any]:
+    """Return a plan's `table` with only the keys that release f270cb2 knows."""
+    return _only(table, _KEYS_1, {})

@@ -15,11 +15,11 @@ import numpy as np
 
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array, Samples
-from peer.learning.datasets.sources import arrays, tables
-from peer.learning.datasets.spec import COMMON_OPTIONS, Reader, Request
-from peer.learning.local_import import import_callable
-from peer.learning.schema import printable, shown
-from peer.learning.user_code import user_code_errors
+from peer.learning.datasets.registry import Reader
+from peer.learning.datasets.sources import arrays, functions, tables
+from peer.learning.datasets.spec import COMMON_OPTIONS, Request
+from peer.learning.user_code import import_callable, user_code_errors
+from peer.names import printable, shown
 
 _OPTIONS = (*COMMON_OPTIONS, "label", "group", "size", "words", "window", "vocabulary", "topic")
 _HINT = "a model of release f270cb2 needs the data and options that it had then"
@@ -43,7 +43,7 @@ def former_reader(read: Reader, request: Request) -> Reader:
     former: dict[Reader, Reader] = {
         tables.read_tables: _read_csv,
         arrays.read_npz: _read_npz,
-        arrays.read_import: _read_import,
+        functions.read_import: _read_import,
     }
     return former.get(read, read)
 
@@ -123,7 +123,7 @@ def _read_import(request: Request) -> Samples | tables.Tables:
         result = function()
         if isinstance(result, tuple) and len(result) in (2, 4):
             return _from_arrays([np.asarray(part) for part in result])
-    return arrays.from_result(result, request)
+    return functions.from_result(result, request)
 
 
 def _from_arrays(parts: Sequence[Array]) -> Samples:

@@ -17,10 +17,11 @@ from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.loading import data_key, read_data
 from peer.learning.final.access import with_verdict
 from peer.learning.final.finishing import Finishing
-from peer.learning.learner import FINAL, MAKING, Learner, LocalState, ModelCard
+from peer.learning.learner import FINAL, MAKING, Learner, LocalState
 from peer.learning.partition import PeerData, Poison, blank_inputs, deal, is_coded
 from peer.learning.personal import with_personal
 from peer.learning.pretrained.base import Base, check_base, uses_base
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.training import sklearn_learner
 from peer.learning.training.tasks import output_count, task_of
 from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
@@ -269,6 +270,7 @@ def _learner(
 
 def module_of(card: ModelCard) -> nn.Module:
     """Return the torch module of a card, with w_0. Raises UserError."""
+    from peer.compute.architectures import head
     from peer.learning.training import calling, models
 
     shape, outputs = card.schema.shape, output_count(task_of(card.task), card.schema.classes)
@@ -278,7 +280,7 @@ def module_of(card: ModelCard) -> nn.Module:
         classifies = card.task != LANGUAGE_MODEL
         return Adapted(Base.of_card(card.base), outputs if classifies else None, card.seed)
     if card.base is not None:
-        return models.instantiate(models.head, shape, outputs, card.seed)
+        return models.instantiate(head, shape, outputs, card.seed)
     shape = calling.factory_shape(card.fields) if card.fields else shape
     module = models.build_model(card.model, shape, outputs, card.seed, factory=card.factory)
     return calling.unpacking(module, card.fields) if card.fields else module

@@ -18,12 +18,7 @@ from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
-from peer.data_plan import Encoding
 from peer.errors import UserError
-from peer.learning.datasets.fields import Field
-from peer.learning.pretrained.card import BaseCard
-from peer.learning.schema import Schema, Statistics
-from peer.learning.tables.table import Dialect
 from peer.learning.user_code import user_code_errors
 from peer.metrics import METRICS
 from peer.verdict import Verdict
@@ -130,36 +125,6 @@ class Manifest:
             sha.update(value.tobytes())
         sha.update(self.frozen_digest.encode())
         return sha.hexdigest()[:32]
-
-
-@dataclass(frozen=True)
-class ModelCard:
-    """All that is needed to build and use a model without its data.
-
-    `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of
-    inputs and classes. `left_out`: the table's columns that were no features. `statistics`: of the
-    inputs' standardisation, if any. `encoding`: how rows become inputs and labels. `dialect`: how
-    the training's file was written. `labels`: its label columns. `task`: classification,
-    regression, or the import path of a custom task. `with_identifiers`: the columns of an array
-    that still holds the identifiers which training left out. `data_version`: 1 where inputs are
-    read as release f270cb2 read them. `base`: the pretrained model. `fields`: the inputs that a
-    sample of a torch Dataset is packed of.
-    """
-
-    model: str
-    factory: str | None
-    seed: int
-    schema: Schema
-    left_out: tuple[str, ...] = ()
-    statistics: Statistics | None = None
-    encoding: Encoding | None = None
-    dialect: Dialect | None = None
-    labels: tuple[str, ...] = ()
-    task: str = "classification"
-    with_identifiers: tuple[str, ...] = ()
-    data_version: int | None = None
-    base: BaseCard | None = None
-    fields: tuple[Field, ...] = ()
 
 
 class _ScoreFields(NamedTuple):

@@ -18,9 +18,9 @@ from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.lazy_rows import as_rows, unread
 from peer.learning.datasets.splits import stratified
-from peer.learning.learner import ModelCard
-from peer.learning.schema import shown
+from peer.learning.pretrained.card import ModelCard
 from peer.logs import warn_once
+from peer.names import shown
 from peer.plan import Plan
 from peer.rng import Purpose, generator
 

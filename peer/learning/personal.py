@@ -14,6 +14,7 @@ from typing import Any, Protocol, cast, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
+from peer.catalog import HEAD, NORMALISATION
 from peer.errors import UserError
 from peer.learning.budget import spent_by
 from peer.learning.learner import (
@@ -28,11 +29,8 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.schema import MAX_SHOWN
+from peer.names import MAX_SHOWN
 from peer.plan import Plan
-
-HEAD, NORMALISATION = "head", "normalisation"
-"""Words of training.personal."""
 
 
 @runtime_checkable

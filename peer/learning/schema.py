@@ -16,11 +16,10 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
+from peer.names import MAX_SHOWN, only, printable, shown
 
 COLOURS = {1: "grey", 3: "rgb", 4: "rgba"}
 """The colour mode of images by their channels."""
-MAX_SHOWN = 12
-"""Names that a message shows of a long list."""
 
 
 @dataclass(frozen=True)
@@ -183,26 +182,6 @@ def _classes(theirs: Schema, ours: Schema) -> Difference:
 
 def _standardised(standardised: bool) -> str:
     return "standardised inputs" if standardised else "inputs that are not standardised"
-
-
-def shown(names: Sequence[str], most: int = MAX_SHOWN) -> str:
-    """Return the names, the first `most` of them and how many there are more, for people."""
-    text = ", ".join(printable(name) for name in names[:most])
-    return text if len(names) <= most else f"{text} and {len(names) - most} more"
-
-
-def only(names: Sequence[str], others: Sequence[str]) -> str:
-    """Return `names`, for people; of many, those first that `others` lacks."""
-    if len(names) <= MAX_SHOWN:
-        return shown(names)
-    known = set(others)
-    return shown(sorted(names, key=lambda name: name in known))
-
-
-def printable(name: str, most: int = 60) -> str:
-    """Return a name from a file or from another peer in one line of bounded length."""
-    text = "".join(c if c.isprintable() else "?" for c in name[:most])
-    return text if len(name) <= most else f"{text}..."
 
 
 def plan_line(names: Sequence[str]) -> str:

@@ -1,10 +1,18 @@
-"""Calls of a person's own code: whatever it raises becomes one line."""
+"""Imports and calls a person's own code: whatever it raises becomes one line.
+
+Import paths come only from a command line or a local file: a plan cannot carry one.
+"""
 
 from __future__ import annotations
 
+import importlib
+import sys
 from asyncio import CancelledError
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
+from types import ModuleType
+from typing import Any
 
 from peer.errors import PanmeshError, UserError
 
@@ -28,3 +36,36 @@ def first_line(error: BaseException) -> str:
     lines = str(error).strip().splitlines()
     text = lines[0].strip()[:200] if lines else ""
     return f"{type(error).__name__}: {text}" if text else type(error).__name__
+
+
+def import_callable(path: str, what: str) -> Callable[..., Any]:
+    """Return the callable that `module:function` names; `what` says what it is for, in messages.
+
+    Raises UserError when the text is not of that form, the module cannot be imported, or it has no
+    such callable.
+    """
+    module_name, _, name = path.partition(":")
+    if not module_name or not name.isidentifier():
+        raise UserError(f"{what}: {path!r} is not an import path", "write it as module:function")
+    module = import_module(module_name, what)
+    function = getattr(module, name, None)
+    if not callable(function):
+        state = "has no" if function is None else "has something that cannot be called as"
+        raise UserError(f"{what}: module {module_name!r} {state} {name!r}")
+    return function  # type: ignore[no-any-return]
+
+
+def import_module(name: str, what: str) -> ModuleType:
+    """Return the module of that name; `what` says what it is for, in messages.
+
+    The working directory is searched too, as `python -m` does. Raises UserError when it cannot be
+    imported.
+    """
+    here = str(Path.cwd())
+    if name in ("peer", "bootstrap", "simulations") and Path(f"{name}.py").exists():
+        raise UserError(f"{what}: {name} is a package of panmesh", f"rename {name}.py")
+    if here not in sys.path:
+        sys.path.append(here)
+    hint = f"it is looked for in {here} and among the installed packages"
+    with user_code_errors(f"{what}: cannot import {name!r}", hint):
+        return importlib.import_module(name)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 
 import zmq
 
-Buffer = bytes | bytearray | memoryview
+from peer.network.messages import Buffer
 
 # As plain numbers: pyzmq's enums compute in Python.
 _EVENTS, _POLLIN, _NOBLOCK = int(zmq.EVENTS), int(zmq.POLLIN), int(zmq.NOBLOCK)

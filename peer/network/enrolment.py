@@ -24,23 +24,16 @@ from peer.network.address import (
 )
 from peer.network.messages import Enrol, Enrolled, Reason
 from peer.network.security.zap import UNLIKE
-from peer.network.transport import Transport
+from peer.network.swarm import GROWTH, NOT_ADMITTED
+from peer.network.transport import RENDEZVOUS_TIMEOUT, Transport
 
 log = logging.getLogger(__name__)
 
-RENDEZVOUS_TIMEOUT = 3.0
-"""Seconds that a bootstrap node or a sought peer has to answer."""
 FULL_PATIENCE = 90.0
 """Seconds to wait for a place in a full federation; a bootstrap node keeps a lost one for less."""
 GREETING_PATIENCE = 2.0
 """Seconds that whoever answers at a bootstrap node's address has to greet as ZeroMQ does."""
-GROWTH = 1.6
-"""By which the pause grows after a failure."""
 
-NOT_ADMITTED = (
-    "%s not admit this peer: its key was revoked, or its federation file differs from theirs; "
-    "retrying"
-)
 _SILENCES = {
     Answer.REFUSED: "nobody listens at {}",
     Answer.NOTHING: "no connection to {}: no such host, or a firewall between",

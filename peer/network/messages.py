@@ -12,7 +12,7 @@ plan ("" from one that has no plan yet). Who asks a peer takes an answer from no
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from typing import Annotated, Any, Final, Literal
 
@@ -28,9 +28,8 @@ from pydantic import (
 )
 
 from peer.errors import ProtocolError, UserError, VersionError
-from peer.headline import MAX_SCORE
 from peer.plan import MAX_PEERS, Plan
-from peer.verdict import Verdict
+from peer.verdict import MAX_SCORE, Verdict
 
 PROTOCOL: Final = 2
 """Version of everything on this page; a message of another version is an error."""
@@ -56,6 +55,7 @@ CHUNK = 1024 * 1024
 DISPLACED = "another peer took its place"
 """How a bootstrap node's refusal begins when it has given an absent peer's index away."""
 
+Buffer = bytes | bytearray | memoryview
 PeerId = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
 Digest = Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")]
 HOST_PORT: Final = r"([A-Za-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\]):[0-9]{1,5}"
@@ -749,3 +749,9 @@ def _summary(error: ValidationError | RecursionError) -> str:
     # A place may be a key that the sender made up.
     place = ".".join(ascii(part)[:20] for part in first["loc"][:4])
     return f"{place}: {first['type']}"[:120]
+
+
+def shared(content: bytes) -> tuple[Reply, Sequence[Buffer]]:
+    """Return the answer to a `Share`."""
+    view = memoryview(content)
+    return Shared(), [view[at : at + CHUNK] for at in range(0, len(view), CHUNK)]

@@ -26,7 +26,7 @@ from peer.errors import ProtocolError
 from peer.network.vectors import BLOCK, Vector, check_values, decode_vector, encode_vector
 
 if TYPE_CHECKING:
-    from peer.network.transport import Buffer
+    from peer.network.messages import Buffer
 
 COARSEST = 0.25
 """[choice] delta is at most this share of the root mean square of h. In the first rounds the update

@@ -28,12 +28,12 @@ from peer.errors import (
 from peer.network.address import Answer, deserted, dial_address, node_title, parse_address, place
 from peer.network.counters import Fault
 from peer.network.description import describe, open_description, parting
-from peer.network.enrolment import GROWTH, NOT_ADMITTED, RENDEZVOUS_TIMEOUT
 from peer.network.membership import Change, Membership
 from peer.network.messages import (
     DISPLACED,
     MAX_DESCRIPTION,
     Announce,
+    Buffer,
     Describe,
     Description,
     Done,
@@ -55,7 +55,7 @@ from peer.network.messages import (
 from peer.network.security.duplicates import Duplicates
 from peer.network.security.offences import Offence
 from peer.network.security.reputation import Reputation
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.vectors import split
 from peer.plan import NetworkPlan
 
@@ -69,6 +69,12 @@ log = logging.getLogger(__name__)
 members_log = log.getChild("members")
 """Who comes and goes: n lines at each of n peers, which not everybody wants to see."""
 
+GROWTH = 1.6
+"""By which the pause grows after a failure."""
+NOT_ADMITTED = (
+    "%s not admit this peer: its key was revoked, or its federation file differs from theirs; "
+    "retrying"
+)
 GOSSIP = 10
 """Updates that ride on a ping."""
 QUICK = 1.0

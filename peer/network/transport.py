@@ -34,7 +34,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import zmq
 import zmq.asyncio
@@ -66,7 +66,6 @@ from peer.network.address import (
     what_answers,
     with_key,
 )
-from peer.network.channel import Buffer as Buffer  # noqa: PLC0414
 from peer.network.channel import Channel
 from peer.network.counters import Counters, Fault
 from peer.network.emulation import Shaper
@@ -75,6 +74,7 @@ from peer.network.messages import (
     MAX_HEADER,
     PROTOCOL,
     REPLIES,
+    Buffer,
     Observe,
     Reason,
     Refused,
@@ -98,7 +98,6 @@ from peer.network.security.zap import (
 from peer.network.versions import VersionWatch
 
 if TYPE_CHECKING:
-    from peer.network.reach.dialer import Dialer, Tunnel
     from peer.network.security.membership_file import Credentials
 
 log = logging.getLogger(__name__)
@@ -109,6 +108,8 @@ Handler = Callable[[Request], Awaitable[tuple[Reply, Sequence[Buffer]]]]
 Raises RefusedError to refuse. The chunks of a reply are not copied: they must not change any more.
 """
 
+RENDEZVOUS_TIMEOUT = 3.0
+"""Seconds that a bootstrap node or a sought peer has to answer."""
 MAX_WAITING = 256
 """Requests that a transport works on at once; further ones are refused as busy."""
 MAX_WAITING_PER_SENDER = 16
@@ -140,6 +141,23 @@ MISTAKES: Final = frozenset(
 _FRAME_MARGIN: Final = 1024
 _HANDSHAKE: Final = 3.0
 """Seconds that ZeroMQ's handshake may take."""
+
+
+class Tunnel(Protocol):
+    """A way to a key address, as the local `url` at which ZeroMQ connects."""
+
+    url: str
+    opened: float
+    ended: asyncio.Event
+    is_broken: bool
+
+
+class Dialer(Protocol):
+    """What a transport needs of `peer.network.reach.dialer.Dialer`."""
+
+    def attach(self, ports: Sequence[int]) -> str: ...
+    def has_reached(self, address: str) -> bool: ...
+    async def open(self, address: str) -> Tunnel: ...
 
 
 @dataclass

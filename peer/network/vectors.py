@@ -17,7 +17,7 @@ from peer.errors import ProtocolError
 from peer.network.messages import CHUNK
 
 if TYPE_CHECKING:
-    from peer.network.transport import Buffer
+    from peer.network.messages import Buffer
 
 Precision = Literal["float32", "float16", "bfloat16"]
 Vector = npt.NDArray[np.float32]

@@ -21,6 +21,7 @@ from peer.network.agreement.requests import knows_agreement
 from peer.network.counters import Counters
 from peer.network.messages import (
     MAX_SHARED,
+    Buffer,
     Known,
     Members,
     Observe,
@@ -33,7 +34,7 @@ from peer.network.messages import (
     ShowPlan,
     State,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
 from peer.observing.presence import GONE, NO_MEMBER, Presence

@@ -16,7 +16,7 @@ from peer.plan import MAX_PEERS, Plan
 from peer.rounds.ifca_init import idle
 
 if TYPE_CHECKING:
-    from peer.network.transport import Buffer
+    from peer.network.messages import Buffer
 
 NOBODY: Final = -1
 

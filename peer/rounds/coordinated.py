@@ -33,6 +33,7 @@ from peer.network.address import HostPort, key_of, parse_address, shown_address,
 from peer.network.counters import Fault
 from peer.network.messages import (
     Assignment,
+    Buffer,
     Fetch,
     Parcel,
     Reason,
@@ -44,7 +45,6 @@ from peer.network.messages import (
     Work,
 )
 from peer.network.security.limits import Allowance
-from peer.network.transport import Buffer
 from peer.network.vectors import WIDTH, decode_vector, encode_vector, receive_vector, split
 from peer.plan import MAX_PEERS
 from peer.rng import Purpose, generator

@@ -31,6 +31,7 @@ from peer.network.messages import (
     CHUNK,
     MAX_UPDATES,
     Await,
+    Buffer,
     Consult,
     Lookup,
     Model,
@@ -50,7 +51,7 @@ from peer.network.quantisation import dequantise
 from peer.network.security.limits import Allowance
 from peer.network.security.offences import Offence
 from peer.network.swarm import Swarm
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.network.vectors import INLINE, WIDTH, encode_vector, receive_vector, split
 from peer.plan import Plan
 from peer.rng import Purpose, generator

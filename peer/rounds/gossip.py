@@ -29,6 +29,7 @@ from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.messages import (
     Await,
+    Buffer,
     Consult,
     Lookup,
     Probe,
@@ -38,7 +39,6 @@ from peer.network.messages import (
     Request,
     Status,
 )
-from peer.network.transport import Buffer
 from peer.periods import OPEN
 from peer.rounds import program, rules
 from peer.rounds.context import PeerContext

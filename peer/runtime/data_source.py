@@ -13,7 +13,7 @@ from peer.errors import StateError
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.datasets.sides import Sides, keep_sides
 from peer.learning.encoding.summary import Summary
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.schema import Schema, difference
 from peer.plan import Plan
 from peer.runtime.settings import PeerSettings

@@ -14,7 +14,8 @@ from typing import Final
 
 from peer.errors import StateError, UserError
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import Learner, LocalState, ModelCard, local_state, restore
+from peer.learning.learner import Learner, LocalState, local_state, restore
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.training.prior import PRIOR
 from peer.runtime.data_source import DataSource
 from peer.storage.state import StateDirectory

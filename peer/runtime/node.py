@@ -19,8 +19,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import zmq.asyncio
 
-from peer.compat.checkpoints import completed
-from peer.compat.digests import former_digests
 from peer.compat.frozen import HINT as FROZEN_HINT
 from peer.compat.frozen import follow_layout
 from peer.data_plan import Encoding
@@ -34,8 +32,9 @@ from peer.errors import (
 )
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import Learner, ModelCard, digest, local_state, restore
+from peer.learning.learner import Learner, digest, local_state, restore
 from peer.learning.personal import PartlyPersonal, with_personal
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.schema import Schema
 from peer.learning.trial import other_model, try_learner
 from peer.metrics import MetricRow
@@ -54,6 +53,7 @@ from peer.network.counters import Counters, Fault
 from peer.network.enrolment import enrol
 from peer.network.messages import (
     MAX_UPDATES,
+    Buffer,
     Conclusion,
     Observe,
     Observed,
@@ -66,10 +66,10 @@ from peer.network.messages import (
     Update,
 )
 from peer.network.swarm import Swarm
-from peer.network.transport import Buffer, Transport
-from peer.periods import continued
+from peer.network.transport import Transport
 from peer.plan import Plan
 from peer.plan_check import check_own_learner
+from peer.plan_history import continued, former_digests
 from peer.rng import Purpose, generator
 from peer.rounds.context import PeerContext
 from peer.rounds.coordinated import Coordinated
@@ -84,7 +84,7 @@ from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.new_data import DataWatch, NewData, prior_of
 from peer.runtime.settings import PeerSettings
 from peer.runtime.start_checks import check_learner, check_start
-from peer.storage.checkpoint import Checkpoint
+from peer.storage.checkpoint import Checkpoint, completed
 from peer.storage.journal import Journal
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import PLAN

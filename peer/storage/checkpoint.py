@@ -10,7 +10,7 @@ import hashlib
 import json
 import logging
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +18,11 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict
 from safetensors import SafetensorError, safe_open
 
-from peer.compat.checkpoints import is_version_1
 from peer.compat.formats import STATE
 from peer.errors import StateError
 from peer.files.atomic import Part
 from peer.files.tensor_file import raw, tensor_file
-from peer.learning.learner import LocalState, Manifest
+from peer.learning.learner import Learner, LocalState, Manifest, local_state
 from peer.learning.schema import Schema
 from peer.network.messages import Index, Round
 from peer.storage.peer_state import PeerState
@@ -188,3 +187,21 @@ def _read(path: Path) -> Checkpoint | None:
         is_version_1=version_1,
         frozen=meta.frozen,
     )
+
+
+def is_version_1(meta: str, tensors: LocalState, checksum: str) -> bool:
+    """Return whether a file is a whole checkpoint of release f270cb2, which had one tensor, another
+    checksum, no schema and no local state."""
+    if tensors.keys() != {"model"}:
+        return False
+    sha = hashlib.sha256(meta.encode())
+    sha.update(raw(tensors["model"]))
+    return sha.hexdigest() == checksum
+
+
+def completed(checkpoint: Checkpoint, learner: Learner) -> Checkpoint:
+    """Return a checkpoint with a local state: one of version 1 gets that of the unused `learner`,
+    as it did at every restart."""
+    if not checkpoint.is_version_1:
+        return checkpoint
+    return replace(checkpoint, local=local_state(learner))

@@ -23,7 +23,6 @@ from safetensors.numpy import save
 
 from peer.catalog import LANGUAGE_MODEL
 from peer.compat.cards import card_text, read_card
-from peer.compat.checkpoints import completed
 from peer.compat.frozen import follow_layout
 from peer.errors import UserError, install
 from peer.files.user_files import unwritable, user_path, write_output
@@ -33,7 +32,6 @@ from peer.learning.final.finishing import Finishing
 from peer.learning.learner import (
     Learner,
     LocalState,
-    ModelCard,
     WithOutputs,
     frozen_tensors,
     local_state,
@@ -44,12 +42,13 @@ from peer.learning.partition import blank_inputs
 from peer.learning.personal import PartlyPersonal
 from peer.learning.pretrained.adapter_inputs import predicted_tokens
 from peer.learning.pretrained.base import Base
-from peer.learning.schema import printable
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import Regression, task_of
 from peer.learning.user_code import user_code_errors
+from peer.names import printable
 from peer.progress import counted
-from peer.storage.checkpoint import Checkpoint, usable_checkpoint
+from peer.storage.checkpoint import Checkpoint, completed, usable_checkpoint
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 from peer.task_check import TASK_METRICS

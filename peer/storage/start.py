@@ -16,7 +16,8 @@ from safetensors import SafetensorError, safe_open
 from peer.compat.cards import card_text, read_card
 from peer.errors import UserError
 from peer.files.tensor_file import tensor_file
-from peer.learning.learner import FINAL, LocalState, ModelCard
+from peer.learning.learner import FINAL, LocalState
+from peer.learning.pretrained.card import ModelCard
 from peer.plan import Plan
 from peer.storage.run_directory import MAX_START, START
 from peer.task_check import task_kind

@@ -33,7 +33,7 @@ from peer.files.secrets import close_to_group
 from peer.files.tensor_file import tensor_file
 from peer.learning.budget import Spent
 from peer.learning.datasets.sides import Sides
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.network.membership import STRIDE
 from peer.network.messages import Index, PeerId, PeerRecord
 from peer.storage.checkpoint import (

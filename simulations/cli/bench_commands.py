@@ -256,7 +256,7 @@ def _bench_operations(models: list[str], table: Path | None) -> None:
 def _built_in(models: str) -> list[str]:
     """Return the names that --models lists. Raises UserError."""
     from peer.catalog import model_of
-    from peer.learning.training.models import MODELS
+    from peer.compute.architectures import MODELS
 
     names = models.split(",")
     known = [name for name in MODELS if not model_of(name).text]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from peer.cli.process import VERSION_HELP, Commands
-from peer.learning.local_import import import_module
+from peer.learning.user_code import import_module
 
 if TYPE_CHECKING:
     from peer.plan import Plan
@@ -46,7 +46,7 @@ class ComputeDevice(StrEnum):
         """cpu or cuda: auto is a GPU if this machine has one."""
         if self is not ComputeDevice.AUTO:
             return self.value
-        from peer.learning.training.torch_learner import resolved_device
+        from peer.compute.device import resolved_device
 
         return resolved_device(self.value)
 

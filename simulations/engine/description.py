@@ -13,9 +13,10 @@ from peer.catalog import model_of
 from peer.errors import UserError
 from peer.learning.build import check_inputs, module_of
 from peer.learning.datasets.dataset import Dataset
-from peer.learning.learner import Manifest, ModelCard, Vector, digest
+from peer.learning.learner import Manifest, Vector, digest
 from peer.learning.partition import deal
 from peer.learning.personal import with_personal
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.training import sklearn_learner
 from peer.learning.training.tasks import Task
 from peer.learning.training.torch_learner import TorchLearner

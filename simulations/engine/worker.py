@@ -18,6 +18,7 @@ from torch import Tensor, nn
 
 from peer.aggregation.mean import average
 from peer.catalog import model_of
+from peer.compute.device import find_device
 from peer.data_plan import Scale
 from peer.learning.build import module_of
 from peer.learning.datasets.dataset import is_text
@@ -26,7 +27,6 @@ from peer.learning.final.progress import Progress, tracks
 from peer.learning.learner import (
     Learner,
     Manifest,
-    ModelCard,
     Scores,
     Vector,
     digest,
@@ -36,12 +36,13 @@ from peer.learning.learner import (
 )
 from peer.learning.partition import PeerData, blank_inputs, is_coded
 from peer.learning.personal import with_personal
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import judging, loss_sample
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.tasks import task_for
-from peer.learning.training.torch_learner import TorchLearner, find_device
+from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import check_same_model
 from peer.matching.sketch import CountSketch
 from peer.plan import Plan

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
@@ -16,11 +16,10 @@ from rich.table import Table
 
 from peer.errors import UserError
 from peer.formatting import CLUSTER_COLOURS
-from peer.metrics import TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_topology
 from simulations.reports.figures.single_run import MUTED, STYLE
-from simulations.reports.purity_theory import all_true, nsmc, pens
+from simulations.reports.purity_theory import all_true, nsmc, pens, share_pure
 
 
 @dataclass(frozen=True)
@@ -34,19 +33,6 @@ class Purity:
     pens: Sequence[float]
     nsmc: Sequence[float]
     seen: Mapping[str, Sequence[float]]
-
-
-def share_pure(plan: Plan, rows: Iterable[TopologyRow]) -> dict[int, float]:
-    """Return for every round the share of its peers whose neighbours are all of their own cluster.
-
-    A peer with fewer than k neighbours does not count as one: theory asks for all k.
-    """
-    pure: dict[int, list[bool]] = {}
-    for row in rows:
-        own = plan.cluster_of(row.index)
-        true = [plan.cluster_of(j) == own for j in row.neighbours]
-        pure.setdefault(row.t, []).append(len(true) >= plan.matching.k and all(true))
-    return {t: fmean(pure[t]) for t in sorted(pure)}
 
 
 def purity(label: str, plan: Plan, runs: Mapping[str, Sequence[Path]]) -> Purity:

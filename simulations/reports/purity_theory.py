@@ -7,13 +7,16 @@ a of them in a cluster (oneself included in both), l candidates a round and k ne
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+from statistics import fmean
 
 import numpy as np
 import numpy.typing as npt
 from scipy.stats import hypergeom
 
 from peer.errors import UserError
+from peer.metrics import TopologyRow
 from peer.plan import Plan
 
 Distribution = npt.NDArray[np.float64]
@@ -106,3 +109,16 @@ def _check(n: int, a: int, l: int, k: int) -> None:  # noqa: E741
             f"no theory for n = {n}, a = {a}, l = {l}, k = {k}",
             "it needs 1 <= a <= n, k <= l and l + k < n",
         )
+
+
+def share_pure(plan: Plan, rows: Iterable[TopologyRow]) -> dict[int, float]:
+    """Return for every round the share of its peers whose neighbours are all of their own cluster.
+
+    A peer with fewer than k neighbours does not count as one: theory asks for all k.
+    """
+    pure: dict[int, list[bool]] = {}
+    for row in rows:
+        own = plan.cluster_of(row.index)
+        true = [plan.cluster_of(j) == own for j in row.neighbours]
+        pure.setdefault(row.t, []).append(len(true) >= plan.matching.k and all(true))
+    return {t: fmean(pure[t]) for t in sorted(pure)}

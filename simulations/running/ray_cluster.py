@@ -31,8 +31,7 @@ from peer.learning.build import load_data, provide, task_for
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.datasets.lazy_rows import unread
 from peer.learning.datasets.loading import data_key
-from peer.learning.local_import import import_module
-from peer.learning.user_code import first_line
+from peer.learning.user_code import first_line, import_module
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from simulations.engine.children import NAMES, hides_panmesh

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 
-from peer.compat.digests import former_digests
 from peer.compat.studies import warn_of_former_rules, with_earlier_inputs
 from peer.errors import UserError
 from peer.files.user_files import parse_toml
@@ -24,6 +23,7 @@ from peer.headline import ACCURACY, Headline, headline_in
 from peer.matching.registry import method_names
 from peer.methods import ALONE, central_methods
 from peer.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan, Plan
+from peer.plan_history import former_digests
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
 from simulations.running.plans import SET_N, simulated
 from simulations.running.run import ComputeOptions, changed

@@ -18,8 +18,8 @@ import pytest
 
 from bootstrap.cli import main
 from peer.network.counters import Counters
-from peer.network.messages import Enrol, Enrolled
-from peer.network.transport import Buffer, Transport
+from peer.network.messages import Buffer, Enrol, Enrolled
+from peer.network.transport import Transport
 
 
 @contextmanager

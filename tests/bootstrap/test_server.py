@@ -25,6 +25,7 @@ from peer.errors import RefusedError, StateError, UserError
 from peer.network.counters import Counters
 from peer.network.messages import (
     Announce,
+    Buffer,
     Done,
     Enrol,
     Enrolled,
@@ -42,7 +43,7 @@ from peer.network.messages import (
     Status,
     Update,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.plan import NetworkPlan, Plan
 from tests.support.clocks import ManualClock
 from tests.support.waiting import until

@@ -7,8 +7,9 @@ from hypothesis import strategies as st
 
 from peer.errors import UserError
 from peer.learning.training.schedule import learning_rate, validation
-from peer.periods import ENDLESS, Periods, continued
+from peer.periods import ENDLESS, Periods
 from peer.plan import Plan
+from peer.plan_history import continued
 from peer.rounds.rules import faded
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from peer import plan_check as module
 from peer.catalog import DATA_SETS, ESTIMATORS, MODELS, DataSet
+from peer.compute.architectures import MODELS as TORCH_MODELS
 from peer.errors import UserError
 from peer.learning.datasets.loading import load_dataset
 from peer.learning.datasets.registry import SOURCES, standard_sources
 from peer.learning.datasets.sources.arrays import read_npz
-from peer.learning.training.models import MODELS as TORCH_MODELS
 from peer.matching import registry
 from peer.matching.base import MatcherSettings
 from peer.methods import METHODS, central_methods

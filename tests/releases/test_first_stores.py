@@ -15,10 +15,10 @@ from typer.testing import CliRunner
 from bootstrap.cli import app as bootstrap_app
 from bootstrap.server import BootstrapNode
 from panmesh import Plan, export_model, load_model
-from peer.compat.digests import former_digests
 from peer.compat.originals import ORIGINAL
 from peer.errors import StateError, UserError
 from peer.learning.build import prepare
+from peer.plan_history import former_digests
 from peer.runtime.node import Peer
 from peer.storage.export import predict_file
 from peer.storage.run_directory import read_json, read_metrics

@@ -19,8 +19,8 @@ from bootstrap.cli import app as bootstrap_app
 from panmesh import Plan, export_model, load_model
 from peer.compat.studies import warn_of_former_rules, with_earlier_inputs
 from peer.learning.build import load_data
-from peer.learning.learner import ModelCard
 from peer.learning.partition import deal
+from peer.learning.pretrained.card import ModelCard
 from peer.storage.export import predict_file
 from peer.storage.run_directory import read_json, read_metrics
 from peer.storage.state import PEERS, StateDirectory

@@ -33,6 +33,7 @@ from peer.errors import RefusedError
 from peer.metrics import MetricRow, TopologyRow
 from peer.network.address import parse_address
 from peer.network.messages import (
+    Buffer,
     Known,
     Members,
     Message,
@@ -46,7 +47,7 @@ from peer.network.messages import (
     decode,
     encode,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.runtime.settings import PeerSettings

@@ -12,9 +12,8 @@ from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import Peer, PeerSettings, Plan
 from peer.network.address import HostPort, parse_address
-from peer.network.agreement.requests import shared
 from peer.network.counters import Counters
-from peer.network.messages import Share
+from peer.network.messages import Share, shared
 from peer.network.reach.overlay import Listening, address_of
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card

@@ -7,7 +7,7 @@ import pandas as pd
 
 from peer.learning.datasets.dataset import Samples
 from peer.learning.datasets.loading import read_data
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.plan import Plan
 
 

@@ -21,11 +21,11 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 from peer.network.counters import Counters
-from peer.network.messages import CHUNK, Model, Ping, Pong, Pull, Reply, Request
+from peer.network.messages import CHUNK, Buffer, Model, Ping, Pong, Pull, Reply, Request
 from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.security.membership_file import Credentials, found
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 
 
 def opened(size: int, file: Path | None) -> Transport:

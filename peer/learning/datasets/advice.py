@@ -11,8 +11,8 @@ from peer.catalog import DATA_SETS
 from peer.learning.datasets.dataset import Dataset, is_text
 from peer.learning.datasets.lazy_rows import unread
 from peer.learning.encoding.summarising import LARGE, SMALL
-from peer.learning.schema import printable, shown
 from peer.logs import warn_once
+from peer.names import printable, shown
 from peer.plan import Plan
 
 log = logging.getLogger(__name__)

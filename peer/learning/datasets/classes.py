@@ -13,8 +13,9 @@ import numpy as np
 
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Array, Labels
-from peer.learning.schema import plan_line, printable, shown
+from peer.learning.schema import plan_line
 from peer.learning.tables.cells import canonical, is_missing, is_numeric, whole
+from peer.names import printable, shown
 
 MAX_CLASSES = 100_000
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.errors import UserError
 from peer.learning.datasets.lazy_rows import Array
-from peer.learning.schema import shown
+from peer.names import shown
 
 _EXACT = 1 << 24
 """Whole numbers up to it are exact in float32."""

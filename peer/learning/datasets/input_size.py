@@ -37,7 +37,7 @@ def _parameters(model: str, shape: tuple[int, ...]) -> int:
     """Return the size of a built-in torch model without making its values; 0 of any other."""
     import torch
 
-    from peer.learning.training.models import MODELS
+    from peer.compute.architectures import MODELS
 
     if model not in MODELS:
         return 0

@@ -35,9 +35,8 @@ from peer.learning.datasets.sources.tables import Tables
 from peer.learning.datasets.spec import flag, fraction, shard
 from peer.learning.datasets.tabular.item_data import ItemData
 from peer.learning.datasets.tabular.table_data import TableData
-from peer.learning.learner import ModelCard
 from peer.learning.pretrained.base import Base, check_same_base, uses_base
-from peer.learning.pretrained.card import Reads
+from peer.learning.pretrained.card import ModelCard, Reads
 from peer.learning.pretrained.items import ArrayImages
 from peer.logs import warn_once
 from peer.plan import Plan

@@ -14,7 +14,7 @@ from peer.learning.datasets.dataset import Array, Dataset
 from peer.learning.datasets.spec import Request, flag
 from peer.learning.encoding.merging import merge
 from peer.learning.encoding.summary import LEAST_ROWS, Summary
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.schema import Statistics
 from peer.plan import Plan
 

@@ -21,14 +21,15 @@ from peer.learning.datasets.sources.texts import read_prompts
 from peer.learning.datasets.tabular.advice import warn_of_units
 from peer.learning.datasets.tabular.new_rows import NOTHING_GIVEN, Given, read_cells
 from peer.learning.encoding.inputs import inputs_of
-from peer.learning.learner import ModelCard
 from peer.learning.partition import to_inputs
 from peer.learning.pretrained.base import Base
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.pretrained.items import Items
 from peer.learning.pretrained.new_items import items_in, items_of
-from peer.learning.schema import Schema, shown
+from peer.learning.schema import Schema
 from peer.learning.tables.reading import is_frame, is_table
 from peer.logs import warn_once
+from peer.names import shown
 
 log = logging.getLogger(__name__)
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from importlib import import_module
 
 from peer.catalog import DATA_SETS, DataSet
@@ -10,16 +11,19 @@ from peer.errors import UserError
 from peer.files.user_files import user_text
 from peer.learning.datasets.classes import ClassPlan
 from peer.learning.datasets.dataset import Samples
-from peer.learning.datasets.sources import arrays, tables, texts
-from peer.learning.datasets.spec import (
-    COMMON_OPTIONS,
-    Reader,
-    Request,
-    Source,
-    decoded,
-    split_list,
-    split_spec,
-)
+from peer.learning.datasets.sources import arrays, functions, tables, texts
+from peer.learning.datasets.spec import COMMON_OPTIONS, Request, decoded, split_list, split_spec
+
+Reader = Callable[[Request], Samples | tables.Tables]
+
+
+@dataclass(frozen=True)
+class Source:
+    """A source: what reads it, and the options that it takes beside the common ones."""
+
+    read: Reader
+    options: tuple[str, ...] = ()
+
 
 _TABLE = Source(tables.read_tables, (*tables.ROLES, *tables.DIALECT, "standardise"))
 
@@ -47,7 +51,7 @@ SOURCES: dict[str, Source] = {
     "images": Source(_read_images, ("size", "colour")),
     "text": Source(texts.read_text, ("words", "window", "vocabulary", "topic")),
 }
-_IMPORT = Source(arrays.read_import, (*tables.ROLES, "decimal", "dates", "standardise"))
+_IMPORT = Source(functions.read_import, (*tables.ROLES, "decimal", "dates", "standardise"))
 
 
 def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:

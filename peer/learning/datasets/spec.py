@@ -8,17 +8,12 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from peer.data_plan import Encoding, TablePlan, Targets
 from peer.errors import UserError
 from peer.learning.datasets.classes import ClassPlan
-from peer.learning.datasets.dataset import Samples
-
-if TYPE_CHECKING:
-    from peer.learning.datasets.sources.tables import Tables
 
 _CODES = {"%23": "#", "%25": "%", "%26": "&", "%7C": "|"}
 _CODE = re.compile("|".join(_CODES), re.IGNORECASE)
@@ -59,17 +54,6 @@ class Request:
     model: str = ""
     pretrained: bool = False
     labelled: bool = True
-
-
-Reader = Callable[[Request], "Samples | Tables"]
-
-
-@dataclass(frozen=True)
-class Source:
-    """A source: what reads it, and the options that it takes beside the common ones."""
-
-    read: Reader
-    options: tuple[str, ...] = ()
 
 
 COMMON_OPTIONS = ("shard", "test", "version")

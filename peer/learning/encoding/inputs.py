@@ -17,10 +17,10 @@ from peer.data_plan import ColumnEncoding, Encoding
 from peer.errors import UserError
 from peer.learning.encoding.columns import Rows, as_numbers, category_name, distinct
 from peer.learning.encoding.merging import category_key
-from peer.learning.schema import printable, shown
 from peer.learning.tables.table import Column, Table
 from peer.learning.tables.threads import map_blocks
 from peer.logs import warn_once
+from peer.names import printable, shown
 
 Matrix = npt.NDArray[np.float32]
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import numpy as np
 
 from peer.errors import UserError
-from peer.headline import MAX_SCORE, headline_of
+from peer.headline import headline_of
 from peer.learning.datasets.dataset import Array
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer
@@ -17,7 +17,7 @@ from peer.learning.user_code import user_code_errors
 from peer.metrics import MetricRow
 from peer.plan import Plan
 from peer.rng import Purpose, generator
-from peer.verdict import Verdict
+from peer.verdict import MAX_SCORE, Verdict
 
 LEAST_ROWS = 10
 """[choice] Test rows from which on there is an interval."""

@@ -1,10 +1,14 @@
-"""What a model's card says of its pretrained base."""
+"""A model's card: what its inputs and outputs mean, and which pretrained base it has."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 from typing import Literal
 
+from peer.data_plan import Encoding
+from peer.learning.datasets.fields import Field
+from peer.learning.schema import Schema, Statistics
+from peer.learning.tables.table import Dialect
 from peer.pretrained_plan import LoraPlan, PretrainedPlan
 
 Reads = Literal["text", "images"]
@@ -31,3 +35,33 @@ class BaseCard:
     def title(self) -> str:
         """The base as --model names it."""
         return f"hf:{self.name or self.folder}"
+
+
+@dataclass(frozen=True)
+class ModelCard:
+    """All that is needed to build and use a model without its data.
+
+    `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of
+    inputs and classes. `left_out`: the table's columns that were no features. `statistics`: of the
+    inputs' standardisation, if any. `encoding`: how rows become inputs and labels. `dialect`: how
+    the training's file was written. `labels`: its label columns. `task`: classification,
+    regression, or the import path of a custom task. `with_identifiers`: the columns of an array
+    that still holds the identifiers which training left out. `data_version`: 1 where inputs are
+    read as release f270cb2 read them. `base`: the pretrained model. `fields`: the inputs that a
+    sample of a torch Dataset is packed of.
+    """
+
+    model: str
+    factory: str | None
+    seed: int
+    schema: Schema
+    left_out: tuple[str, ...] = ()
+    statistics: Statistics | None = None
+    encoding: Encoding | None = None
+    dialect: Dialect | None = None
+    labels: tuple[str, ...] = ()
+    task: str = "classification"
+    with_identifiers: tuple[str, ...] = ()
+    data_version: int | None = None
+    base: BaseCard | None = None
+    fields: tuple[Field, ...] = ()

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 
 from peer.learning.datasets.cache import cache_folder
-from peer.learning.learner import Vector
+from peer.learning.datasets.lazy_rows import Array
 from peer.logs import warn_once
 
 _WRITE_EVERY = 2.0
@@ -29,7 +29,7 @@ class FeatureCache:
         self._writes = writes
         folder = cache_folder()
         self._path = None if folder is None else folder / "features" / f"{name}.sqlite"
-        self.known: dict[bytes, Vector] = {}
+        self.known: dict[bytes, Array] = {}
         self._unwritten: list[tuple[bytes, bytes]] = []
         self._written = time.monotonic()
 
@@ -39,7 +39,7 @@ class FeatureCache:
         found = self._run("SELECT key, value FROM features WHERE key = ?", [(k,) for k in wanted])
         self.known.update((key, np.frombuffer(value, "<f4")) for key, value in found)
 
-    def add(self, key: bytes, features: Vector) -> None:
+    def add(self, key: bytes, features: Array) -> None:
         """Keep a vector. Call `write` after the last."""
         self.known[key] = features
         if not self._writes:

@@ -10,7 +10,6 @@ import numpy as np
 
 from peer.errors import UserError
 from peer.learning.datasets.lazy_rows import Array, Indices
-from peer.learning.learner import Vector
 from peer.learning.pretrained import library
 from peer.learning.pretrained.card import BaseCard
 from peer.learning.pretrained.feature_cache import FeatureCache
@@ -49,7 +48,7 @@ class Encoder:
 
     def features(
         self, keys: list[bytes], items: Items, rows: list[int], turns: int = 0
-    ) -> list[Vector]:
+    ) -> list[Array]:
         """Return the features of the items `rows`, which have these `keys`. Raises UserError."""
         cache = self._cache
         cache.load(keys)
@@ -77,7 +76,7 @@ class Encoder:
     @cached_property
     def _model(self) -> tuple[Any, bool]:
         """The base's encoder, and whether its own summary of an input is to be taken."""
-        from peer.learning.training.torch_learner import find_device
+        from peer.compute.device import find_device
 
         model, lacking = library.load_model(self.card, self._folder, "AutoModel")
         if needed := {name for name in lacking if not name.startswith(("pooler.", "decoder."))}:
@@ -87,7 +86,7 @@ class Encoder:
         pools = pools_first_token(self._folder) if self.card.reads == "text" else not lacking
         return model.to(find_device(self._device)), pools
 
-    def _of(self, item: Any, turns: int) -> Vector:
+    def _of(self, item: Any, turns: int) -> Array:
         """Return an item's features [width], of norm 1.
 
         [choice] Of a text the mean of its last states, unless the base pools its first token. Of an

@@ -21,9 +21,8 @@ from peer.catalog import HUB, HUB_NAME
 from peer.errors import UserError, install
 from peer.files.user_files import user_path
 from peer.learning.datasets.cache import derived_file
-from peer.learning.local_import import import_module
 from peer.learning.pretrained.card import Reads
-from peer.learning.user_code import first_line
+from peer.learning.user_code import first_line, import_module
 from peer.progress import counted, tell
 
 CONFIG: Final = "config.json"

@@ -24,9 +24,8 @@ from peer.learning.pretrained import library
 from peer.learning.pretrained.base import Base
 from peer.learning.pretrained.files import CONFIG, settings_in
 from peer.learning.training.calling import InParts
-from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.user_code import user_code_errors
-from peer.rng import Purpose, generator
+from peer.rng import GLOBAL_RNG, Purpose, generator
 
 TOKENS_AT_ONCE: Final = 512
 IMAGES_AT_ONCE: Final = 8

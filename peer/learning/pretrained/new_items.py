@@ -16,7 +16,7 @@ from peer.learning.datasets.sources.arrays import channels_first, read_npz_input
 from peer.learning.datasets.sources.corpus import lines_of
 from peer.learning.datasets.tabular.new_rows import Given
 from peer.learning.datasets.tabular.texts import texts_of
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.pretrained.items import ArrayImages, Items
 from peer.learning.tables.cells import clean
 from peer.learning.tables.reading import from_frame, is_frame, is_table, read_prose, read_table

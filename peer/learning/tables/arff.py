@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables.cells import clean
 from peer.learning.tables.layout import Layout, Record, head_of
 from peer.learning.tables.options import Options, check_shape
 from peer.learning.tables.rows import read_rows
 from peer.learning.tables.table import Table
+from peer.names import printable
 
 _START = re.compile(rb"(?:\s|%[^\n]*+)*+@(relation|attribute)\s", re.I)
 _QUOTED = r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+\""""

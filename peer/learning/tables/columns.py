@@ -13,12 +13,12 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables import spellings
 from peer.learning.tables.cells import clean, is_missing, is_numeric
 from peer.learning.tables.options import MARKS, ORDERS, Options
 from peer.learning.tables.spellings import Floats
 from peer.learning.tables.table import Column, Table
+from peer.names import printable
 
 Mask = npt.NDArray[np.bool_]
 

@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables.cells import MISSING, clean, is_numeric
 from peer.learning.tables.frames import as_numpy
 from peer.learning.tables.layout import Record, find_layout, head_of, is_comment, usual_width
@@ -28,7 +27,7 @@ from peer.learning.tables.rows import Rows, read_rows
 from peer.learning.tables.spellings import is_value
 from peer.learning.tables.table import Table
 from peer.learning.tables.threads import THREADS
-from peer.names import name_key
+from peer.names import name_key, printable
 
 Content = bytes | mmap.mmap
 

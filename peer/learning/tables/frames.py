@@ -10,12 +10,12 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables.cells import clean, written
 from peer.learning.tables.columns import typed
 from peer.learning.tables.layout import INDEX, is_blank, named
 from peer.learning.tables.options import Options, check_bytes, check_shape, unreadable
 from peer.learning.tables.table import Column, Table
+from peer.names import printable
 
 
 def is_frame(value: object) -> bool:

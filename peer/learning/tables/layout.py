@@ -9,11 +9,10 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables.cells import clean, is_missing, is_numeric, whole
 from peer.learning.tables.options import Options, check_shape, ordinal
 from peer.learning.tables.spellings import is_value
-from peer.names import name_key
+from peer.names import name_key, printable
 
 Record = tuple[int, list[str]]
 """The line or row in which a record begins, and its cells."""

@@ -7,9 +7,8 @@ from dataclasses import dataclass, replace
 
 from peer.data_plan import MAX_COLUMNS
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables.table import Dialect
-from peer.names import name_key
+from peer.names import name_key, printable
 
 MAX_BYTES = 1 << 32
 """Bytes of a file, unpacked."""

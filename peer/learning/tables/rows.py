@@ -10,7 +10,6 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables import spellings
 from peer.learning.tables.cells import clean
 from peer.learning.tables.layout import (
@@ -26,6 +25,7 @@ from peer.learning.tables.layout import (
 from peer.learning.tables.options import MARKS, Options, check_shape
 from peer.learning.tables.table import Column, Table
 from peer.learning.tables.totals import NO_SUMS, TOTAL, typed_without_totals
+from peer.names import printable
 
 BATCH = 20_000
 """Cells that are converted together."""

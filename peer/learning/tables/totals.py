@@ -11,12 +11,12 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.learning.schema import printable
 from peer.learning.tables.cells import clean
 from peer.learning.tables.columns import typed
 from peer.learning.tables.options import Options
 from peer.learning.tables.spellings import Floats
 from peer.learning.tables.table import Column, Table
+from peer.names import printable
 
 Places = npt.NDArray[np.int64]
 

@@ -13,13 +13,12 @@ from typing import IO, Any
 from xml.parsers import expat
 
 from peer.errors import UserError
-from peer.learning.schema import printable
 from peer.learning.tables.cells import written
 from peer.learning.tables.layout import Record, filled, find_layout, head_of
 from peer.learning.tables.options import MAX_SHEET_CELLS, Options, check_bytes, ordinal, unreadable
 from peer.learning.tables.rows import read_rows
 from peer.learning.tables.table import Table
-from peer.names import name_key
+from peer.names import name_key, printable
 
 _CELL = re.compile(rb"""<(?:\w+:)?c\s[^<>]*?\br=["']([A-Za-z]{1,9})(\d{1,12})["'][^<>]*(?<!/)>""")
 

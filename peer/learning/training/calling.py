@@ -11,8 +11,8 @@ import torch
 from torch import Tensor, nn
 
 from peer.learning.datasets.fields import Field
-from peer.learning.schema import shown
 from peer.logs import warn_once
+from peer.names import shown
 
 _LOGITS = ("logits", "out", "output", "prediction")
 

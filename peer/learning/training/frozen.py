@@ -12,8 +12,8 @@ from torch import Tensor, nn
 
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState
-from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.untouched import traceless
+from peer.rng import GLOBAL_RNG
 
 _HELD: WeakValueDictionary[tuple[str, torch.device], Tensor] = WeakValueDictionary()
 """The values of this process's frozen tensors, by digest and device."""

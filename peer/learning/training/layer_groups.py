@@ -9,11 +9,11 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from peer.learning.personal import HEAD, NORMALISATION
+from peer.catalog import HEAD, NORMALISATION
 from peer.learning.training.calling import logits_of
-from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.untouched import traceless
 from peer.learning.user_code import user_code_errors
+from peer.rng import GLOBAL_RNG
 
 _NORM = re.compile("(Batch|Instance|Layer|Group|RMS)Norm")
 """By the names of classes: libraries of models bring their own, such as LlamaRMSNorm."""

@@ -17,7 +17,6 @@ from peer.learning.learner import Vector
 from peer.learning.privacy import UNTRAINABLE, PrivateSgd
 from peer.learning.training.calling import logits_of
 from peer.learning.training.flat import IN_PLACE, FlatModule, Layout
-from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.schedule import batches
 from peer.learning.training.streamed import Inputs
@@ -25,7 +24,7 @@ from peer.learning.training.untouched import kept_buffers, untouched
 from peer.learning.trial import MADE_ANEW, not_finite
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
-from peer.rng import Purpose, integer_seed
+from peer.rng import GLOBAL_RNG, Purpose, integer_seed
 
 
 @dataclass(frozen=True)

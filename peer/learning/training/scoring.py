@@ -14,7 +14,6 @@ from peer.data_plan import Scale, TaskPlan
 from peer.errors import UserError
 from peer.learning.learner import Scores, own_figures
 from peer.learning.partition import PeerData
-from peer.learning.schema import shown
 from peer.learning.training.tasks import (
     CLASSIFICATION,
     Array,
@@ -25,6 +24,7 @@ from peer.learning.training.tasks import (
 )
 from peer.learning.user_code import user_code_errors
 from peer.metrics import MetricRow
+from peer.names import shown
 from peer.plan import Plan
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")

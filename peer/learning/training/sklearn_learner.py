@@ -11,11 +11,10 @@ from typing import Any, Self
 import numpy as np
 import numpy.typing as npt
 
-from peer.catalog import ESTIMATORS
+from peer.catalog import ESTIMATORS, HEAD
 from peer.errors import UserError
 from peer.learning.learner import UNTESTED, Entry, Manifest, Scores, Vector
 from peer.learning.partition import PeerData
-from peer.learning.personal import HEAD
 from peer.learning.training.schedule import (
     ADAM_BETA2,
     ADAM_EPS,

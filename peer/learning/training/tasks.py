@@ -17,8 +17,7 @@ import numpy.typing as npt
 from peer.catalog import LANGUAGE_MODEL
 from peer.data_plan import Scale, Targets
 from peer.errors import UserError
-from peer.learning.local_import import import_module
-from peer.learning.user_code import user_code_errors
+from peer.learning.user_code import import_module, user_code_errors
 from peer.plan import Plan
 from peer.task_check import TASK_METRICS, check_task, check_without_classes, task_kind
 

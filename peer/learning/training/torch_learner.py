@@ -17,7 +17,7 @@ import numpy.typing as npt
 import torch
 from torch import nn
 
-from peer.errors import UserError
+from peer.compute.device import find_device
 from peer.learning.budget import Budget
 from peer.learning.datasets.dataset import is_text
 from peer.learning.datasets.lazy_rows import unread
@@ -34,7 +34,6 @@ from peer.learning.training.model_checks import (
     check_output,
     fewest_in_batch,
 )
-from peer.learning.training.models import GLOBAL_RNG
 from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
 from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.schedule import (
@@ -51,7 +50,7 @@ from peer.learning.training.tasks import Task, loss_units, output_count, task_fo
 from peer.learning.training.untouched import untouched
 from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
-from peer.rng import Purpose, integer_seed
+from peer.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.task_check import check_metric
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
@@ -421,29 +420,3 @@ def _summed(loss: Loss, outputs: torch.Tensor, labels: torch.Tensor) -> float:
 def _array(outputs: torch.Tensor) -> npt.NDArray[Any]:
     """Return outputs for numpy, which has no bfloat16."""
     return (outputs.float() if outputs.itemsize < 4 else outputs).numpy(force=True)
-
-
-def resolved_device(name: str) -> str:
-    """Return a device's name; for auto, cuda where torch finds a GPU, else cpu."""
-    return name if name != "auto" else "cuda" if torch.cuda.device_count() else "cpu"
-
-
-def find_device(name: str) -> torch.device:
-    """Return the device of a name, cpu, cuda or auto, ready for products in float32.
-
-    TF32, which torch lets cuDNN's convolutions take by default, is switched off in this process:
-    of an operand it keeps ten bits, and no GPU would agree with a CPU any more. Raises UserError
-    when there is no such device.
-    """
-    try:
-        device = torch.device(resolved_device(name))
-    except RuntimeError:
-        raise UserError(f"there is no device {name!r}", "use cpu or cuda") from None
-    if device.type not in ("cpu", "cuda"):
-        raise UserError(f"the device {name!r} is not supported", "use cpu or cuda")
-    if device.type == "cuda" and (device.index or 0) >= torch.cuda.device_count():
-        raise UserError(f"the device {name} is not there: torch finds no such GPU", "use cpu")
-    if device.type == "cuda":
-        torch.backends.cuda.matmul.allow_tf32 = False
-        torch.backends.cudnn.allow_tf32 = False
-    return device

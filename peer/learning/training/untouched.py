@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -11,6 +10,8 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
+
+from peer.rng import generators_kept
 
 
 @contextmanager
@@ -62,17 +63,6 @@ def kept_buffers(module: nn.Module) -> Callable[[], bool]:
         return changed
 
     return put_back
-
-
-@contextmanager
-def generators_kept() -> Iterator[None]:
-    """Put back, at the end, the state of Python's and numpy's generators."""
-    numpy_state, python_state = np.random.get_state(), random.getstate()
-    try:
-        yield
-    finally:
-        np.random.set_state(numpy_state)
-        random.setstate(python_state)
 
 
 def _keep(part: nn.Module) -> Callable[[], None]:

@@ -19,7 +19,6 @@ from peer.network import swarm
 from peer.network.address import Answer, dial_address, place, shown_address
 from peer.network.agreement.requests import PRESENT_FOR, Roster, introduction, knows_agreement
 from peer.network.counters import Fault
-from peer.network.enrolment import RENDEZVOUS_TIMEOUT
 from peer.network.messages import (
     Meet,
     Met,
@@ -31,7 +30,7 @@ from peer.network.messages import (
     Status,
     Update,
 )
-from peer.network.transport import Transport
+from peer.network.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.plan import Plan
 
 if TYPE_CHECKING:

@@ -27,13 +27,24 @@ from peer.data_plan import Encoding
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.learning.encoding.merging import merge
 from peer.learning.encoding.summary import Summary
-from peer.learning.schema import shown
+from peer.names import shown
 from peer.network.address import is_key_address, place
 from peer.network.agreement.contacts import Contact, Contacts, wait_for
-from peer.network.agreement.requests import digest_of, download, is_greeting, shared
+from peer.network.agreement.requests import digest_of, download, is_greeting
 from peer.network.counters import Fault
-from peer.network.messages import MAX_SHARED, Meet, Ping, Pong, Reason, Reply, Request, Share, Stage
-from peer.network.transport import Buffer
+from peer.network.messages import (
+    MAX_SHARED,
+    Buffer,
+    Meet,
+    Ping,
+    Pong,
+    Reason,
+    Reply,
+    Request,
+    Share,
+    Stage,
+    shared,
+)
 
 log = logging.getLogger(__name__)
 

@@ -9,22 +9,19 @@ from typing import Final
 
 from peer.errors import ProtocolError, RefusedError
 from peer.network.messages import (
-    CHUNK,
     MAX_SHARED,
     Meet,
     Met,
     PingRequest,
     Reason,
-    Reply,
     Request,
     Share,
-    Shared,
     Stage,
     Standing,
     Update,
     fitting,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 
 GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
 """Asks whether a node knows `Meet`; nobody dials the target. An earlier release counts an unknown
@@ -66,12 +63,6 @@ def introduction(request: Meet, standing: Standing, known: Sequence[Update]) -> 
 def digest_of(content: bytes) -> str:
     """Return the 32 hex digits that name a summary or an encoding."""
     return hashlib.sha256(content).hexdigest()[:32]
-
-
-def shared(content: bytes) -> tuple[Reply, Sequence[Buffer]]:
-    """Return the answer to a `Share`."""
-    view = memoryview(content)
-    return Shared(), [view[at : at + CHUNK] for at in range(0, len(view), CHUNK)]
 
 
 async def download(transport: Transport, address: str, digest: str) -> bytes:

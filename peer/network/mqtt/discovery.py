@@ -40,7 +40,6 @@ from peer.errors import (
     first_failure,
 )
 from peer.metrics import MetricRow
-from peer.network.enrolment import RENDEZVOUS_TIMEOUT
 from peer.network.messages import (
     MAX_PLAN,
     Address,
@@ -54,6 +53,7 @@ from peer.network.messages import (
 from peer.network.mqtt.client import Broker, Login
 from peer.network.mqtt.index_election import SETTLE, Claim, IndexElection, Stamp
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
+from peer.network.transport import RENDEZVOUS_TIMEOUT
 from peer.plan import Plan
 
 if TYPE_CHECKING:

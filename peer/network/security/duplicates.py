@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network.address import deserted, place
 from peer.network.counters import Fault
-from peer.network.enrolment import RENDEZVOUS_TIMEOUT
 from peer.network.messages import PeerRecord, Ping, Pong, Reason, Reply, State, Update
-from peer.network.transport import Transport
+from peer.network.transport import RENDEZVOUS_TIMEOUT, Transport
 
 DOUBLE_PATIENCE = 60.0
 """Seconds of its life in which a peer without keys ends when it finds that it is a copy."""

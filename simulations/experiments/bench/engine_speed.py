@@ -21,12 +21,13 @@ from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
 from peer.catalog import CUSTOM
+from peer.compute.architectures import mlp
+from peer.compute.device import find_device
 from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.datasets.loading import load_dataset
 from peer.learning.partition import PeerData, deal
-from peer.learning.training.models import build_model, mlp
-from peer.learning.training.torch_learner import find_device
+from peer.learning.training.models import build_model
 from peer.plan import Plan, TrainingPlan
 from simulations.engine.pool import Engine
 from simulations.populations.stacked import StackedPopulation

@@ -17,8 +17,8 @@ from peer.errors import UserError
 from peer.files.spreadsheet import csv_text
 from peer.files.user_files import write_output
 from peer.headline import headline_of
-from peer.learning.schema import shown
 from peer.methods import ALONE, AUTO
+from peer.names import shown
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from simulations.experiments.compare import make_console
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial

@@ -19,10 +19,10 @@ from peer.learning.datasets.tabular.inference import infer_task
 from peer.learning.datasets.tabular.labels import Classes
 from peer.learning.datasets.tabular.sites import Site
 from peer.learning.datasets.tabular.table_data import TableData
-from peer.learning.schema import printable, shown
 from peer.learning.training.tasks import task_for
 from peer.logs import warn_once
 from peer.methods import ALONE, TABLE_TRAINING, traits_of
+from peer.names import printable, shown
 from peer.plan import Plan
 from peer.task_check import task_kind
 from simulations.running.run import changed

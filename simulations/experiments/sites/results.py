@@ -11,9 +11,9 @@ import numpy as np
 
 from peer.headline import headline_named, headline_of
 from peer.learning.datasets.tabular.table_data import TableData
-from peer.learning.schema import printable
 from peer.learning.training.tasks import Metrics, task_for, unscaled
 from peer.methods import ALONE
+from peer.names import printable
 from peer.storage.export import prediction_cells
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.reports.latex import Column, Sheet, Value

@@ -13,7 +13,7 @@ from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, as_completed
 from typing import Any, Self
 
 from peer.errors import FederationError
-from peer.learning.local_import import import_module
+from peer.learning.user_code import import_module
 from simulations.engine.children import ONE_THREAD, search_path
 from simulations.engine.machine import cores
 

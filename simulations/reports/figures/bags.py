@@ -42,8 +42,7 @@ from simulations.reports.figures.single_run import (
     title,
 )
 from simulations.reports.figures.sites import name_ring, ring
-from simulations.reports.purity import share_pure
-from simulations.reports.purity_theory import Theory
+from simulations.reports.purity_theory import Theory, share_pure
 
 PANELS = 6
 """Rounds that the film strip shows."""

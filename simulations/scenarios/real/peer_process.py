@@ -39,9 +39,9 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.local_import import import_module
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import samples_per_round
+from peer.learning.user_code import import_module
 from peer.logs import configure_logging
 from peer.plan import Plan
 from peer.rounds.hooks import Hooks

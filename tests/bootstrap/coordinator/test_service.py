@@ -24,6 +24,7 @@ from peer.network.counters import Counters
 from peer.network.messages import (
     Announce,
     Assignment,
+    Buffer,
     Enrol,
     Enrolled,
     Fetch,
@@ -40,7 +41,7 @@ from peer.network.messages import (
     Update,
     Work,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.network.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment

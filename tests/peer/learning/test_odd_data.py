@@ -16,7 +16,7 @@ from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.datasets.loading import load_dataset, read_data
 from peer.learning.datasets.prediction import read_inputs
-from peer.learning.learner import ModelCard
+from peer.learning.pretrained.card import ModelCard
 from peer.plan import Plan
 
 ROWS = 30

@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 
 from peer.errors import UserError
-from peer.learning.schema import Schema, Statistics, difference, only, plan_line, printable, shown
+from peer.learning.schema import Schema, Statistics, difference, plan_line
+from peer.names import only, printable, shown
 
 TABLE = Schema((2,), 2, features=("a", "b"))
 IMAGES = Schema((1, 8, 8), 10, colour="grey", scale=1 / 255)

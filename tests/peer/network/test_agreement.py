@@ -20,8 +20,8 @@ from peer.network.agreement import contacts, protocol, requests
 from peer.network.agreement.contacts import Contacts
 from peer.network.agreement.protocol import Agreement
 from peer.network.counters import Counters, Fault
-from peer.network.messages import PeerRecord, Reason, Reply, Request, Stage
-from peer.network.transport import Buffer, Transport
+from peer.network.messages import Buffer, PeerRecord, Reason, Reply, Request, Stage
+from peer.network.transport import Transport
 from peer.plan import Plan
 
 

@@ -23,6 +23,7 @@ from peer.network.counters import Counters
 from peer.network.enrolment import enrol
 from peer.network.messages import (
     Await,
+    Buffer,
     Known,
     Leave,
     Members,
@@ -38,7 +39,7 @@ from peer.network.messages import (
     Update,
 )
 from peer.network.swarm import Swarm, _Contact
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.plan import NetworkPlan, Plan
 from simulations.running.launcher import free_port
 

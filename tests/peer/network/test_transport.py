@@ -24,6 +24,7 @@ from peer.network.counters import Counters
 from peer.network.messages import (
     CHUNK,
     Await,
+    Buffer,
     Members,
     Model,
     Ping,
@@ -37,7 +38,7 @@ from peer.network.messages import (
     encode,
 )
 from peer.network.security.limits import Allowance
-from peer.network.transport import Buffer, Handler, Transport
+from peer.network.transport import Handler, Transport
 from peer.network.vectors import decode_vector, encode_vector, split
 from simulations.running.launcher import free_port
 

@@ -14,6 +14,7 @@ from peer.errors import UserError
 from peer.metrics import MetricRow, TopologyRow
 from peer.network.counters import Counters
 from peer.network.messages import (
+    Buffer,
     Known,
     Members,
     Observe,
@@ -27,7 +28,7 @@ from peer.network.messages import (
     Status,
     Update,
 )
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.observing import federation_log
 from peer.observing.directories import Directories
 from peer.observing.federation_log import FederationLog

@@ -20,9 +20,9 @@ from bootstrap.results import PeerResult
 from peer import run
 from peer.errors import RefusedError, StateError, UserError
 from peer.learning.learner import Vector
-from peer.network.messages import Fetch, Reply, Request
+from peer.network.messages import Buffer, Fetch, Reply, Request
 from peer.network.security.limits import Allowance
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 from peer.plan import Plan
 from peer.rounds.gossip import Result
 from peer.rounds.permutation import Permutation

@@ -20,10 +20,10 @@ import torch
 from torch import nn
 
 from peer.catalog import model_of
+from peer.compute.architectures import MODELS
 from peer.errors import FederationError, UserError
 from peer.learning.build import make_learner, prepare
 from peer.learning.partition import Dealer
-from peer.learning.training.models import MODELS
 from peer.plan import Plan
 from simulations.engine.pool import Engine
 from simulations.experiments.bench.engine_speed import bench_data

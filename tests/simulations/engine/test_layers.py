@@ -12,8 +12,8 @@ import torch
 from torch import Tensor, nn
 from torch.utils._python_dispatch import TorchDispatchMode
 
+from peer.compute.architectures import cnn, lenet
 from peer.learning.learner import Entry, Manifest
-from peer.learning.training.models import cnn, lenet
 from simulations.engine import layers
 from simulations.engine.layers import Context, NotStackableError, Stack, compose, image_batch
 from simulations.engine.objective import Objective, losses

@@ -23,10 +23,11 @@ from peer.learning.datasets.dataset import Samples
 from peer.learning.datasets.lazy_rows import Array, Indices, RowSource, lazy, turned
 from peer.learning.datasets.sources.tables import Tables, own_roles
 from peer.learning.datasets.spec import Request
-from peer.learning.schema import Schema, printable, shown
+from peer.learning.schema import Schema
 from peer.learning.tables.cells import canonical
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
+from peer.names import printable, shown
 from peer.progress import counted, mapped
 
 log = logging.getLogger(__name__)

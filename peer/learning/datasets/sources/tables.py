@@ -14,12 +14,11 @@ from peer.data_plan import MAX_NAME, Encoding, TablePlan
 from peer.errors import UserError
 from peer.learning.datasets.spec import LISTS, Request, fraction, split_list
 from peer.learning.encoding.columns import as_numbers, distinct
-from peer.learning.schema import printable, shown
 from peer.learning.tables.cells import clean
 from peer.learning.tables.reading import from_frame, named_files, read_table
 from peer.learning.tables.table import Column, Dialect, Table
 from peer.logs import warn_once
-from peer.names import name_key
+from peer.names import name_key, printable, shown
 from peer.plan import describe
 
 ROLES = tuple(key for key in TablePlan.model_fields if key != "test")

@@ -23,13 +23,11 @@ from peer.learning.datasets.fields import Field, packed, packed_shape
 from peer.learning.datasets.lazy_rows import Array, Indices, RowSource, Spool, lazy, turned
 from peer.learning.datasets.sources.arrays import as_array, channels_first, labelled
 from peer.learning.datasets.spec import Request, split_list
-from peer.learning.schema import shown
-from peer.learning.training.models import GLOBAL_RNG
-from peer.learning.training.untouched import generators_kept
 from peer.learning.user_code import user_code_errors
 from peer.logs import warn_once
+from peer.names import shown
 from peer.progress import counted
-from peer.rng import Purpose, integer_seed
+from peer.rng import GLOBAL_RNG, Purpose, generators_kept, integer_seed
 
 LABELS = ("label", "labels", "y", "target", "targets")
 """The keys under which a dict has its label, unless #label names one."""

@@ -15,12 +15,11 @@ from peer.learning.encoding.columns import MANY, is_yes_no
 from peer.learning.encoding.merging import category_key
 from peer.learning.encoding.summarising import summarise
 from peer.learning.encoding.summary import LEAST_ROWS, Summary
-from peer.learning.schema import printable, shown
 from peer.learning.tables.cells import is_missing
 from peer.learning.tables.spellings import is_value
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
-from peer.names import name_key
+from peer.names import name_key, printable, shown
 
 _ROWS_A_CLASS = 5
 """Of fewer rows, a column may have a value for each class by chance."""

@@ -12,7 +12,7 @@ from peer.learning.datasets.registry import parse_spec
 from peer.learning.datasets.sources.tables import column_of, read_tables
 from peer.learning.datasets.tabular.labels import MANY_CLASSES
 from peer.learning.encoding.columns import as_numbers
-from peer.learning.schema import printable
+from peer.names import printable
 
 
 def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:

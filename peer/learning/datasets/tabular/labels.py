@@ -17,11 +17,10 @@ from peer.learning.datasets.dataset import Array
 from peer.learning.datasets.sources.tables import column_of
 from peer.learning.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.learning.encoding.merging import category_key
-from peer.learning.schema import printable, shown
 from peer.learning.tables.cells import canonical, is_missing, is_numeric, whole
 from peer.learning.tables.table import Table
 from peer.logs import warn_once
-from peer.names import natural
+from peer.names import natural, printable, shown
 from peer.plan import Plan
 
 MANY_CLASSES = 20

@@ -14,12 +14,11 @@ import numpy as np
 from peer.errors import UserError
 from peer.learning.datasets.sources.tables import categorical
 from peer.learning.encoding.inputs import Matrix, as_they_are, cells_of, check_complete
-from peer.learning.learner import ModelCard
-from peer.learning.schema import printable, shown
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.tables.reading import from_frame, read_table
 from peer.learning.tables.table import Dialect, Table
 from peer.logs import warn_once
-from peer.names import name_key, natural
+from peer.names import name_key, natural, printable, shown
 
 
 class Given(NamedTuple):

@@ -16,12 +16,11 @@ from peer.learning.datasets.sources.tables import column_of
 from peer.learning.datasets.splits import DEFAULT_TEST, split
 from peer.learning.datasets.tabular.labels import RowLabels, one_spelling
 from peer.learning.encoding.columns import Rows, distinct
-from peer.learning.schema import printable
 from peer.learning.tables.cells import canonical, is_missing
 from peer.learning.tables.spellings import month_number
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
-from peer.names import natural
+from peer.names import natural, printable
 from peer.plan import PartitionPlan
 from peer.rng import Purpose, generator
 

@@ -33,10 +33,10 @@ from peer.learning.encoding.columns import Rows, is_identifier
 from peer.learning.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.learning.encoding.summarising import moments_of, summarise
 from peer.learning.encoding.summary import ColumnSummary, Summary
-from peer.learning.schema import plan_line, printable, shown
+from peer.learning.schema import plan_line
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
-from peer.names import natural
+from peer.names import natural, printable, shown
 
 MAX_SITES = 1000
 _TELLING = 10

@@ -11,10 +11,10 @@ from peer.errors import UserError
 from peer.learning.datasets.sources.tables import column_of
 from peer.learning.datasets.spec import encoded
 from peer.learning.encoding.columns import distinct
-from peer.learning.schema import printable, shown
 from peer.learning.tables.cells import is_missing
 from peer.learning.tables.table import Column, Table
 from peer.logs import warn_once
+from peer.names import printable, shown
 
 _WORDS = 3
 """[choice] Mean number of words from which a column holds sentences, not names or categories."""

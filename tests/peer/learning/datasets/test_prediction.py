@@ -13,8 +13,8 @@ from peer.errors import UserError
 from peer.learning.datasets.dataset import Dataset
 from peer.learning.datasets.loading import load_dataset
 from peer.learning.datasets.prediction import model_inputs, read_inputs
-from peer.learning.learner import ModelCard
 from peer.learning.partition import to_inputs
+from peer.learning.pretrained.card import ModelCard
 from peer.learning.schema import Schema, Statistics
 from peer.storage.export import load_model, predict_file
 

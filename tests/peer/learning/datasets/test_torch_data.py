@@ -16,12 +16,12 @@ from torch.nn.utils.rnn import pad_sequence
 from torch.utils import data as td
 
 from panmesh import Plan
+from peer.compute.device import resolved_device
 from peer.errors import UserError
 from peer.learning.build import load_data, prepare
 from peer.learning.datasets import lazy_rows
 from peer.learning.datasets.prediction import read_inputs
 from peer.learning.datasets.sides import keep_sides
-from peer.learning.training.torch_learner import resolved_device
 from simulations.running.run import ComputeOptions, PopulationMaker
 from tests.support.trained import trained
 

@@ -192,7 +192,7 @@ def test_what_does_not_go_with_an_adapter(keys, cause):
 
 
 def test_a_users_module_hf_keeps_its_factories(tmp_path, monkeypatch):
-    (tmp_path / "hf.py").write_text("from peer.learning.training.models import mlp as make")
+    (tmp_path / "hf.py").write_text("from peer.compute.architectures import mlp as make")
     monkeypatch.syspath_prepend(tmp_path)
     try:
         assert [*map(files.names_base, ("hf:make", "hf:gpt2"))] == [False, True]

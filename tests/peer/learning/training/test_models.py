@@ -9,8 +9,9 @@ import torch
 from torch import nn
 
 from peer.catalog import model_of
+from peer.compute.architectures import MODELS
 from peer.errors import UserError
-from peer.learning.training.models import MODELS, build_model, instantiate, load_factory
+from peer.learning.training.models import build_model, instantiate, load_factory
 
 
 @pytest.mark.parametrize(

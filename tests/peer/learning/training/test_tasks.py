@@ -131,7 +131,7 @@ def test_class_weights_find_a_rare_class(model: str, weights: Any) -> None:
     assert found[1] > found[0] + 0.1
 
 
-@pytest.mark.parametrize("factory", [None, "peer.learning.training.models:mlp"])
+@pytest.mark.parametrize("factory", [None, "peer.compute.architectures:mlp"])
 @pytest.mark.parametrize("task", [NUMBER, {}, {"class_weights": "balanced"}])
 def test_adamw_with_steps_and_a_proximal_term_is_torchs(factory: str | None, task: Any) -> None:
     training = {"optimiser": "adamw", "steps": 9, "lr": 0.01, "weight_decay": 0.1}

@@ -11,12 +11,13 @@ import pytest
 import torch
 from torch import nn
 
+from peer.compute.device import find_device
 from peer.errors import UserError
 from peer.learning.learner import Learner, Vector
 from peer.learning.partition import PeerData
 from peer.learning.training.models import build_model
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate, loss_sample
-from peer.learning.training.torch_learner import TorchLearner, find_device
+from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import MatchingPlan, Plan, TrainingPlan
 
 torch.set_num_threads(1)

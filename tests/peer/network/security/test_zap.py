@@ -18,6 +18,7 @@ from peer.network import transport as module
 from peer.network.address import dial_address, key_of
 from peer.network.counters import Counters, Fault
 from peer.network.messages import (
+    Buffer,
     Model,
     PeerRecord,
     Ping,
@@ -33,7 +34,7 @@ from peer.network.security.identity import CurveKeys, IdentityKey
 from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
 from peer.network.security.reputation import Reputation
 from peer.network.security.zap import METADATA
-from peer.network.transport import Buffer, Transport
+from peer.network.transport import Transport
 
 PATIENCE = 20.0
 SHORT = 1.0

@@ -1,0 +1,1 @@
+"""What both data and learning need of torch: the built-in architectures, and the device."""
