@@ -1,4 +1,1 @@
-"""The meeting point of a federation: hands out the plan and indices, and lists present peers.
-
-Imports `peer.network`, `peer.plan` and the small modules of `peer`; never torch nor a learner.
-"""
+"""The meeting point of a federation: it hands out the plan and indices, and lists present peers."""

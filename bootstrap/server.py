@@ -21,22 +21,22 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import zmq.asyncio
 
-from bootstrap.device_log import DeviceLog
-from bootstrap.encoding_store import EncodingStore
-from bootstrap.index_registry import FILE as REGISTRY
-from bootstrap.index_registry import Registry
-from bootstrap.reachability import Reachability
-from bootstrap.results import Results, plan_in
-from peer.compat.formats import STATE
-from peer.compat.originals import keep_original
-from peer.devices import REPORTS, DeviceReport
+from bootstrap.registry.device_log import DeviceLog
+from bootstrap.registry.encoding_store import EncodingStore
+from bootstrap.registry.index_registry import FILE as REGISTRY
+from bootstrap.registry.index_registry import Registry
+from bootstrap.registry.reachability import Reachability
+from bootstrap.registry.results import Results, plan_in
+from peer.base.files.atomic import hold_directory
+from peer.base.files.formats import STATE
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
-from peer.files.atomic import hold_directory
-from peer.formatting import round_of
-from peer.headline import mean_reported
-from peer.network.agreement.requests import Roster, introduction, is_greeting
-from peer.network.counters import Counters
-from peer.network.messages import (
+from peer.joining.agreement.requests import Roster, introduction, is_greeting
+from peer.metrics.formatting import round_of
+from peer.metrics.headline import mean_reported
+from peer.network.transport.transport import Transport
+from peer.network.wire.counters import Counters
+from peer.network.wire.devices import REPORTS, DeviceReport
+from peer.network.wire.messages import (
     CHUNK,
     MAX_DESCRIPTION,
     Announce,
@@ -70,9 +70,9 @@ from peer.network.messages import (
     plan_text,
     shared,
 )
-from peer.network.transport import Transport
 from peer.plan import Plan
-from peer.plan_history import former_digests
+from peer.plan.history import former_digests
+from peer.storage.originals import keep_original
 from peer.storage.run_directory import HEALTH, write_json
 
 if TYPE_CHECKING:

@@ -3,43 +3,38 @@
     from panmesh import Plan, run
     results = run(Plan(n=4, rounds=10))
 
-The rooms, each of which imports only those after it: `cli` (commands, views), `runtime` (the life
-of a process), `rounds` (train, publish, match, aggregate), `storage` (what is kept on disk),
-`network` (messages, transport, membership, security, MQTT), `learning` (data, models, training),
-`matching` (whom to learn with), `aggregation` (how models become one), `files`. Every room may
-import the modules of this folder. The names below are imported when they are first used, so that a
-command that needs no torch does not load it.
+CONTRIBUTING.md has the map of the folders. The names below are imported when they are first used,
+so that a command that needs no torch does not load it.
 """
 
 from __future__ import annotations
 
 from importlib import import_module
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from peer.platforms import refuse_windows
+from peer.base.platforms import refuse_windows
+from peer.compat import serve_former_paths
 
 refuse_windows()
+serve_former_paths()
 
 if TYPE_CHECKING:
+    from peer.export.model import export_model, load_model
     from peer.learning.training.tasks import Task
     from peer.plan import Plan
     from peer.rounds.result import Result
     from peer.runtime.node import Peer
     from peer.runtime.runner import run
-    from peer.runtime.settings import PeerSettings
-    from peer.storage.export import export_model, load_model
-
-__path__.append(str(Path(__file__).parent / "compat" / "modules"))
+    from peer.settings import PeerSettings
 
 _HOMES = {
     "Peer": "peer.runtime.node",
-    "PeerSettings": "peer.runtime.settings",
+    "PeerSettings": "peer.settings",
     "Plan": "peer.plan",
     "Result": "peer.rounds.result",
     "Task": "peer.learning.training.tasks",
-    "export_model": "peer.storage.export",
-    "load_model": "peer.storage.export",
+    "export_model": "peer.export.model",
+    "load_model": "peer.export.model",
     "run": "peer.runtime.runner",
 }
 

@@ -17,7 +17,7 @@ import numpy as np
 import pytest
 from hypothesis import HealthCheck, settings
 
-from peer.logs import warn_once
+from peer.base.logs import warn_once
 from tests.support.clocks import UnloadedClock
 
 # How long an example takes depends on what else the machine does. Every run tries the same

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.network.swarm import Swarm
+from peer.network.swarm.swarm import Swarm
 from tests.support.clocks import real
 
 

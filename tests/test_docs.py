@@ -10,11 +10,11 @@ from typing import get_args
 import pytest
 from pydantic import BaseModel
 
-from peer.learning.datasets.registry import SOURCES
-from peer.learning.datasets.spec import COMMON_OPTIONS
-from peer.methods import METHODS, VARIANTS
+from peer.data.sources.registry import SOURCES
+from peer.data.sources.spec import COMMON_OPTIONS
 from peer.plan import Plan
-from peer.runtime.settings import PeerSettings
+from peer.plan.methods import METHODS, VARIANTS
+from peer.settings import PeerSettings
 
 ROOT = Path(__file__).parents[1]
 

@@ -117,10 +117,10 @@ def test_the_method_is_a_matcher_in_every_respect(
 ) -> None:
     import numpy as np
 
-    from peer.learning.user_code import import_module
+    from peer.base.user_code import import_module
     from peer.matching import registry
     from peer.matching.base import MatcherSettings
-    from peer.methods import METHODS
+    from peer.plan.methods import METHODS
 
     for traits in METHODS.values():  # the built-in ones register now, not in the copy
         if traits.matcher:

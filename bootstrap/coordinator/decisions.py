@@ -18,9 +18,9 @@ import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from bootstrap.coordination import fedavg
-from bootstrap.coordination.cfl import Attempt
-from bootstrap.coordination.exchanges import (
+from bootstrap.methods import fedavg
+from bootstrap.methods.cfl import Attempt
+from bootstrap.methods.exchanges import (
     Answers,
     Exchange,
     Exchanges,
@@ -30,7 +30,7 @@ from bootstrap.coordination.exchanges import (
     Weights,
 )
 from peer.learning.learner import Vector
-from peer.network.messages import Task, Work
+from peer.network.wire.messages import Task, Work
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 

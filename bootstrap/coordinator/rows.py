@@ -7,10 +7,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from bootstrap.coordination.cfl import Attempt
-from peer.headline import headline_of
-from peer.metrics import MetricRow, TopologyRow, TrueClusters, precision_and_recall
-from peer.network.counters import Counters
+from bootstrap.methods.cfl import Attempt
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow, TopologyRow, TrueClusters, precision_and_recall
+from peer.network.wire.counters import Counters
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.storage.run_directory import RunWriter, read_metrics

@@ -4,7 +4,7 @@ Contract. Peers report again and again (`Report`): the task that they have finis
 want the next. The answer (`Assignment`) waits a little for a task. Vectors are fetched, never
 pushed: peers fetch the models of a version here, and the coordinator fetches a peer's result from
 it, checks it, and counts any fault as that peer's. The tasks come from
-`bootstrap.coordination.exchanges`.
+`bootstrap.methods.exchanges`.
 
 Who takes part, who is waited for and till when is decided by `bootstrap.coordinator.decisions`. Who
 answers what it must not, again and again, is left out for a while: neither asked nor waited for. A
@@ -24,7 +24,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from bootstrap.coordination.exchanges import (
+from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
+from bootstrap.coordinator.rows import RoundRows
+from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
+from bootstrap.coordinator.summaries import Summaries
+from bootstrap.methods.exchanges import (
     Answers,
     Exchange,
     Exchanges,
@@ -34,17 +38,17 @@ from bootstrap.coordination.exchanges import (
     advance,
     new_method,
 )
-from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
-from bootstrap.coordinator.rows import RoundRows
-from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
-from bootstrap.coordinator.summaries import Summaries
 from peer.errors import ProtocolError, RefusedError, UnreachableError
-from peer.formatting import round_of
-from peer.learning.final.weights import from_wire, to_wire
+from peer.learning.blend.weights import from_wire, to_wire
 from peer.learning.learner import Vector
-from peer.network.address import deserted
-from peer.network.counters import Fault
-from peer.network.messages import (
+from peer.metrics.formatting import round_of
+from peer.network.security.limits import Allowance
+from peer.network.security.offences import Offence
+from peer.network.swarm.reputation import Reputation
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import deserted
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import (
     Assignment,
     Buffer,
     Fetch,
@@ -56,16 +60,12 @@ from peer.network.messages import (
     Task,
     Work,
 )
-from peer.network.security.limits import Allowance
-from peer.network.security.offences import Offence
-from peer.network.security.reputation import Reputation
-from peer.network.transport import Transport
-from peer.network.vectors import WIDTH, decode_vector, encode_vector, split
+from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, split
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
-from peer.rounds.exchange import PULLS_AT_ONCE
-from peer.rounds.pace import Pace
-from peer.rounds.snapshots import PATIENCE
+from peer.rounds.live.exchange import PULLS_AT_ONCE
+from peer.rounds.live.pace import Pace
+from peer.rounds.live.snapshots import PATIENCE
 
 log = logging.getLogger(__name__)
 

@@ -13,14 +13,14 @@ from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from bootstrap.coordination.exchanges import ClusterRounds, Method, ModelRounds
-from bootstrap.coordination.tensor_store import TensorDigest, TensorFiles
-from bootstrap.coordination.tree_store import TREE, TreeStore
+from bootstrap.methods.exchanges import ClusterRounds, Method, ModelRounds
+from bootstrap.methods.tensor_store import TensorDigest, TensorFiles
+from bootstrap.methods.tree_store import TREE, TreeStore
+from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
-from peer.files.checksummed import Checksummed
-from peer.network.messages import Digest, Index, ModelNumber, PeerId, Round
+from peer.network.wire.messages import Digest, Index, ModelNumber, PeerId, Round
 from peer.plan import Plan
-from peer.plan_history import former_digests
+from peer.plan.history import former_digests
 from peer.rounds.assignment import ClusterAssignment
 from peer.storage.run_directory import holds_rows
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from peer.learning.final.weights import pool
+from peer.learning.blend.weights import pool
 from peer.learning.learner import Vector
 from peer.plan import Plan
 

@@ -10,14 +10,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from bootstrap.device_log import DeviceLog
+from bootstrap.registry.device_log import DeviceLog
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.invitations import Invitation
 from bootstrap.tickets.reports import with_invitations
-from peer.devices import DeviceReport
 from peer.errors import DeniedError, RefusedError, StateError, UserError
-from peer.network.counters import Counters, Fault
-from peer.network.messages import MAX_SHARED, Buffer, FetchStart, Reason, Reply, shared
 from peer.network.reach.board import Routes
 from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.gateway import Visit
@@ -26,7 +23,10 @@ from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import Statement
 from peer.network.security.membership_file import Card
-from peer.network.transport import Handler
+from peer.network.transport.transport import Handler
+from peer.network.wire.counters import Counters, Fault
+from peer.network.wire.devices import DeviceReport
+from peer.network.wire.messages import MAX_SHARED, Buffer, FetchStart, Reason, Reply, shared
 from peer.storage.admission import Admission
 from peer.storage.run_directory import START, panmesh_version
 

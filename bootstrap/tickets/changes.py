@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from bootstrap.results import front_in, plan_in
+from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.directory import FederationDirectory
 from peer.errors import UserError
-from peer.plan import ADJUSTABLE, Plan
+from peer.plan import Plan
+from peer.plan.plan import ADJUSTABLE
 
 
 def check_change(directory: FederationDirectory, plan: Plan) -> None:

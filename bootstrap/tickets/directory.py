@@ -14,15 +14,16 @@ import tomli_w
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from bootstrap.tickets.invitations import Invitations, Saved
+from peer.base.files.atomic import write_atomically
+from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
-from peer.files.atomic import write_atomically
-from peer.files.user_files import parse_toml, text_of
-from peer.network.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
-from peer.network.messages import plan_text
 from peer.network.security.identity import IdentityKey
-from peer.network.ticket import MAX_ADDRESSES, Ticket
-from peer.plan import Plan, describe
-from peer.plan_check import check_plan
+from peer.network.security.ticket import MAX_ADDRESSES, Ticket
+from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
+from peer.network.wire.messages import plan_text
+from peer.plan import Plan
+from peer.plan.plan import describe
+from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import INVITATIONS, NODE_KEY, PLAN, START
 
 NODE: Final = "node.toml"

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import tomli_w
 
-from peer.catalog import OWN
-from peer.data_plan import TablePlan
-from peer.methods import AUTO, TABLE_TRAINING
-from peer.periods import OPEN
-from peer.task_check import task_kind
+from peer.learning.task_check import task_kind
+from peer.plan.catalog import OWN
+from peer.plan.methods import AUTO, TABLE_TRAINING
+from peer.plan.periods import OPEN
+from peer.plan.tables.data import TablePlan
 
 if TYPE_CHECKING:
-    from peer.learning.pretrained.card import ModelCard
+    from peer.data.dataset.card import ModelCard
 
 STEPS: Final = 20
 

@@ -18,14 +18,14 @@ from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
+from peer.base.files.checksummed import Checksummed
+from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
-from peer.files.checksummed import Checksummed
-from peer.names import shown
-from peer.network.messages import Index, PeerId
 from peer.network.reach.calls import Denial
 from peer.network.security.member_list import Device, MemberList, ticket_key
 from peer.network.security.membership_file import Card
-from peer.network.ticket import SECRET_BYTES, is_ticket
+from peer.network.security.ticket import SECRET_BYTES, is_ticket
+from peer.network.wire.messages import Index, PeerId
 from peer.plan import Plan
 from peer.storage.run_directory import INVITATIONS
 

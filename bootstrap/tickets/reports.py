@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from bootstrap.device_log import DeviceLog
+from bootstrap.registry.device_log import DeviceLog
 from bootstrap.tickets.invitations import Invitation
-from peer.devices import DeviceReport, DeviceState
+from peer.network.wire.devices import DeviceReport, DeviceState
 
 FIRST_WORD: Final = 20.0
 """Seconds after the redemption of its ticket within which a device is connected."""

@@ -12,7 +12,7 @@ import matplotlib.pyplot as plt
 import numpy as np
 from matplotlib.figure import Figure
 
-from bootstrap.coordination.bipartition import bipartition, cosines, gram
+from bootstrap.methods.bipartition import bipartition, cosines, gram
 from peer.matching.mixture import fit_two_gaussians
 from simulations.reports.purity_theory import all_true, nsmc, pens
 

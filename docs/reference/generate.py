@@ -24,9 +24,9 @@ from pydantic_core import PydanticUndefined
 from typer import Typer
 from typer.models import ArgumentInfo, OptionInfo
 
-from peer.data_plan import ColumnEncoding, Encoding, Scale
 from peer.plan import Plan
-from peer.runtime.settings import PeerSettings
+from peer.plan.tables.data import ColumnEncoding, Encoding, Scale
+from peer.settings import PeerSettings
 from simulations.scenarios.spec.devices import DeviceClass
 from simulations.scenarios.spec.links import Between
 from simulations.scenarios.spec.scenario import Scenario
@@ -47,7 +47,7 @@ WORDS = {
 SIGNS = {"ge": ">=", "gt": ">", "le": "<=", "lt": "<"}
 COMMANDS = {
     "peer": "peer.cli.main",
-    "bootstrap": "bootstrap.cli",
+    "bootstrap": "bootstrap.cli.main",
     "simulate": "simulations.cli.main",
 }
 

@@ -1,4 +1,1 @@
-"""How models become one: means, robust rules, and the defence that a plan asks for.
-
-May import the modules of `peer` and `peer.learning`.
-"""
+"""How models become one: means, robust rules, and the defence that a plan asks for."""

@@ -1,7 +1,7 @@
-"""The `peer` command and what a person sees of it. May import every room."""
+"""The `peer` command, a file for each group of commands."""
 
 from functools import partial
 
-from peer.compat.entry_points import attribute
+from peer.cli.entry_points import attribute
 
 __getattr__ = partial(attribute, __name__)

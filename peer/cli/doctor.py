@@ -14,10 +14,10 @@ from typing import Final
 
 from peer.cli.process import harmless
 from peer.errors import StateError, UserError
-from peer.formatting import human_bytes
+from peer.metrics.formatting import human_bytes
 from peer.plan import Plan
 from peer.runtime.diagnosis import Finding, Level, check_network
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 from peer.storage.run_directory import PLAN
 
@@ -38,7 +38,7 @@ def doctor(settings: PeerSettings) -> bool:
 
 def _data(settings: PeerSettings, served: Plan | None) -> Finding:
     """Read the data as the peer would, by the federation's plan as far as it is known."""
-    from peer.learning.datasets.loading import read_data
+    from peer.data.loading.loading import read_data
     from peer.learning.training.tasks import task_for
     from peer.storage.state import stored_card
 
@@ -66,9 +66,9 @@ def _data(settings: PeerSettings, served: Plan | None) -> Finding:
 
 def _without_plan(spec: str) -> Finding:
     """Check that a table can be read; its label is the plan's to name. Raises UserError."""
-    from peer.learning.datasets.classes import ClassPlan
-    from peer.learning.datasets.registry import parse_spec
-    from peer.learning.tables.reading import named_files, read_table
+    from peer.data.dataset.classes import ClassPlan
+    from peer.data.sources.registry import parse_spec
+    from peer.data.tables.reading import named_files, read_table
 
     request = parse_spec(spec, ClassPlan())[1]
     if not request.text.startswith(("table:", "csv:")) or request.options:

@@ -11,21 +11,21 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from peer.catalog import OWN
-from peer.data_plan import ColumnEncoding, Encoding, TablePlan
-from peer.learning.datasets.dataset import Array
-from peer.learning.datasets.loading import read_data
-from peer.learning.datasets.sources.tables import column_of
-from peer.learning.datasets.tabular.advice import why_left_out
-from peer.learning.datasets.tabular.inference import infer_task
-from peer.learning.datasets.tabular.table_data import TableData
-from peer.learning.encoding.inputs import UNSEEN, cells_of, width_of
-from peer.learning.encoding.merging import CLIP, merge
-from peer.learning.encoding.summary import LEAST_ROWS, ColumnSummary, Moments
+from peer.base.names import printable, shown
+from peer.data.dataset.dataset import Array
+from peer.data.encoding.inputs import UNSEEN, cells_of, width_of
+from peer.data.encoding.merging import CLIP, merge
+from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Moments
+from peer.data.loading.loading import read_data
+from peer.data.loading.tabular.advice import why_left_out
+from peer.data.loading.tabular.inference import infer_task
+from peer.data.loading.tabular.table_data import TableData
+from peer.data.sources.tables import column_of
+from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
-from peer.names import printable, shown
 from peer.plan import Plan
-from peer.task_check import task_kind
+from peer.plan.catalog import OWN
+from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 
 MOST_SHOWN = 500
 """Columns that are listed."""

@@ -9,14 +9,14 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from peer import verdict_text
-from peer.cli.display import LINE_SECONDS
-from peer.headline import headline_of
-from peer.logs import LogFormat
-from peer.metrics import MetricRow
+from peer.base.logs import LogFormat
+from peer.metrics import verdict_text
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow
+from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, read_plan, read_topology
-from peer.verdict_figures import PeerVerdict, partners_in, verdict_in
+from peer.views.terminal import LINE_SECONDS
 
 if TYPE_CHECKING:
     from peer.rounds.result import Result

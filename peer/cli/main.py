@@ -12,24 +12,24 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from peer.base.files.environment import CONFIG
+from peer.base.files.user_files import user_path, write_output
+from peer.base.logs import configure_logging
+from peer.base.user_code import import_module
 from peer.cli import table_options as table
-from peer.cli.display import PeerView, RoundLog
+from peer.cli.entry_points import make_callable
 from peer.cli.process import VERSION_HELP, Commands, end_on_signal, harmless, run_command
-from peer.compat.entry_points import make_callable
 from peer.errors import UserError
-from peer.files.environment import CONFIG
-from peer.files.user_files import user_path, write_output
-from peer.formatting import round_of
-from peer.headline import score_fields
-from peer.learning.user_code import import_module
-from peer.logs import configure_logging
-from peer.metrics import MetricRow
+from peer.metrics.formatting import round_of
+from peer.metrics.headline import score_fields
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
-from peer.plan_check import check_plan
 from peer.runtime.allocator import return_freed_memory
-from peer.runtime.settings import PeerSettings
+from peer.runtime.plan_check import check_plan
+from peer.settings import PeerSettings
 from peer.storage.run_directory import ADMISSION, HEALTH, INVITATIONS, PLAN, replica_states
-from peer.tracking.targets import Target
+from peer.views.terminal import PeerView, RoundLog
+from peer.views.tracking.targets import Target
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -220,7 +220,7 @@ async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
     from peer.cli.last_lines import Renewals, tell_verdicts
     from peer.rounds.result import check_trained
     from peer.runtime.runner import host
-    from peer.tracking.tracker import PeerTrackers
+    from peer.views.tracking.tracker import PeerTrackers
 
     trackers = PeerTrackers(targets, settings.state)
     renewals = Renewals(settings.log)
@@ -356,7 +356,7 @@ def export(
     model: BaseOption = None,
 ) -> None:
     """Write the model of a state directory's last finished round for use elsewhere."""
-    from peer.storage.export import write_export
+    from peer.export.model import write_export
 
     learned, kind = write_export(_state_of(context, state), out, form, model)
     print(f"wrote {out} ({kind})")
@@ -403,9 +403,9 @@ def predict(
     With several files, or a folder, each line begins with its file.
     """
     from peer.cli.predictions import predictions
-    from peer.learning.datasets.tabular.new_rows import Given
-    from peer.learning.tables.table import Dialect
-    from peer.storage.export import load_model
+    from peer.data.tables.table import Dialect
+    from peer.export.model import load_model
+    from peer.export.new_rows import Given
 
     paths = [*map(user_path, file or ())]
     if not (paths or text):
@@ -456,7 +456,7 @@ def inspect(
 ) -> None:
     """Show what each column of FILE becomes, and what of it would leave the device."""
     from peer.cli import inspection
-    from peer.learning.tables.table import Dialect
+    from peer.data.tables.table import Dialect
 
     roles = table.roles_of(
         label, task, omit=omit, keep=keep, categorical=categorical, positive=positive,
@@ -555,8 +555,8 @@ def status(
 ) -> None:
     """Print health, gain and partners; exit with 1 if something is wrong."""
     from peer.cli.observe import look_once
-    from peer.cli.status_text import print_status
     from peer.observing.directories import Directories
+    from peer.views.status_text import print_status
 
     given = {
         "bootstrap": bootstrap, "mqtt": mqtt, "mqtt_ca": mqtt_ca, "plan": plan,

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any, Protocol
 from rich.console import Group
 from rich.text import Text
 
-from peer.cli import status_text
-from peer.cli.display import LiveView
 from peer.errors import UserError, first_failure
-from peer.formatting import human_bytes, rounds_of
+from peer.metrics.formatting import human_bytes, rounds_of
 from peer.observing import overview
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
+from peer.views import status_text
+from peer.views.terminal import LiveView
 
 if TYPE_CHECKING:
     from peer.network.mqtt.client import Login
@@ -140,7 +140,7 @@ async def show_page(
     `unasked`: without a token also beyond loopback, to those that name this machine localhost.
     Raises UserError.
     """
-    from peer.web.server import serve, token_of
+    from peer.views.web.server import serve, token_of
 
     token = None if unasked else token_of(address, token_file)
     async with _hearing(observers) as logs:
@@ -166,9 +166,9 @@ async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:
     Raises UserError when the plan is not that federation's, or the broker does not answer in
     `PATIENCE` seconds, or does not send the plan back.
     """
+    from peer.base.rng import Purpose, generator
+    from peer.joining.discovery import Topics, sign_plan
     from peer.network.mqtt.client import Broker
-    from peer.network.mqtt.discovery import Topics, sign_plan
-    from peer.rng import Purpose, generator
 
     if plan.name != login.federation:
         raise UserError(

@@ -8,17 +8,17 @@ from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
 
+from peer.base.files.spreadsheet import csv_text
+from peer.base.logs import warn_once
+from peer.base.names import natural, shown
+from peer.data.dataset.dataset import Array
+from peer.data.sources.texts import prompt_inputs
+from peer.data.tables.reading import read_prose
 from peer.errors import UserError
-from peer.files.spreadsheet import csv_text
-from peer.learning.datasets.dataset import Array
-from peer.learning.datasets.prediction import image_inputs, read_inputs
-from peer.learning.datasets.sources.texts import prompt_inputs
-from peer.learning.datasets.tabular.new_rows import Given
-from peer.learning.pretrained.new_items import TEXT_SUFFIXES
-from peer.learning.tables.reading import read_prose
-from peer.logs import warn_once
-from peer.names import natural, shown
-from peer.storage.export import LearnedModel
+from peer.export.model import LearnedModel
+from peer.export.new_items import TEXT_SUFFIXES
+from peer.export.new_rows import Given
+from peer.export.prediction import image_inputs, read_inputs
 
 
 class _Part(NamedTuple):
@@ -65,7 +65,7 @@ def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator
     reads_text = card.schema.text if card.base is None else card.base.reads == "text"
     suffixes = TEXT_SUFFIXES
     if not reads_text and (len(paths) > 1 or any(path.is_dir() for path in paths)):
-        from peer.learning.datasets.sources.images import SUFFIXES
+        from peer.data.sources.images import SUFFIXES
 
         suffixes = SUFFIXES
 
@@ -97,7 +97,7 @@ def _text_inputs(model: LearnedModel, texts: Sequence[str]) -> Array:
 
 def _files(folder: Path, suffixes: frozenset[str]) -> list[Path]:
     """Return the files of a kind in and below a folder, in natural order. Raises UserError."""
-    from peer.learning.datasets.sources.images import is_hidden
+    from peer.data.sources.images import is_hidden
 
     def fail(error: OSError) -> None:
         raise UserError(f"cannot read {error.filename}: {error.strerror}")

@@ -20,10 +20,10 @@ import typer
 from rich.markup import escape
 from typer.core import TyperGroup
 
+from peer.base.files.user_files import user_path
 from peer.errors import StateError, UserError
-from peer.files.user_files import user_path
 from peer.runtime.file_limit import allow_open_files
-from peer.runtime.settings import unread
+from peer.settings import unread
 from peer.storage.run_directory import panmesh_version
 
 log = logging.getLogger(__name__)

@@ -13,12 +13,12 @@ import typer
 from pydantic import ValidationError
 
 from peer.cli.process import harmless
-from peer.data_plan import TablePlan
 from peer.errors import UserError
-from peer.plan import describe
+from peer.plan.plan import describe
+from peer.plan.tables.data import TablePlan
 
 if TYPE_CHECKING:
-    from peer.learning.tables.table import Dialect
+    from peer.data.tables.table import Dialect
 
 _FILE = "How the file is written; found out if not given"
 _OPTION = re.compile(r"#([a-z_]+)=")
@@ -89,7 +89,7 @@ def table_spec(
     files: Sequence[Path | str], dialect: Dialect, roles: TablePlan | None = None
 ) -> str:
     """Return the spec of some files. Columns that `roles` list must then be there."""
-    from peer.learning.datasets.spec import encoded
+    from peer.data.sources.spec import encoded
 
     options = {key: encoded(value) for key, value in vars(dialect).items() if value}
     for key in ("omit", "keep", "categorical"):
@@ -101,7 +101,7 @@ def table_spec(
 
 def images_spec(folders: Sequence[Path]) -> str:
     """Return the spec of some folders of images."""
-    from peer.learning.datasets.spec import encoded
+    from peer.data.sources.spec import encoded
 
     return f"images:{'|'.join(encoded(str(folder)) for folder in folders)}"
 

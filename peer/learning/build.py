@@ -10,24 +10,24 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from peer.catalog import CUSTOM, LANGUAGE_MODEL, model_of
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset, is_text
+from peer.data.dataset.partition import PeerData, Poison, blank_inputs, deal, is_coded
+from peer.data.loading.loading import data_key, read_data
+from peer.data.pretrained.base import Base, check_base, uses_base
 from peer.errors import UserError
-from peer.learning.budget import Budget
-from peer.learning.datasets.dataset import Dataset, is_text
-from peer.learning.datasets.loading import data_key, read_data
-from peer.learning.final.access import with_verdict
-from peer.learning.final.finishing import Finishing
+from peer.learning.blend.access import with_verdict
+from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState
-from peer.learning.partition import PeerData, Poison, blank_inputs, deal, is_coded
 from peer.learning.personal import with_personal
-from peer.learning.pretrained.base import Base, check_base, uses_base
-from peer.learning.pretrained.card import ModelCard
+from peer.learning.task_check import check_without_base
 from peer.learning.training import sklearn_learner
+from peer.learning.training.budget import Budget
 from peer.learning.training.tasks import output_count, task_of
 from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
 from peer.learning.trial import try_learner
 from peer.plan import Plan
-from peer.task_check import check_without_base
+from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
 
 if TYPE_CHECKING:
     from torch import nn
@@ -271,11 +271,11 @@ def _learner(
 def module_of(card: ModelCard) -> nn.Module:
     """Return the torch module of a card, with w_0. Raises UserError."""
     from peer.compute.architectures import head
-    from peer.learning.training import calling, models
+    from peer.learning.modules import calling, models
 
     shape, outputs = card.schema.shape, output_count(task_of(card.task), card.schema.classes)
     if card.base is not None and card.base.lora is not None:
-        from peer.learning.pretrained.lora import Adapted
+        from peer.learning.modules.lora import Adapted
 
         classifies = card.task != LANGUAGE_MODEL
         return Adapted(Base.of_card(card.base), outputs if classifies else None, card.seed)

@@ -18,10 +18,10 @@ from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.user_code import user_code_errors
 from peer.errors import UserError
-from peer.learning.user_code import user_code_errors
-from peer.metrics import METRICS
-from peer.verdict import Verdict
+from peer.metrics.rows import METRICS
+from peer.metrics.verdict import Verdict
 
 Vector = npt.NDArray[np.float32]
 """A model as one flat float32 vector, shape [e]."""

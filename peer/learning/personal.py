@@ -14,9 +14,8 @@ from typing import Any, Protocol, cast, runtime_checkable
 import numpy as np
 import numpy.typing as npt
 
-from peer.catalog import HEAD, NORMALISATION
+from peer.base.names import MAX_SHOWN
 from peer.errors import UserError
-from peer.learning.budget import spent_by
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -29,8 +28,9 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.names import MAX_SHOWN
+from peer.learning.training.budget import spent_by
 from peer.plan import Plan
+from peer.plan.catalog import HEAD, NORMALISATION
 
 
 @runtime_checkable

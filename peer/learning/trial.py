@@ -10,7 +10,8 @@ from typing import Any, Protocol, runtime_checkable
 
 from peer.errors import UserError
 from peer.learning.learner import Learner
-from peer.plan import LEAST_GATED, Plan
+from peer.plan import Plan
+from peer.plan.plan import LEAST_GATED
 
 SCALE_HINT = (
     "inputs far from unit scale should be standardised: add #standardise=yes to the data; "

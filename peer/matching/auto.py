@@ -1,11 +1,11 @@
-"""`auto`: everybody, then the bag. Its third part, oneself, is the blend (`peer.learning.final`).
+"""`auto`: everybody, then the bag. Its third part, oneself, is the blend (`peer.learning.blend`).
 
 It is PANM-Loss, with a test that every model must pass before it is averaged. A short stage with
 everybody comes first, so that all models know all classes. Then NSMC keeps the k best peers that
 fit, which parts the clusters. Then NAEM lets in everybody on the near side of a gap in the losses;
 without a gap, NSMC goes on. So k need not be below the smallest cluster.
 
-The defaults (prior, blend, outer momentum, merging, quantisation) are in `peer.methods`.
+The defaults (prior, blend, outer momentum, merging, quantisation) are in `peer.plan.methods`.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol, Self, cas
 import numpy as np
 
 from peer.matching.similarity import Vector
-from peer.periods import Periods
+from peer.plan.periods import Periods
 
 if TYPE_CHECKING:
     from peer.plan import Plan

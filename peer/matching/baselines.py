@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
+from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.matching.base import MatcherSettings
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among, others
 from peer.matching.registry import method
 from peer.matching.selection import check_keys, draw, read_peers
-from peer.rng import Purpose, generator
 
 
 class Uniform(BaseMatcher):

@@ -8,7 +8,7 @@ h remembers the whole past, so it cannot show that a peer's data have changed. L
 members' models suddenly fit badly. The peer then tries the models of strangers, and takes over one
 that is far better. Its h is now that of the new cluster.
 
-The defaults (outer momentum, gate, merging, quantisation) are in `peer.methods`.
+The defaults (outer momentum, gate, merging, quantisation) are in `peer.plan.methods`.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from peer.errors import UserError
-from peer.methods import METHODS, traits_of
+from peer.plan.methods import METHODS, traits_of
 
 if TYPE_CHECKING:  # not otherwise: whether a method exists can be asked without numpy
     from peer.matching.base import Matcher, MatcherSettings

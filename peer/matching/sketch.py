@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 import numpy.typing as npt
 
-from peer.rng import Purpose, generator
+from peer.base.rng import Purpose, generator
 
 MAX_BUCKETS = 1 << 16
 BLOCK = 16_384

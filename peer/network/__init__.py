@@ -1,5 +1,1 @@
-"""Messages, transport, membership and discovery.
-
-Carries snapshots without knowing what is learned: a model is a run of bytes of an expected length.
-May import numpy, msgpack, pyzmq, `peer.errors` and `peer.plan`.
-"""
+"""Messages, transport and membership. A model is only a run of bytes of an expected length here."""

@@ -8,13 +8,13 @@ import secrets
 import time
 from typing import TYPE_CHECKING
 
+from peer.base.rng import Purpose, generator
 from peer.errors import ProtocolError, UserError, first_failure
+from peer.joining.discovery import Topics, open_metrics, open_plan
 from peer.network.mqtt.client import MAX_QUEUED, Broker, Login
-from peer.network.mqtt.discovery import Topics, open_metrics, open_plan
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import MembershipFile

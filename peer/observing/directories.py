@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from peer.errors import StateError, UserError
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.observing.stored import is_deserted, is_revoked, member_list_in

@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from statistics import fmean
 from typing import Any, NamedTuple
 
-from peer.devices import DeviceReport
-from peer.formatting import clock_time, peer_names
-from peer.headline import balanced_beside, headline_of
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.formatting import clock_time, peer_names
+from peer.metrics.headline import balanced_beside, headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, partners_in, verdict_in
+from peer.network.wire.devices import DeviceReport
 from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text
 from peer.plan import Plan
-from peer.verdict_figures import PeerVerdict, count_verdicts, partners_in, verdict_in
 
 EVENTS = 1000
 """Events that are kept."""

@@ -6,8 +6,8 @@ import asyncio
 from contextlib import closing, suppress
 
 from peer.errors import UserError
-from peer.network.address import parse_address, place
 from peer.network.reach.calls import MAGIC
+from peer.network.wire.address import parse_address, place
 
 PATIENCE = 1.5
 """Seconds for the connection and the greeting."""

@@ -13,13 +13,14 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from peer.devices import REPORTS, DeviceReport
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
-from peer.formatting import peer_title
-from peer.network.address import dial_address, is_key_address, place
-from peer.network.agreement.requests import knows_agreement
-from peer.network.counters import Counters
-from peer.network.messages import (
+from peer.joining.agreement.requests import knows_agreement
+from peer.metrics.formatting import peer_title
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import dial_address, is_key_address, place
+from peer.network.wire.counters import Counters
+from peer.network.wire.devices import REPORTS, DeviceReport
+from peer.network.wire.messages import (
     MAX_SHARED,
     Buffer,
     Known,
@@ -34,7 +35,6 @@ from peer.network.messages import (
     ShowPlan,
     State,
 )
-from peer.network.transport import Transport
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
 from peer.observing.presence import GONE, NO_MEMBER, Presence

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from peer import verdict_text
-from peer.formatting import (
+from peer.metrics import verdict_text
+from peer.metrics.formatting import (
     clock_time,
     duration,
     human_bytes,
@@ -19,10 +19,10 @@ from peer.formatting import (
     round_of,
     site_name,
 )
-from peer.headline import balanced_beside
+from peer.metrics.headline import balanced_beside
+from peer.metrics.verdict_figures import count_verdicts
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import GONE, Presence
-from peer.verdict_figures import count_verdicts
 
 MOST_PROBLEMS = 8
 """Peers whose problems are told one by one."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from peer.verdict_figures import PeerVerdict
+from peer.metrics.verdict_figures import PeerVerdict
 
 
 class Presence(StrEnum):
-    """A peer's state; those of `peer.devices.DeviceState` have the same values.
+    """A peer's state; those of `peer.network.wire.devices.DeviceState` have the same values.
 
     unknown: it is a member, and nobody who knows more has answered.
     """
@@ -37,7 +37,8 @@ class Sighting:
     """The newest that is known of a peer, from its rows or from others.
 
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
-    `round`: its last finished one, with its `score`. `path`: see `peer.devices.DeviceReport`.
+    `round`: its last finished one, with its `score`. `path`: see
+    `peer.network.wire.devices.DeviceReport`.
     """
 
     presence: Presence = Presence.WAITED

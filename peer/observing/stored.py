@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from peer.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.errors import StateError
+from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan

@@ -1,8 +1,4 @@
-"""The round: its program and rules (pure), the gossip and the coordinated peer, and exchanges.
-
-`program` is run by the live peer and by everything simulated. May import learning, matching,
-aggregation, network, storage and files.
-"""
+"""The round: its program and rules, which do no I/O, and their live drivers."""
 
 from typing import Any
 

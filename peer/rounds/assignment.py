@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from peer.errors import ProtocolError
-from peer.methods import traits_of
-from peer.plan import MAX_PEERS, Plan
+from peer.plan import Plan
+from peer.plan.methods import traits_of
+from peer.plan.plan import MAX_PEERS
 from peer.rounds.ifca_init import idle
 
 if TYPE_CHECKING:
-    from peer.network.messages import Buffer
+    from peer.network.wire.messages import Buffer
 
 NOBODY: Final = -1
 

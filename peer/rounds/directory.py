@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from peer.errors import ForgedError, ProtocolError, RefusedError
-from peer.network.messages import MAX_UPDATES, Entries, Lookup, Reason, Reply
-from peer.network.vectors import split
+from peer.network.wire.messages import MAX_UPDATES, Entries, Lookup, Reason, Reply
+from peer.network.wire.vectors import split
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials

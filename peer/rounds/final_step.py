@@ -1,7 +1,7 @@
 """What a peer does on its device after the last round, with any method.
 
 [choice] It belongs to round T, whose row and checkpoint have its result. Nothing of it is sent.
-Where rounds go on, every period ends in the same way (`peer.periods`).
+Where rounds go on, every period ends in the same way (`peer.plan.periods`).
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from peer.learning.final.access import concluded
-from peer.learning.final.weights import Advice
+from peer.learning.blend.access import concluded
+from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, Vector
-from peer.network.vectors import is_sound
+from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 
 Step = Callable[[Learner, Vector], Vector]

@@ -10,8 +10,8 @@ from collections.abc import Collection, Sequence
 
 import numpy as np
 
+from peer.base.rng import Purpose, generator
 from peer.learning.learner import Manifest, Vector
-from peer.rng import Purpose, generator
 
 
 def initial_model(initial: Vector, manifest: Manifest, seed: int, j: int, draw: int = 0) -> Vector:

@@ -9,7 +9,7 @@ from typing import Any
 
 from peer.aggregation import defence
 from peer.aggregation.mean import with_own_statistics
-from peer.learning.final.access import can_finish, reopen, summary_of
+from peer.learning.blend.access import can_finish, reopen, summary_of
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.plan import Plan

@@ -17,8 +17,8 @@ import hashlib
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.files.secrets import MAX_SECRET
 from peer.errors import UserError
-from peer.files.secrets import MAX_SECRET
 from peer.learning.learner import Manifest, Vector
 
 MIN_SECRET = 16

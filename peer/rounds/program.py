@@ -12,13 +12,13 @@ from collections.abc import Generator, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from peer.learning.final.weights import CONSULTED, Advice, pool
+from peer.base.rng import Purpose, generator
+from peer.learning.blend.weights import CONSULTED, Advice, pool
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
 from peer.matching.local import Local
 from peer.matching.selection import draw
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 from peer.rounds import rules
 from peer.rounds.final_step import Step, final_steps, pools
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import numpy.typing as npt
 
+from peer.base.files.user_files import user_path
 from peer.errors import UserError
-from peer.files.user_files import user_path
-from peer.headline import ACCURACY, Headline
 from peer.learning.learner import Scores, Vector, columns_of
 from peer.learning.trial import SCALE_HINT
-from peer.metrics import MetricRow
+from peer.metrics.headline import ACCURACY, Headline
+from peer.metrics.rows import MetricRow
 
 
 @dataclass(frozen=True)
@@ -49,13 +49,13 @@ class Result:
 
         Inputs are a data frame of raw rows, or [m, *shape], scaled as the training inputs were.
         """
-        from peer.storage.export import load_model
+        from peer.export.model import load_model
 
         return load_model(self.state).predict(inputs)
 
     def export(self, out: Path | str, form: str | None = None) -> None:
         """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx."""
-        from peer.storage.export import export_model
+        from peer.export.model import export_model
 
         export_model(self.state, user_path(out), form)
 

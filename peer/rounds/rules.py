@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from peer.aggregation.defence import admitted, refusals
+from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
@@ -24,11 +25,11 @@ from peer.matching.similarity import (
     gradient_similarity,
     loss_similarity,
 )
-from peer.metrics import WENT_BACK
-from peer.network.quantisation import Quantised, quantise, step_size
-from peer.network.vectors import WIDTH, Precision, is_sound
-from peer.plan import NetworkPlan, Plan
-from peer.rng import Purpose, generator
+from peer.metrics.rows import WENT_BACK
+from peer.network.wire.quantisation import Quantised, quantise, step_size
+from peer.network.wire.vectors import WIDTH, Precision, is_sound
+from peer.plan import Plan
+from peer.plan.plan import NetworkPlan
 
 Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""

@@ -1,4 +1,1 @@
-"""The life of a peer process: settings, the node that joins all rooms, its health, its metrics.
-
-May import every room but `peer.cli`.
-"""
+"""The life of a peer's process: its start, its data, its health and its metrics."""

@@ -8,20 +8,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from peer.data_plan import Encoding
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.schema import Schema, difference
+from peer.data.dataset.sides import Sides, keep_sides
+from peer.data.encoding.summary import Summary
 from peer.errors import StateError
-from peer.learning.datasets.dataset import Dataset
-from peer.learning.datasets.sides import Sides, keep_sides
-from peer.learning.encoding.summary import Summary
-from peer.learning.pretrained.card import ModelCard
-from peer.learning.schema import Schema, difference
 from peer.plan import Plan
-from peer.runtime.settings import PeerSettings
+from peer.plan.tables.data import Encoding
+from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 
 if TYPE_CHECKING:
-    from peer.learning.datasets.local_data import LocalData
+    from peer.data.loading.local_data import LocalData
 
 log = logging.getLogger(__name__)
 
@@ -63,8 +63,8 @@ class DataSource:
 
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
+        from peer.data.loading.loading import read_data
         from peer.learning.build import check_model
-        from peer.learning.datasets.loading import read_data
         from peer.learning.training.tasks import task_for
 
         plan, settings = self._plan, self._settings
@@ -112,7 +112,7 @@ class DataSource:
 
         Raises UserError, or StateError when they no longer fit that model.
         """
-        from peer.learning.datasets.loading import read_data
+        from peer.data.loading.loading import read_data
         from peer.learning.training.tasks import task_for
 
         plan, settings = self._plan, self._settings

@@ -18,10 +18,8 @@ from peer.errors import (
     UserError,
     VersionError,
 )
-from peer.network.address import HostPort, dial_address, is_loopback, parse_address, place
-from peer.network.counters import Counters
-from peer.network.enrolment import why_silent
-from peer.network.messages import PROTOCOL, Buffer, Reason, Reply, Request, ShownPlan, ShowPlan
+from peer.joining.enrolment import why_silent
+from peer.joining.invited import listen_address, node_addresses, refusal_of
 from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
 from peer.network.reach.calls import Verb
@@ -29,10 +27,12 @@ from peer.network.reach.gateway import Gateway
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.network.security.member_list import ListedCredentials, ticket_key
 from peer.network.security.membership_file import Card, Credentials
-from peer.network.transport import RENDEZVOUS_TIMEOUT, Transport
+from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
+from peer.network.wire.address import HostPort, dial_address, is_loopback, parse_address, place
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import PROTOCOL, Buffer, Reason, Reply, Request, ShownPlan, ShowPlan
 from peer.plan import Plan
-from peer.runtime.invited import listen_address, node_addresses, refusal_of
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in
 from peer.storage.run_directory import panmesh_version
 

@@ -11,10 +11,10 @@ from typing import Any
 
 import psutil
 
-from peer.compat.formats import STATE
+from peer.base.files.formats import STATE
 from peer.errors import StateError, UserError
-from peer.metrics import MetricRow
-from peer.network.messages import Status
+from peer.metrics.rows import MetricRow
+from peer.network.wire.messages import Status
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.run_directory import HEALTH, read_json
 from peer.storage.state import StateDirectory
@@ -31,7 +31,7 @@ class Health:
         index: -1 before the peer has one.
         known: indices of the present others. left_out: those that it leaves out of exchanges.
         row: its last finished round since its start, without private figures.
-        traffic: `peer.network.counters.Counters.snapshot`.
+        traffic: `peer.network.wire.counters.Counters.snapshot`.
     """
 
     index: int

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
 from peer.errors import StateError, UserError
-from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Learner, LocalState, local_state, restore
-from peer.learning.pretrained.card import ModelCard
 from peer.learning.training.prior import PRIOR
 from peer.runtime.data_source import DataSource
 from peer.storage.state import StateDirectory
@@ -30,8 +30,8 @@ class DataWatch:
     """Tells whether the files and folders of a data spec have changed. Make it before reading."""
 
     def __init__(self, spec: str) -> None:
-        from peer.learning.datasets.classes import ClassPlan
-        from peer.learning.datasets.registry import parse_spec
+        from peer.data.dataset.classes import ClassPlan
+        from peer.data.sources.registry import parse_spec
 
         self._parts = parse_spec(spec, ClassPlan())[1].parts
         self._read = self._seen = self._stamps()

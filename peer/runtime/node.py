@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import zmq.asyncio
 
-from peer.compat.frozen import HINT as FROZEN_HINT
-from peer.compat.frozen import follow_layout
-from peer.data_plan import Encoding
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.schema import Schema
 from peer.errors import (
     ModelMismatchError,
     PanmeshError,
@@ -30,15 +31,19 @@ from peer.errors import (
     UserError,
     first_failure,
 )
-from peer.learning.budget import Budget
-from peer.learning.datasets.dataset import Dataset
+from peer.joining.agreement.contacts import Contacts
+from peer.joining.agreement.protocol import Agreement
+from peer.joining.enrolment import enrol
+from peer.joining.errands import Conclusions, fetch_start, served_plan
 from peer.learning.learner import Learner, digest, local_state, restore
 from peer.learning.personal import PartlyPersonal, with_personal
-from peer.learning.pretrained.card import ModelCard
-from peer.learning.schema import Schema
+from peer.learning.training.budget import Budget
 from peer.learning.trial import other_model, try_learner
-from peer.metrics import MetricRow
-from peer.network.address import (
+from peer.metrics.rows import MetricRow
+from peer.metrics.verdict_figures import verdict_in
+from peer.network.swarm.swarm import Swarm
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import (
     WILDCARDS,
     HostPort,
     dial_address,
@@ -47,11 +52,8 @@ from peer.network.address import (
     parse_address,
     with_key,
 )
-from peer.network.agreement.contacts import Contacts
-from peer.network.agreement.protocol import Agreement
-from peer.network.counters import Counters, Fault
-from peer.network.enrolment import enrol
-from peer.network.messages import (
+from peer.network.wire.counters import Counters, Fault
+from peer.network.wire.messages import (
     MAX_UPDATES,
     Buffer,
     Conclusion,
@@ -65,37 +67,35 @@ from peer.network.messages import (
     Status,
     Update,
 )
-from peer.network.swarm import Swarm
-from peer.network.transport import Transport
 from peer.plan import Plan
-from peer.plan_check import check_own_learner
-from peer.plan_history import continued, former_digests
-from peer.rng import Purpose, generator
-from peer.rounds.context import PeerContext
-from peer.rounds.coordinated import Coordinated
-from peer.rounds.gossip import GossipRounds
+from peer.plan.history import continued, former_digests
+from peer.plan.tables.data import Encoding
 from peer.rounds.hooks import Hooks
+from peer.rounds.live.context import PeerContext
+from peer.rounds.live.coordinated import Coordinated
+from peer.rounds.live.gossip import GossipRounds
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.allocator import reuse_memory
 from peer.runtime.data_source import DataSource
-from peer.runtime.errands import Conclusions, fetch_start, served_plan
 from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.new_data import DataWatch, NewData, prior_of
-from peer.runtime.settings import PeerSettings
+from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner, check_start
+from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed
+from peer.storage.frozen import HINT as FROZEN_HINT
+from peer.storage.frozen import follow_layout
 from peer.storage.journal import Journal
 from peer.storage.recorder import Recorder
 from peer.storage.run_directory import PLAN
 from peer.storage.state import Identity, StateDirectory
-from peer.verdict_figures import verdict_in
 
 if TYPE_CHECKING:
-    from peer.network.mqtt.discovery import Discovery
+    from peer.joining.discovery import Discovery
+    from peer.joining.invited import Invited
     from peer.network.security.identity import IdentityKey
     from peer.network.security.membership_file import Credentials
-    from peer.runtime.invited import Invited
     from peer.storage.start import Start as StartModel
 
 log = logging.getLogger(__name__)
@@ -191,7 +191,7 @@ class Peer:
 
     async def _run(self, state: StateDirectory) -> Result:
         if self._settings.is_invited:
-            from peer.runtime.invited import Invited
+            from peer.joining.invited import Invited
 
             self._invited = await Invited.join(self._settings, state)
         invited = self._invited
@@ -631,7 +631,7 @@ class Peer:
         login = self._settings.broker()
         if login is None or key is None:
             return nullcontext()
-        from peer.network.mqtt.discovery import Discovery
+        from peer.joining.discovery import Discovery
 
         members: dict[str, Any] = {}
         if credentials is not None:

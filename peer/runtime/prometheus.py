@@ -19,7 +19,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from peer.errors import UserError
-from peer.network.address import HostPort
+from peer.network.wire.address import HostPort
 from peer.runtime.health import Health
 
 log = logging.getLogger(__name__)

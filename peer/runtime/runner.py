@@ -20,14 +20,14 @@ from typing import Any
 
 import zmq.asyncio
 
+from peer.base.logs import log_fields
 from peer.errors import UserError, first_failure, install
-from peer.logs import log_fields
-from peer.metrics import MetricRow
-from peer.network.address import is_loopback, parse_address
+from peer.metrics.rows import MetricRow
+from peer.network.wire.address import is_loopback, parse_address
 from peer.plan import Plan
 from peer.rounds.result import Result
 from peer.runtime.node import LearnerFactory, Peer
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 
 INTERRUPTIBLE = 0.2
 """Seconds after which a caller that waits for its peers can be interrupted, at the latest."""

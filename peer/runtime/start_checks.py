@@ -5,15 +5,15 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+from peer.data.dataset.schema import Schema
 from peer.errors import StateError, UserError
 from peer.learning.learner import FINAL, MAKING, Learner, local_state
-from peer.learning.schema import Schema
 from peer.plan import Plan
-from peer.plan_check import check_clusters, check_privacy
-from peer.plan_history import is_digest_of
+from peer.plan.history import is_digest_of
 from peer.runtime.data_source import AS_BEFORE, check_schema
 from peer.runtime.file_limit import warn_of_few_files
-from peer.runtime.settings import PeerSettings
+from peer.runtime.plan_check import check_clusters, check_privacy
+from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 
 log = logging.getLogger(__name__)

@@ -7,18 +7,18 @@ from typing import Annotated, Self
 
 from pydantic import Field
 
+from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, StateError
-from peer.files.checksummed import Checksummed
-from peer.network.address import parse_address
-from peer.network.counters import Counters
-from peer.network.emulation import Shaper
-from peer.network.messages import Digest
 from peer.network.reach.board import News, Places
 from peer.network.reach.overlay import Listening, Overlay
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.membership_file import Card
-from peer.network.transport import Handler
+from peer.network.transport.emulation import Shaper
+from peer.network.transport.transport import Handler
+from peer.network.wire.address import parse_address
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import Digest
 from peer.storage.run_directory import ADMISSION, NODE_KEY
 
 

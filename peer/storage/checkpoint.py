@@ -18,13 +18,13 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict
 from safetensors import SafetensorError, safe_open
 
-from peer.compat.formats import STATE
+from peer.base.files.atomic import Part
+from peer.base.files.formats import STATE
+from peer.base.files.tensor_file import raw, tensor_file
+from peer.data.dataset.schema import Schema
 from peer.errors import StateError
-from peer.files.atomic import Part
-from peer.files.tensor_file import raw, tensor_file
 from peer.learning.learner import Learner, LocalState, Manifest, local_state
-from peer.learning.schema import Schema
-from peer.network.messages import Index, Round
+from peer.network.wire.messages import Index, Round
 from peer.storage.peer_state import PeerState
 
 log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ class Checkpoint(PeerState, _Owner):
     """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
     and classes mean to the model, None of a learner that does not say.
 
-    `is_version_1`: release f270cb2 wrote it, see `peer.compat.checkpoints`. `frozen` is the digest
+    `is_version_1`: release f270cb2 wrote it. `frozen` is the digest
     of the model's frozen tensors, which its factory makes again.
     """
 

@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from peer.headline import ACCURACY, headline_of
-from peer.learning.budget import Budget
+from peer.data.dataset.schema import Schema
 from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
-from peer.learning.schema import Schema
+from peer.learning.training.budget import Budget
 from peer.learning.trial import SCALE_HINT
-from peer.metrics import (
+from peer.metrics.headline import ACCURACY, headline_of
+from peer.metrics.rows import (
     MetricRow,
     Seconds,
     TopologyRow,
@@ -21,8 +21,8 @@ from peer.metrics import (
     is_untrained,
     precision_and_recall,
 )
-from peer.network.counters import Counters
-from peer.network.messages import Status
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import Status
 from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.journal import Journal

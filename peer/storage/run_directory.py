@@ -27,15 +27,16 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pydantic import ValidationError
 
-from peer.catalog import model_of
-from peer.compat.formats import RUN, Format
+from peer.base.files.atomic import write_atomically
+from peer.base.files.formats import RUN, Format
 from peer.errors import StateError, UserError
-from peer.files.atomic import write_atomically
-from peer.headline import headline_of
-from peer.metrics import MetricRow, TopologyRow, clusters_found, is_untrained
-from peer.periods import ENDLESS, OPEN
-from peer.plan import ADJUSTABLE, Plan, describe
-from peer.verdict_figures import count_verdicts
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow, TopologyRow, clusters_found, is_untrained
+from peer.metrics.verdict_figures import count_verdicts
+from peer.plan import Plan
+from peer.plan.catalog import model_of
+from peer.plan.periods import ENDLESS, OPEN
+from peer.plan.plan import ADJUSTABLE, describe
 
 if TYPE_CHECKING:  # not otherwise: a bootstrap node needs no numpy
     from peer.learning.learner import LocalState
@@ -161,7 +162,7 @@ class RunWriter:
     ) -> None:
         """Write the final model of a peer by the names of its tensors, with further metadata
         `marks`. Raises StateError."""
-        from peer.files.tensor_file import tensor_file
+        from peer.base.files.tensor_file import tensor_file
 
         path = self.path / MODELS / f"peer-{index:03}.safetensors"
         try:

@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 
 from safetensors import SafetensorError, safe_open
 
-from peer.compat.cards import card_text, read_card
+from peer.base.files.tensor_file import tensor_file
+from peer.data.dataset.card import ModelCard
 from peer.errors import UserError
-from peer.files.tensor_file import tensor_file
 from peer.learning.learner import FINAL, LocalState
-from peer.learning.pretrained.card import ModelCard
+from peer.learning.task_check import task_kind
 from peer.plan import Plan
+from peer.storage.cards import card_text, read_card
 from peer.storage.run_directory import MAX_START, START
-from peer.task_check import task_kind
 
 _HINT: Final = "peer export --out model.safetensors writes one"
 

@@ -23,19 +23,18 @@ from pydantic import Field, TypeAdapter, ValidationError
 from pydantic_core import from_json
 from safetensors import SafetensorError, safe_open
 
-from peer.compat.cards import card_fields, read_card
-from peer.compat.formats import STATE
-from peer.compat.originals import keep_original
+from peer.base.files.atomic import Part, hold_directory, remove_unfinished, write_atomically
+from peer.base.files.checksummed import Checksummed
+from peer.base.files.formats import STATE
+from peer.base.files.secrets import close_to_group
+from peer.base.files.tensor_file import tensor_file
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.sides import Sides
 from peer.errors import NewerReleaseError, StateError
-from peer.files.atomic import Part, hold_directory, remove_unfinished, write_atomically
-from peer.files.checksummed import Checksummed
-from peer.files.secrets import close_to_group
-from peer.files.tensor_file import tensor_file
-from peer.learning.budget import Spent
-from peer.learning.datasets.sides import Sides
-from peer.learning.pretrained.card import ModelCard
-from peer.network.membership import STRIDE
-from peer.network.messages import Index, PeerId, PeerRecord
+from peer.learning.training.budget import Spent
+from peer.network.swarm.membership import STRIDE
+from peer.network.wire.messages import Index, PeerId, PeerRecord
+from peer.storage.cards import card_fields, read_card
 from peer.storage.checkpoint import (
     CHECKPOINTS,
     RESTORE_OR_LEAVE,
@@ -44,6 +43,7 @@ from peer.storage.checkpoint import (
     checksum,
     newest_checkpoint,
 )
+from peer.storage.originals import keep_original
 from peer.storage.run_directory import MODELS, holds_rows
 
 if TYPE_CHECKING:

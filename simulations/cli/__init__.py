@@ -2,6 +2,6 @@
 
 from functools import partial
 
-from peer.compat.entry_points import attribute
+from peer.cli.entry_points import attribute
 
 __getattr__ = partial(attribute, __name__)

@@ -233,7 +233,7 @@ def _bench_sites(
 ) -> None:
     """Print the speed of the training of a table's sites."""
     from peer.cli import table_options
-    from peer.learning.tables.table import Dialect
+    from peer.data.tables.table import Dialect
     from simulations.experiments.bench.site_speed import run_sites, sites_line
 
     if file is None or label is None or site is None:
@@ -255,8 +255,8 @@ def _bench_operations(models: list[str], table: Path | None) -> None:
 
 def _built_in(models: str) -> list[str]:
     """Return the names that --models lists. Raises UserError."""
-    from peer.catalog import model_of
     from peer.compute.architectures import MODELS
+    from peer.plan.catalog import model_of
 
     names = models.split(",")
     known = [name for name in MODELS if not model_of(name).text]

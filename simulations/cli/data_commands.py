@@ -17,10 +17,10 @@ app.add_typer(data_app, name="data")
 @data_app.command("list")
 def list_data() -> None:
     """Say which data sets there are, and where each is on this machine."""
-    from peer.catalog import DATA_SETS
-    from peer.formatting import human_bytes
-    from peer.learning.datasets.downloads import SOURCES, fetch_hint
-    from peer.learning.datasets.standard import found_in
+    from peer.data.sources.downloads import SOURCES, fetch_hint
+    from peer.data.sources.standard import found_in
+    from peer.metrics.formatting import human_bytes
+    from peer.plan.catalog import DATA_SETS
 
     for name in DATA_SETS:
         place = found_in(name)
@@ -52,9 +52,9 @@ def fetch(
         TransferSpeedColumn,
     )
 
+    from peer.data.sources.downloads import fetch as fetch_files
+    from peer.data.sources.standard import found_in, usual_folder
     from peer.errors import UserError
-    from peer.learning.datasets.downloads import fetch as fetch_files
-    from peer.learning.datasets.standard import found_in, usual_folder
 
     if to is None and (place := found_in(name)) is not None:
         print(f"{name} is there: {place}")

@@ -6,11 +6,11 @@ import os
 import sys
 from importlib import import_module
 
+from peer.base.files.environment import DATASETS, datasets_folder
+from peer.cli.entry_points import make_callable
 from peer.cli.process import end_by_exception, run_command
-from peer.compat.entry_points import make_callable
 from peer.errors import FederationError
-from peer.files.environment import DATASETS, datasets_folder
-from peer.runtime.settings import without_settings
+from peer.settings import without_settings
 from simulations.cli.options import app
 
 FAILED = 1

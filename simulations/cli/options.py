@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from peer.base.user_code import import_module
 from peer.cli.process import VERSION_HELP, Commands
-from peer.learning.user_code import import_module
 
 if TYPE_CHECKING:
     from peer.plan import Plan
@@ -208,7 +208,7 @@ def plan_argument(given: Path) -> Plan:
 
 def task_option(task: str | None) -> tuple[str | None, str | None]:
     """Return the task.kind that --task sets, and the path of a custom task. Raises UserError."""
-    from peer.task_check import task_kind
+    from peer.learning.task_check import task_kind
 
     kind = None if task is None else task_kind(task)
     return kind, task if kind == "custom" else None
@@ -216,7 +216,7 @@ def task_option(task: str | None) -> tuple[str | None, str | None]:
 
 def model_option(model: str | None) -> str | None:
     """Return the plan's model that --model sets: that of a pretrained one. Raises UserError."""
-    from peer.learning.pretrained.base import planned_model
+    from peer.data.pretrained.base import planned_model
 
     return planned_model(model)
 

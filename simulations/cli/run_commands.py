@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from peer.catalog import OWN
 from peer.errors import FederationError, UserError
-from peer.headline import headline_of
+from peer.metrics.headline import headline_of
+from peer.metrics.verdict_text import counts_line
 from peer.plan import Plan
-from peer.tracking.targets import Target
-from peer.tracking.tracker import FederationTrackers
-from peer.verdict_text import counts_line
+from peer.plan.catalog import OWN
+from peer.views.tracking.targets import Target
+from peer.views.tracking.tracker import FederationTrackers
 from simulations.cli.options import (
     Attackers,
     AttackName,
@@ -354,7 +354,7 @@ def export(
 ) -> None:
     """Write a run's metrics for other tools: a table, or a run of a tracker."""
     from peer.storage.run_directory import METRICS
-    from peer.tracking.exports import TABLES, track_run, write_table
+    from peer.views.tracking.exports import TABLES, track_run, write_table
 
     if not (run / METRICS).exists():
         raise UserError(f"{run} is no run directory", "give what --out of simulate run named")
@@ -384,9 +384,9 @@ def view(
     ] = None,
 ) -> None:
     """Show recorded or growing runs as a page: topology, bags, curves, events, every peer."""
+    from peer.base.logs import configure_logging
     from peer.cli.observe import show_page
     from peer.cli.process import end_on_signal
-    from peer.logs import configure_logging
     from peer.observing.directories import Directories
     from peer.storage.run_directory import find_runs
 

@@ -16,13 +16,13 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
-from peer.files.atomic import write_atomically
-from peer.formatting import human_bytes
-from peer.headline import headline_in
-from peer.metrics import MetricRow
+from peer.base.files.atomic import write_atomically
+from peer.metrics.formatting import human_bytes
+from peer.metrics.headline import headline_in
+from peer.metrics.rows import MetricRow
+from peer.metrics.verdict_text import counts_line
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
-from peer.verdict_text import counts_line
 from simulations.experiments.compare import make_console
 from simulations.experiments.demo import comparison_table
 from simulations.experiments.sweep import parse_grid, run_sweep, sweep_table, write_csv

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
+from peer.base.files.user_files import user_path
 from peer.cli import table_options as table
 from peer.cli.process import harmless
 from peer.errors import UserError
-from peer.files.user_files import user_path
 from simulations.cli.options import (
     ComputeDevice,
     Modules,
@@ -80,7 +80,7 @@ def sites(
     sheet: table.Sheet = None,
 ) -> None:
     """Run one peer per site of your data, and compare with training alone and with pooling."""
-    from peer.learning.tables.table import Dialect
+    from peer.data.tables.table import Dialect
     from simulations.experiments.compare import parse_seeds, parse_single
     from simulations.experiments.sites.experiment import check_out, run_sites
     from simulations.experiments.sites.planning import plan_sites

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from peer.catalog import OWN
 from peer.errors import UserError
-from peer.tracking.targets import Target
+from peer.plan.catalog import OWN
+from peer.views.tracking.targets import Target
 from simulations.cli.options import (
     Again,
     Attackers,
@@ -46,7 +46,7 @@ from simulations.cli.options import (
 
 def _track(run: Path, targets: list[Target]) -> None:
     """Put a finished run into trackers; what fails is logged."""
-    from peer.tracking.exports import track_run
+    from peer.views.tracking.exports import track_run
 
     track_run(run, targets)
 

@@ -9,8 +9,8 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from peer.learning.final.blend import Network
-from peer.learning.final.progress import Progress
+from peer.learning.blend.blend import Network
+from peer.learning.blend.progress import Progress
 from simulations.engine.trainer import Indices, StackTrainer, balanced
 
 

@@ -19,8 +19,8 @@ from typing import Any
 
 import torch
 
+from peer.base.user_code import import_module
 from peer.errors import FederationError, UserError
-from peer.learning.user_code import import_module
 from simulations.engine import children
 from simulations.engine.machine import memory_of_process
 from simulations.engine.shares import Arena

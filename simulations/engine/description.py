@@ -9,18 +9,18 @@ from typing import NamedTuple
 
 from torch import nn
 
-from peer.catalog import model_of
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.partition import deal
 from peer.errors import UserError
 from peer.learning.build import check_inputs, module_of
-from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Manifest, Vector, digest
-from peer.learning.partition import deal
 from peer.learning.personal import with_personal
-from peer.learning.pretrained.card import ModelCard
 from peer.learning.training import sklearn_learner
 from peer.learning.training.tasks import Task
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
+from peer.plan.catalog import model_of
 from simulations.engine.layers import NotStackableError, Stack, compose
 from simulations.engine.objective import TASKS
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from peer.base.memory import free_memory
 from peer.errors import UserError
 from peer.learning.training.schedule import samples_per_round
-from peer.memory import free_memory
 from peer.plan import Plan
 
 PRODUCTS_PER_SECOND = 2e10

@@ -15,7 +15,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from peer.learning.partition import PeerData
+from peer.data.dataset.partition import PeerData
 from peer.learning.training.prior import log_prior
 from peer.learning.training.schedule import damping_of
 from peer.learning.training.scoring import class_weights

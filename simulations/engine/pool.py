@@ -15,13 +15,13 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
-from peer.learning.budget import spent_by
 from peer.learning.build import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
+from peer.learning.training.budget import spent_by
 from peer.learning.training.schedule import samples_per_round
 from peer.learning.training.tasks import task_for
 from peer.learning.trial import check_samples
-from peer.metrics import METRICS
+from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.rounds.final_step import Step
 from peer.rounds.rules import OWN_WEIGHT

@@ -15,7 +15,7 @@ import numpy.typing as npt
 from peer.errors import ProtocolError
 from peer.learning.learner import Manifest, Scores, Vector
 from peer.matching.similarity import GradientEvidence, gradient_similarity
-from peer.network.vectors import WIDTH, decode_vector, encode_vector, widen
+from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, widen
 from peer.plan import Plan
 from peer.rounds.final_step import Step
 from peer.rounds.rules import alpha_and_fade

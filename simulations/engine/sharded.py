@@ -16,9 +16,9 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.errors import UserError
-from peer.learning.budget import spent_by
 from peer.learning.learner import Scores, Vector
-from peer.network.vectors import WIDTH
+from peer.learning.training.budget import spent_by
+from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.final_step import Step
 from simulations.engine.pool import LENT, Item, mixture_of

@@ -19,10 +19,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.errors import StreamedDataError
-from peer.learning.datasets.dataset import Dataset
-from peer.learning.datasets.lazy_rows import unread
-from peer.learning.partition import (
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.lazy_rows import unread
+from peer.data.dataset.partition import (
     TRANSFORMS,
     Cluster,
     Dealer,
@@ -31,6 +30,7 @@ from peer.learning.partition import (
     thinned,
     to_inputs,
 )
+from peer.errors import StreamedDataError
 from peer.plan import Plan
 
 Array = npt.NDArray[Any]
@@ -247,7 +247,8 @@ def rows_of(arrays: Mapping[str, Array], name: str) -> list[Array]:
 def peer_data(
     arrays: Mapping[str, Array], train: Array, test: Array, *, scale: float, classes: int
 ) -> PeerData:
-    """Return what `peer.learning.partition.deal` gives the peer with these rows of the tables."""
+    """Return what `peer.data.dataset.partition.deal` gives the peer with these rows of the
+    tables."""
     return PeerData(
         to_inputs(arrays["train_x"][train], scale),
         arrays["train_y"][train],

@@ -19,12 +19,12 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from peer.base.rng import Purpose, integer_seed
 from peer.learning.learner import UNTESTED, Scores
 from peer.learning.training.optimisation import OPTIMISERS, Sgd
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
 from peer.learning.training.scoring import Scorer
 from peer.plan import Plan
-from peer.rng import Purpose, integer_seed
 from simulations.engine.dual import GRAM_BYTES, DualLinear, is_cheaper
 from simulations.engine.layers import Context, Stack, image_batch
 from simulations.engine.objective import Objective, losses

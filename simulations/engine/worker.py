@@ -17,13 +17,13 @@ import torch
 from torch import Tensor, nn
 
 from peer.aggregation.mean import average
-from peer.catalog import model_of
 from peer.compute.device import find_device
-from peer.data_plan import Scale
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import is_text
+from peer.data.dataset.partition import PeerData, blank_inputs, is_coded
+from peer.learning.blend.finishing import Finishing, is_table
+from peer.learning.blend.progress import Progress, tracks
 from peer.learning.build import module_of
-from peer.learning.datasets.dataset import is_text
-from peer.learning.final.finishing import Finishing, is_table
-from peer.learning.final.progress import Progress, tracks
 from peer.learning.learner import (
     Learner,
     Manifest,
@@ -34,9 +34,7 @@ from peer.learning.learner import (
     proximal,
     restore,
 )
-from peer.learning.partition import PeerData, blank_inputs, is_coded
 from peer.learning.personal import with_personal
-from peer.learning.pretrained.card import ModelCard
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import judging, loss_sample
 from peer.learning.training.scoring import Scorer
@@ -46,6 +44,8 @@ from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import check_same_model
 from peer.matching.sketch import CountSketch
 from peer.plan import Plan
+from peer.plan.catalog import model_of
+from peer.plan.tables.data import Scale
 from peer.rounds import rules
 from peer.rounds.final_step import Step
 from simulations.engine import trainer

@@ -18,10 +18,11 @@ from rich import box
 from rich.table import Table
 
 from peer.errors import UserError
-from peer.formatting import percent
-from peer.headline import common_headline
-from peer.methods import traits_of
-from peer.plan import UNDEFENDED, DefencePlan, Plan, describe
+from peer.metrics.formatting import percent
+from peer.metrics.headline import common_headline
+from peer.plan import Plan
+from peer.plan.methods import traits_of
+from peer.plan.plan import UNDEFENDED, DefencePlan, describe
 from simulations.experiments.compare import make_console
 from simulations.populations.attacks import Threat
 from simulations.reports.study_tables import write_csv

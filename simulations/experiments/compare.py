@@ -13,7 +13,7 @@ from rich.console import Console
 
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.plan_check import knows_clusters
+from peer.runtime.plan_check import knows_clusters
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.reports.figures.single_run import save
 from simulations.reports.study_tables import study_figure, study_table, write_csv

@@ -11,8 +11,8 @@ from rich.console import Console
 from rich.status import Status
 from rich.table import Table
 
-from peer.formatting import human_bytes, ratio
-from peer.headline import common_headline, headline_in, scores_in
+from peer.metrics.formatting import human_bytes, ratio
+from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.reports.report import write_report

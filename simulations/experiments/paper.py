@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 
+from peer.base.files.atomic import write_atomically
+from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.files.atomic import write_atomically
-from peer.learning.datasets.loading import load_dataset
 from simulations.experiments.compare import make_console, parse_single
 from simulations.experiments.paper_tables import (
     ON_DIGITS,

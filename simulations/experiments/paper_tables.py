@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from peer.methods import traits_of
 from peer.plan import Plan
+from peer.plan.methods import traits_of
 from simulations.running.study import StudySetting, Variant
 
 SEARCH_ROUNDS = 6

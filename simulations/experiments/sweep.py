@@ -31,14 +31,14 @@ from rich.progress import (
 )
 from rich.table import Table
 
-from peer.compat.studies import warn_of_former_rules
+from peer.base.files.atomic import write_atomically
 from peer.errors import FederationError, UserError
-from peer.files.atomic import write_atomically
-from peer.formatting import human_bytes, ratio
-from peer.headline import common_headline, headline_in, scores_in
+from peer.metrics.formatting import human_bytes, ratio
+from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
 from simulations.engine import children
 from simulations.engine.machine import cores
+from simulations.running.earlier_studies import warn_of_former_rules
 from simulations.running.run import ComputeOptions
 from simulations.running.study import check_collection, check_count, toml_value
 from simulations.scenarios.run_scenario import run_scenario

@@ -16,13 +16,13 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.aggregation.robust import norm
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.partition import Array, Labels, Poison
 from peer.errors import UserError
-from peer.learning.final.weights import matrix_of
+from peer.learning.blend.weights import matrix_of
 from peer.learning.learner import LocalState, Vector, take_tensors
-from peer.learning.partition import Array, Labels, Poison
 from peer.matching.selection import draw
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 
 Models = Sequence[Vector] | npt.NDArray[np.float32]
 """A model [e] of each of the n peers: rows of a matrix, or few vectors, each for many peers."""
@@ -425,8 +425,8 @@ def backdoor_success(
     The mean over peers, each with its own model [e] and test set, without images of that class.
     `tensors` returns all those of a peer's model, where some are personal.
     """
+    from peer.data.dataset.partition import deal
     from peer.learning.build import load_data, prepare
-    from peer.learning.partition import deal
 
     dataset = load_data(plan, data, dealt=True, task=task, model=model)
     learner, _ = prepare(plan, peers[0], data=data, dealt=True, model=model, task=task)

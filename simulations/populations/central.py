@@ -1,6 +1,6 @@
 """The population of a central method: peers and a coordinator in one process.
 
-It drives the round generators of `bootstrap.coordination` without losses. Its `Clients` are
+It drives the round generators of `bootstrap.methods` without losses. Its `Clients` are
 learners, one after another, or the engine.
 """
 
@@ -10,13 +10,12 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from bootstrap.coordination import fedavg
-from bootstrap.coordination.cfl import Attempt
-from bootstrap.coordination.exchanges import Answers, Exchange, Weights, drive, new_method
+from bootstrap.methods import fedavg
+from bootstrap.methods.cfl import Attempt
+from bootstrap.methods.exchanges import Answers, Exchange, Weights, drive, new_method
 from peer.errors import UserError
-from peer.learning.budget import spent_by
-from peer.learning.final.access import summary_of
-from peer.learning.final.weights import pool
+from peer.learning.blend.access import summary_of
+from peer.learning.blend.weights import pool
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -26,9 +25,10 @@ from peer.learning.learner import (
     columns_of,
     tensors_of,
 )
-from peer.metrics import TrueClusters, precision_and_recall_of_counts
-from peer.network.messages import Task, Work
-from peer.network.vectors import WIDTH
+from peer.learning.training.budget import spent_by
+from peer.metrics.rows import TrueClusters, precision_and_recall_of_counts
+from peer.network.wire.messages import Task, Work
+from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.final_step import final_model, pools
@@ -178,7 +178,7 @@ class ClientsUnderAttack:
 class CentralPopulation(Population):
     """The peers of `plan` and their coordinator, by the central method `method`.
 
-    The rounds are those of `bootstrap.coordination.exchanges`, as a live coordinator runs them;
+    The rounds are those of `bootstrap.methods.exchanges`, as a live coordinator runs them;
     each exchange is answered at once. `t` is the last finished round. A peer is evaluated with the
     model of its place, which it would use. With a `secret`, peers permute what they send, as live
     ones do where the plan says so.

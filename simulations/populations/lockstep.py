@@ -11,7 +11,7 @@ from peer.learning.learner import LocalState, Manifest, Scores, Vector, columns_
 from peer.matching.base import MatcherSettings
 from peer.matching.indices import others
 from peer.matching.registry import create_matcher
-from peer.metrics import TrueClusters, precision_and_recall
+from peer.metrics.rows import TrueClusters, precision_and_recall
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.program import Consult, Evaluate, Program, round_of

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from peer.learning.budget import spent_by
-from peer.learning.final.access import summary_of
+from peer.learning.blend.access import summary_of
 from peer.learning.learner import Learner, LocalState, Scores, Vector, digest, tensors_of
+from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
 from peer.plan import Plan

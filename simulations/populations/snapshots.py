@@ -12,7 +12,7 @@ from peer.learning.learner import Learner, Manifest, Vector
 from peer.matching.base import Evidence
 from peer.matching.similarity import GradientEvidence
 from peer.matching.sketch import CountSketch
-from peer.network.vectors import Precision, decode_vector, encode_vector
+from peer.network.wire.vectors import Precision, decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds import rules
 

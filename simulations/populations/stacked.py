@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Self
 import numpy as np
 import numpy.typing as npt
 
-from peer.learning.final.access import summary_of
+from peer.learning.blend.access import summary_of
 from peer.learning.learner import LocalState, Scores, Vector, columns_of, tensors_of
 from peer.matching.base import Choice, PulledModels
 from peer.plan import Plan

@@ -17,7 +17,7 @@ from peer.matching.similarity import (
     faded,
     loss_similarity,
 )
-from peer.network.vectors import is_sound
+from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds import rules
 from simulations.engine.pool import Engine

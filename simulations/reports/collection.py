@@ -18,12 +18,12 @@ from typing import Any
 import numpy as np
 
 from peer.errors import UserError
-from peer.headline import Headline, common_headline, headline_of
 from peer.matching.registry import method_names
-from peer.methods import ALONE, METHODS, central_methods
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.headline import Headline, common_headline, headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.plan_history import former_digests
+from peer.plan.history import former_digests
+from peer.plan.methods import ALONE, METHODS, central_methods
 from peer.storage.run_directory import PLAN, SUMMARY, read_json, read_metrics, read_topology
 from simulations.reports.curves import Curve, over_time
 from simulations.running.study import CELLS, Line, line_of

@@ -11,8 +11,8 @@ from typing import Literal, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.headline import ACCURACY, Headline
-from peer.metrics import MetricRow
+from peer.metrics.headline import ACCURACY, Headline
+from peer.metrics.rows import MetricRow
 
 Values = npt.NDArray[np.float64]
 Measure = Literal["accuracy", "loss", "precision", "recall"]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from peer.metrics import MetricRow, TopologyRow
-from peer.periods import OPEN
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
+from peer.plan.periods import OPEN
 
 
 def is_open(plan: Plan) -> bool:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from matplotlib.figure import Figure
 
-from peer.headline import headline_of
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import COMPARISON, perplexity, read_json
 from simulations.reports.collection import Collection

@@ -10,7 +10,7 @@ from pathlib import Path
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from PIL import Image
 
-from peer.files.atomic import write_atomically
+from peer.base.files.atomic import write_atomically
 from peer.storage.run_directory import panmesh_version
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import PartnerTable

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from statistics import fmean, stdev
 from typing import Literal, NamedTuple
 
-from peer.formatting import human_bytes, site_name
-from peer.headline import BALANCED_ACCURACY, MIXED, Headline, headline_named, headline_of
-from peer.metrics import MetricRow
+from peer.metrics.formatting import human_bytes, site_name
+from peer.metrics.headline import BALANCED_ACCURACY, MIXED, Headline, headline_named, headline_of
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, perplexity
 from simulations.reports.collection import Collection, Group, short_key

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from peer.formatting import site_name
-from peer.headline import headline_of
+from peer.metrics.formatting import site_name
+from peer.metrics.headline import headline_of
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_plan, read_topology
 from simulations.reports.devices import is_open

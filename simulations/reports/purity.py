@@ -15,7 +15,7 @@ from rich import box
 from rich.table import Table
 
 from peer.errors import UserError
-from peer.formatting import CLUSTER_COLOURS
+from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.plan import Plan
 from peer.storage.run_directory import read_topology
 from simulations.reports.figures.single_run import MUTED, STYLE

@@ -16,7 +16,7 @@ import numpy.typing as npt
 from scipy.stats import hypergeom
 
 from peer.errors import UserError
-from peer.metrics import TopologyRow
+from peer.metrics.rows import TopologyRow
 from peer.plan import Plan
 
 Distribution = npt.NDArray[np.float64]

@@ -11,7 +11,7 @@ from rich import box
 from rich.table import Table
 from scipy import stats
 
-from peer.headline import ACCURACY, Headline, scores_in
+from peer.metrics.headline import ACCURACY, Headline, scores_in
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.running.study import Line
 

@@ -13,13 +13,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
-from peer.files.atomic import write_atomically
-from peer.formatting import human_bytes, ratio
-from peer.headline import Headline, headline_in, headline_of, scores_in
-from peer.metrics import MetricRow
-from peer.periods import OPEN
+from peer.metrics.formatting import human_bytes, ratio
+from peer.metrics.headline import Headline, headline_in, headline_of, scores_in
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.plan.periods import OPEN
 from peer.storage.run_directory import (
     INTERRUPTED,
     PLAN,

@@ -16,10 +16,10 @@ from rich import box
 from rich.table import Table
 from rich.text import Text
 
-from peer.files.atomic import write_atomically
-from peer.formatting import CLUSTER_COLOURS, filled, human_bytes, ratio
-from peer.headline import common_headline
-from peer.methods import VARIANTS
+from peer.base.files.atomic import write_atomically
+from peer.metrics.formatting import CLUSTER_COLOURS, filled, human_bytes, ratio
+from peer.metrics.headline import common_headline
+from peer.plan.methods import VARIANTS
 from simulations.reports.figures.single_run import METHOD_COLOURS, MUTED, STYLE, score_axis
 from simulations.running.study import SCORES, Line
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from peer import verdict_text
-from peer.headline import headline_of
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics import verdict_text
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, verdict_in
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows
-from peer.verdict_figures import PeerVerdict, count_verdicts, verdict_in
 from simulations.reports.devices import as_run
 
 LISTED = 200

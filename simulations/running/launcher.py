@@ -23,14 +23,14 @@ from typing import Any, Self
 
 import psutil
 
-from bootstrap.coordination.tree_store import TREE
-from peer.catalog import ESTIMATORS, OWN
+from bootstrap.methods.tree_store import TREE
+from peer.base.files.atomic import write_atomically
 from peer.cli.process import ERROR, HINT, USER_ERROR
 from peer.errors import FederationError, UserError
-from peer.files.atomic import write_atomically
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.plan_check import check_plan
+from peer.plan.catalog import ESTIMATORS, OWN
+from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import (
     METRICS,
     SUMMARY,
@@ -80,9 +80,9 @@ class ProcessInputs:
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when peers with these could not run the plan."""
+        from peer.data.dataset.partition import deal
+        from peer.data.pretrained.base import uses_base
         from peer.learning.build import check_model, load_data, task_for
-        from peer.learning.partition import deal
-        from peer.learning.pretrained.base import uses_base
 
         check_plan(plan, central=True, data=self.data)
         check_model(plan, self.model)
@@ -454,7 +454,7 @@ class FederationProcesses:
 def preloaded(plan: Plan) -> list[str]:
     """Return the modules that every peer of a plan imports, sooner or later."""
     modules = ["peer.cli.main", "peer.cli.last_lines", "peer.runtime.runner", "peer.learning.build"]
-    modules += ["peer.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
+    modules += ["peer.views.tracking.tracker", "numpy.ma", "numpy.random", "zmq.utils.garbage"]
     if plan.traits.matcher:
         modules += [f"peer.matching.{plan.traits.matcher}"]
     if plan.model in ESTIMATORS:

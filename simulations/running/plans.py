@@ -7,8 +7,8 @@ from difflib import get_close_matches
 from importlib.resources import files
 from pathlib import Path
 
+from peer.base.logs import warn_once
 from peer.errors import UserError
-from peer.logs import warn_once
 from peer.plan import Plan
 
 IN_CHECKOUT = Path("simulations", "plans")

@@ -25,13 +25,13 @@ from typing import Any, NamedTuple, Self
 
 import numpy as np
 
+from peer.base.files.atomic import write_atomically
+from peer.base.user_code import first_line, import_module
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.lazy_rows import unread
+from peer.data.loading.loading import data_key
 from peer.errors import FederationError, UserError, install
-from peer.files.atomic import write_atomically
 from peer.learning.build import load_data, provide, task_for
-from peer.learning.datasets.dataset import Dataset
-from peer.learning.datasets.lazy_rows import unread
-from peer.learning.datasets.loading import data_key
-from peer.learning.user_code import first_line, import_module
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from simulations.engine.children import NAMES, hides_panmesh

@@ -10,8 +10,8 @@ from typing import Any
 
 import numpy as np
 
+from peer.data.dataset.dataset import Dataset
 from peer.errors import FederationError, UserError
-from peer.learning.datasets.dataset import Dataset
 from peer.plan import Plan
 from simulations.engine.shard import Shard
 from simulations.engine.sharded import ShardedEngine, check

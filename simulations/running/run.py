@@ -15,26 +15,25 @@ from typing import TYPE_CHECKING, Any, Protocol, Self
 from pydantic import ValidationError
 
 from bootstrap.coordinator.store import FILE as COORDINATOR
-from bootstrap.index_registry import FILE as REGISTRY
-from peer.catalog import OWN
-from peer.cli.display import FederationView
+from bootstrap.registry.index_registry import FILE as REGISTRY
+from peer.base.logs import warn_once
 from peer.errors import FederationError, StreamedDataError, UserError
-from peer.headline import headline_of
 from peer.learning.learner import LocalState, Manifest, Vector
 from peer.learning.training.tasks import task_for
-from peer.logs import warn_once
-from peer.metrics import MetricRow, TopologyRow
-from peer.plan import (
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.plan import Plan
+from peer.plan.catalog import OWN
+from peer.plan.plan import (
     UNDEFENDED,
     CentralPlan,
     CflPlan,
     DefencePlan,
     FinalPlan,
     MatchingPlan,
-    Plan,
     describe,
 )
-from peer.plan_check import check_plan, warn_of_choice
+from peer.runtime.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,
@@ -46,6 +45,7 @@ from peer.storage.run_directory import (
     write_json,
 )
 from peer.storage.state import IDENTITY
+from peer.views.terminal import FederationView
 from simulations.populations.attacks import Models
 from simulations.populations.central import (
     CentralPopulation,
@@ -338,9 +338,9 @@ class PopulationMaker:
     def export_marks(self, plan: Plan) -> dict[str, str]:
         """Return the metadata that make exports of the last population's models, if it has a
         pretrained base: bare, a head or an adapter is of no use. Raises UserError."""
+        from peer.data.pretrained.base import uses_base
+        from peer.export.model import export_marks
         from peer.learning.build import card_of, load_data
-        from peer.learning.pretrained.base import uses_base
-        from peer.storage.export import export_marks
         from simulations.engine.pool import Engine
 
         own = self.compute
@@ -542,8 +542,8 @@ def _coordinated(plan: Plan, clients: Clients, threat: Threat | None) -> Populat
 
 def _keep_tree(population: PopulationRounds, out: Path) -> None:
     """Write the parameter tree that CFL has grown to the run directory."""
-    from bootstrap.coordination.exchanges import ClusterRounds
-    from bootstrap.coordination.tree_store import TREE, TreeStore
+    from bootstrap.methods.exchanges import ClusterRounds
+    from bootstrap.methods.tree_store import TREE, TreeStore
 
     if isinstance(population, CentralPopulation) and isinstance(population.method, ClusterRounds):
         store = TreeStore(out / TREE, population.plan.digest)

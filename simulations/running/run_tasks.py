@@ -25,7 +25,7 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
-from peer.headline import headline_in, scores_in
+from peer.metrics.headline import headline_in, scores_in
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 from simulations.running.run import ComputeOptions, PopulationMaker, run_population

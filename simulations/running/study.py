@@ -16,15 +16,16 @@ from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
 
-from peer.compat.studies import warn_of_former_rules, with_earlier_inputs
+from peer.base.files.user_files import parse_toml
 from peer.errors import UserError
-from peer.files.user_files import parse_toml
-from peer.headline import ACCURACY, Headline, headline_in
 from peer.matching.registry import method_names
-from peer.methods import ALONE, central_methods
-from peer.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan, Plan
-from peer.plan_history import former_digests
+from peer.metrics.headline import ACCURACY, Headline, headline_in
+from peer.plan import Plan
+from peer.plan.history import former_digests
+from peer.plan.methods import ALONE, central_methods
+from peer.plan.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
+from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from simulations.running.plans import SET_N, simulated
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.run_tasks import RunTask, run_tasks

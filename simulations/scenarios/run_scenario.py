@@ -11,13 +11,13 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
-from peer.files.atomic import write_atomically
-from peer.headline import ACCURACY, headline_of
 from peer.learning.learner import tensors_of
-from peer.metrics import MetricRow
+from peer.metrics.headline import ACCURACY, headline_of
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
-from peer.plan_check import check_plan
+from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
 from simulations.running.run import PROCESSES, ComputeOptions, check_out, clear_run, wants_models

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.script import (
     BecomeMalicious,
@@ -20,7 +21,6 @@ from simulations.scenarios.spec.script import (
     Slow,
 )
 from simulations.scenarios.spec.values import select
-from simulations.scenarios.virtual.event_loop import EventLoop
 
 
 class Stage(Protocol):

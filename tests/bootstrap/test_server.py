@@ -15,15 +15,16 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
-from bootstrap import reachability
 from bootstrap import server as module
-from bootstrap.results import Results
+from bootstrap.cli.view import _render
+from bootstrap.registry import reachability
+from bootstrap.registry.results import Results
 from bootstrap.server import BootstrapNode
-from bootstrap.view import _render
 from peer.cli.main import _health
 from peer.errors import RefusedError, StateError, UserError
-from peer.network.counters import Counters
-from peer.network.messages import (
+from peer.network.transport.transport import Transport
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import (
     Announce,
     Buffer,
     Done,
@@ -43,8 +44,8 @@ from peer.network.messages import (
     Status,
     Update,
 )
-from peer.network.transport import Transport
-from peer.plan import NetworkPlan, Plan
+from peer.plan import Plan
+from peer.plan.plan import NetworkPlan
 from tests.support.clocks import ManualClock
 from tests.support.waiting import until
 
@@ -260,7 +261,7 @@ async def test_promise_that_cannot_be_saved_is_not_made(
         asker(node, 1) as a,
     ):
         with monkeypatch.context() as patch:
-            patch.setattr("peer.files.checksummed.write_atomically", full)
+            patch.setattr("peer.base.files.checksummed.write_atomically", full)
             assert await a.refusal(Enrol()) == Reason.BUSY
         assert await a.enrol() == 0
 

@@ -10,8 +10,8 @@ import numpy as np
 import pandas as pd
 from safetensors.numpy import load_file
 
-from peer.compat.originals import ORIGINAL
-from peer.files.checksummed import _checksum
+from peer.base.files.checksummed import _checksum
+from peer.storage.originals import ORIGINAL
 from peer.storage.state import IDENTITY, PEERS
 
 TOLERANCE = 1e-5

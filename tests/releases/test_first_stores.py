@@ -12,15 +12,15 @@ import pandas as pd
 import pytest
 from typer.testing import CliRunner
 
-from bootstrap.cli import app as bootstrap_app
+from bootstrap.cli.main import app as bootstrap_app
 from bootstrap.server import BootstrapNode
 from panmesh import Plan, export_model, load_model
-from peer.compat.originals import ORIGINAL
 from peer.errors import StateError, UserError
+from peer.export.model import predict_file
 from peer.learning.build import prepare
-from peer.plan_history import former_digests
+from peer.plan.history import former_digests
 from peer.runtime.node import Peer
-from peer.storage.export import predict_file
+from peer.storage.originals import ORIGINAL
 from peer.storage.run_directory import read_json, read_metrics
 from peer.storage.state import CARD_COPY, MODEL_CARD, PEERS, StateDirectory
 from simulations.reports.collection import read_collection

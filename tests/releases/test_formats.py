@@ -17,11 +17,11 @@ from safetensors.numpy import load_file, save_file
 
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, export_model, load_model
-from peer.compat import formats
-from peer.compat.originals import ORIGINAL
+from peer.base.files import formats
 from peer.errors import NewerReleaseError
 from peer.network.security.membership_file import MembershipFile, found
-from peer.plan_history import former_digests
+from peer.plan.history import former_digests
+from peer.storage.originals import ORIGINAL
 from peer.storage.run_directory import read_json, read_metrics, read_plan, read_topology
 from peer.storage.state import StateDirectory
 from simulations.scenarios.spec.scenario import Scenario

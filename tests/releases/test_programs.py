@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from panmesh import Peer, PeerSettings, Plan
-from peer.files.environment import datasets_folder
+from peer.base.files.environment import datasets_folder
 from peer.learning.learner import Scores
 from tests.releases.surface import surface
 
@@ -58,7 +58,7 @@ def test_the_comparison_finds_what_breaks_a_program():
     assert broken(recorded, {"requires run plan n"}) == {"flag peer --state", "run requires n"}
 
 
-@pytest.mark.parametrize("package", ["peer", "simulations"])
+@pytest.mark.parametrize("package", ["peer", "bootstrap", "simulations"])
 def test_the_first_entry_points_run_their_commands(package):
     script = f"import sys; from {package}.cli import main; sys.exit(main())"
     ended = subprocess.run(

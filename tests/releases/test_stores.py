@@ -15,15 +15,15 @@ from pydantic import TypeAdapter
 from safetensors import safe_open
 from typer.testing import CliRunner
 
-from bootstrap.cli import app as bootstrap_app
+from bootstrap.cli.main import app as bootstrap_app
 from panmesh import Plan, export_model, load_model
-from peer.compat.studies import warn_of_former_rules, with_earlier_inputs
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.partition import deal
+from peer.export.model import predict_file
 from peer.learning.build import load_data
-from peer.learning.partition import deal
-from peer.learning.pretrained.card import ModelCard
-from peer.storage.export import predict_file
 from peer.storage.run_directory import read_json, read_metrics
 from peer.storage.state import PEERS, StateDirectory
+from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from tests.releases.archives import (
     assert_originals_kept,
     assert_same_table,

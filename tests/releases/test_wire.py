@@ -20,9 +20,9 @@ from safetensors.numpy import load_file
 
 from panmesh import Peer, PeerSettings, Plan
 from peer.errors import UserError, VersionError
-from peer.network import versions
-from peer.network.messages import PROTOCOL
-from peer.network.versions import PATIENCE, VersionWatch
+from peer.network.transport import versions
+from peer.network.transport.versions import PATIENCE, VersionWatch
+from peer.network.wire.messages import PROTOCOL
 from peer.storage.run_directory import read_topology
 from simulations.running.launcher import free_port
 from tests.releases.write_tickets import verdicts_of, write_table

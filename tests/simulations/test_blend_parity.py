@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from peer.methods import METHODS
+from peer.plan.methods import METHODS
 from peer.storage.run_directory import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation

@@ -5,7 +5,7 @@ import pytest
 
 from peer import Plan, load_model, run
 from peer.learning.build import make_learner
-from peer.methods import METHODS
+from peer.plan.methods import METHODS
 from peer.rounds.final_step import fine_tuned
 from peer.storage.run_directory import read_metrics
 from peer.storage.state import StateDirectory

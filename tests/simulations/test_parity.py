@@ -20,8 +20,8 @@ import pytest
 from torch import nn
 
 from peer import Plan, Result, run
-from peer.metrics import MetricRow
-from peer.plan import PrivacyPlan
+from peer.metrics.rows import MetricRow
+from peer.plan.plan import PrivacyPlan
 from peer.rounds import rules
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.lockstep import Row
@@ -228,9 +228,9 @@ def test_models_that_are_set_aside_and_decoded_in_threads_are_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, precision: str
 ) -> None:
     for name, value in (
-        ("peer.files.offload.LARGE", 1),
-        ("peer.network.vectors.INLINE", 0),
-        ("peer.rounds.exchange.INLINE", 0),
+        ("peer.base.files.offload.LARGE", 1),
+        ("peer.network.wire.vectors.INLINE", 0),
+        ("peer.rounds.live.exchange.INLINE", 0),
     ):
         monkeypatch.setattr(name, value)
     plan = eight("panm-grad", outer_momentum=0.5).model_copy(update={"rounds": 5})

@@ -6,7 +6,7 @@ from safetensors.numpy import load_file
 from torch import nn
 
 from peer import Plan, load_model
-from peer.methods import METHODS
+from peer.plan.methods import METHODS
 from peer.storage.run_directory import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation

@@ -17,11 +17,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer import Plan, plan_check, run
+from peer import Plan, run
 from peer.errors import UserError
 from peer.learning.build import prepare
-from peer.methods import METHODS
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
+from peer.plan.methods import METHODS
+from peer.runtime import plan_check
 from peer.storage.run_directory import read_metrics
 from simulations.populations.attacks import Threat
 from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psutil
 
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from simulations.running.launcher import ManagedProcess
 from tests.soak.soak_federation import START, SoakFederation, partition, seconds_until
 

@@ -14,11 +14,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[2]))
 
+from peer.base.logs import configure_logging
 from peer.cli.process import end_on_signal, run_command
 from peer.learning.learner import Vector
-from peer.logs import configure_logging
 from peer.runtime.runner import host
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from tests.support.softmax_learner import Softmax
 
 PACE = 1.0

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from peer.errors import UserError
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics
 from simulations.running.launcher import ManagedProcess, free_port

@@ -7,7 +7,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from tests.soak.criteria import BARS, Outcome, exchanged
 from tests.soak.soak import table
 

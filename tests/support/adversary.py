@@ -30,9 +30,10 @@ import zmq.asyncio
 from safetensors.numpy import load_file
 
 from peer.errors import RefusedError
-from peer.metrics import MetricRow, TopologyRow
-from peer.network.address import parse_address
-from peer.network.messages import (
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import parse_address
+from peer.network.wire.messages import (
     Buffer,
     Known,
     Members,
@@ -47,10 +48,9 @@ from peer.network.messages import (
     decode,
     encode,
 )
-from peer.network.transport import Transport
 from peer.plan import Plan
 from peer.runtime.node import Peer
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import FederationProcesses, ManagedProcess
 

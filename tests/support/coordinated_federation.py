@@ -14,14 +14,14 @@ import numpy.typing as npt
 import pytest
 import zmq.asyncio
 
-from bootstrap.coordination.exchanges import Answers, Exchange
 from bootstrap.coordinator.service import Coordinator
+from bootstrap.methods.exchanges import Answers, Exchange
 from bootstrap.server import BootstrapNode
 from peer.learning.learner import Entry, Learner, Manifest, Scores, Vector
 from peer.plan import Plan
-from peer.rounds.gossip import Result
+from peer.rounds.live.gossip import Result
 from peer.runtime.node import LearnerFactory, Peer
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.running.launcher import free_port
 from tests.support.waiting import until

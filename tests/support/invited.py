@@ -11,13 +11,13 @@ from bootstrap.server import BootstrapNode
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import Peer, PeerSettings, Plan
-from peer.network.address import HostPort, parse_address
-from peer.network.counters import Counters
-from peer.network.messages import Share, shared
+from peer.joining.invited import redeem
 from peer.network.reach.overlay import Listening, address_of
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card
-from peer.runtime.invited import redeem
+from peer.network.wire.address import HostPort, parse_address
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import Share, shared
 from simulations.engine import children
 from simulations.running.launcher import UNSEEN, free_port
 from tests.support.tables import clinic

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from peer.errors import UserError
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_topology
 from peer.storage.state import IDENTITY, Checkpoint, Identity, newest_checkpoint

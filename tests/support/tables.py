@@ -5,9 +5,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-from peer.learning.datasets.dataset import Samples
-from peer.learning.datasets.loading import read_data
-from peer.learning.pretrained.card import ModelCard
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Samples
+from peer.data.loading.loading import read_data
 from peer.plan import Plan
 
 

@@ -20,12 +20,12 @@ from collections.abc import Sequence
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from peer.network.counters import Counters
-from peer.network.messages import CHUNK, Buffer, Model, Ping, Pong, Pull, Reply, Request
 from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.security.membership_file import Credentials, found
-from peer.network.transport import Transport
+from peer.network.transport.transport import Transport
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import CHUNK, Buffer, Model, Ping, Pong, Pull, Reply, Request
 
 
 def opened(size: int, file: Path | None) -> Transport:

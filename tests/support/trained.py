@@ -1,8 +1,8 @@
 """A model that one peer has trained alone, without a federation."""
 
+from peer.export.model import model_of_tensors
 from peer.learning.build import prepare
 from peer.learning.learner import tensors_of
-from peer.storage.export import model_of_tensors
 
 
 def trained(plan, data, model=None):

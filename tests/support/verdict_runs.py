@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from pathlib import Path
 
+from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 from peer.storage.run_directory import RunWriter
-from peer.verdict import Verdict
 from tests.support.site_runs import site_rows
 
 

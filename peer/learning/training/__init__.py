@@ -1,1 +1,1 @@
-"""Local training: the models, their order of batches, and one learner for each library."""
+"""Local training: tasks, the order of batches, privacy, and one learner for each library."""

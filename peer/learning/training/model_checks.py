@@ -12,19 +12,19 @@ import numpy.typing as npt
 import torch
 from torch import nn
 
+from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
+from peer.base.user_code import user_code_errors
 from peer.errors import UserError
 from peer.learning.learner import Vector
-from peer.learning.privacy import UNTRAINABLE, PrivateSgd
-from peer.learning.training.calling import logits_of
-from peer.learning.training.flat import IN_PLACE, FlatModule, Layout
+from peer.learning.modules.calling import logits_of
+from peer.learning.modules.flat import IN_PLACE, FlatModule, Layout
+from peer.learning.modules.untouched import kept_buffers, untouched
 from peer.learning.training.optimisation import Loss
+from peer.learning.training.privacy import UNTRAINABLE, PrivateSgd
 from peer.learning.training.schedule import batches
 from peer.learning.training.streamed import Inputs
-from peer.learning.training.untouched import kept_buffers, untouched
 from peer.learning.trial import MADE_ANEW, not_finite
-from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
-from peer.rng import GLOBAL_RNG, Purpose, integer_seed
 
 
 @dataclass(frozen=True)

@@ -13,10 +13,10 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.learning.datasets.lazy_rows import unread
-from peer.learning.partition import PeerData
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.lazy_rows import unread
+from peer.data.dataset.partition import PeerData
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 
 Indices = npt.NDArray[np.int64]
 

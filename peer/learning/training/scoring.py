@@ -9,11 +9,11 @@ from dataclasses import dataclass
 import numpy as np
 import numpy.typing as npt
 
-from peer.catalog import OWN
-from peer.data_plan import Scale, TaskPlan
+from peer.base.names import shown
+from peer.base.user_code import user_code_errors
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.learner import Scores, own_figures
-from peer.learning.partition import PeerData
 from peer.learning.training.tasks import (
     CLASSIFICATION,
     Array,
@@ -22,10 +22,10 @@ from peer.learning.training.tasks import (
     class_metrics,
     unscaled,
 )
-from peer.learning.user_code import user_code_errors
-from peer.metrics import MetricRow
-from peer.names import shown
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.plan.catalog import OWN
+from peer.plan.tables.data import Scale, TaskPlan
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 _TAKEN = MetricRow.model_fields.keys() - {"accuracy"}

@@ -11,10 +11,11 @@ from typing import Any, Self
 import numpy as np
 import numpy.typing as npt
 
-from peer.catalog import ESTIMATORS, HEAD
+from peer.base.rng import Purpose, generator
+from peer.base.user_code import user_code_errors
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.learner import UNTESTED, Entry, Manifest, Scores, Vector
-from peer.learning.partition import PeerData
 from peer.learning.training.schedule import (
     ADAM_BETA2,
     ADAM_EPS,
@@ -29,9 +30,8 @@ from peer.learning.training.schedule import (
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import HUBER, REGRESSION, Task, task_for
 from peer.learning.trial import SCALE_HINT
-from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
-from peer.rng import Purpose, generator
+from peer.plan.catalog import ESTIMATORS, HEAD
 
 HIDDEN = 200
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
-from peer.learning.datasets.lazy_rows import Array, LazyRows, unread
+from peer.data.dataset.lazy_rows import Array, LazyRows, unread
 
 
 class Streamed:

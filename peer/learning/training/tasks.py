@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any, get_args
 import numpy as np
 import numpy.typing as npt
 
-from peer.catalog import LANGUAGE_MODEL
-from peer.data_plan import Scale, Targets
+from peer.base.user_code import import_module, user_code_errors
 from peer.errors import UserError
-from peer.learning.user_code import import_module, user_code_errors
+from peer.learning.task_check import TASK_METRICS, check_task, check_without_classes, task_kind
 from peer.plan import Plan
-from peer.task_check import TASK_METRICS, check_task, check_without_classes, task_kind
+from peer.plan.catalog import LANGUAGE_MODEL
+from peer.plan.tables.data import Scale, Targets
 
 if TYPE_CHECKING:
     from torch import Tensor

@@ -17,17 +17,20 @@ import numpy.typing as npt
 import torch
 from torch import nn
 
+from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
+from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
-from peer.learning.budget import Budget
-from peer.learning.datasets.dataset import is_text
-from peer.learning.datasets.lazy_rows import unread
+from peer.data.dataset.dataset import is_text
+from peer.data.dataset.lazy_rows import unread
+from peer.data.dataset.partition import PeerData
 from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
-from peer.learning.partition import PeerData
-from peer.learning.privacy import PrivateSgd, Sampling
-from peer.learning.training.calling import InParts, Logits, logits_of
-from peer.learning.training.flat import FlatModule, to_device
-from peer.learning.training.frozen import FrozenTensors
-from peer.learning.training.layer_groups import layer_groups
+from peer.learning.modules.calling import InParts, Logits, logits_of
+from peer.learning.modules.flat import FlatModule, to_device
+from peer.learning.modules.frozen import FrozenTensors
+from peer.learning.modules.layer_groups import layer_groups
+from peer.learning.modules.untouched import untouched
+from peer.learning.task_check import check_metric
+from peer.learning.training.budget import Budget
 from peer.learning.training.model_checks import (
     ModelTrial,
     check_batch,
@@ -36,6 +39,7 @@ from peer.learning.training.model_checks import (
 )
 from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
 from peer.learning.training.prior import PRIOR, log_prior
+from peer.learning.training.privacy import PrivateSgd, Sampling
 from peer.learning.training.schedule import (
     batches,
     damping_of,
@@ -47,11 +51,7 @@ from peer.learning.training.schedule import (
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.streamed import Inputs, Streamed, on_device
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
-from peer.learning.training.untouched import untouched
-from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
-from peer.rng import GLOBAL_RNG, Purpose, integer_seed
-from peer.task_check import check_metric
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
 """Samples, and their values, of a forward pass when nothing is trained: they bound the memory of
@@ -134,7 +134,7 @@ class TorchLearner:
         self._initial.flags.writeable = False
 
     def share_frozen(self) -> None:
-        """Make the frozen tensors part of the vector, see `peer.compat.frozen`. Call before the
+        """Make the frozen tensors part of the vector, see `peer.storage.frozen`. Call before the
         learner is used."""
         self._flat.release()
         self._bind(None)

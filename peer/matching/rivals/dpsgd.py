@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 
+from peer.base.rng import Purpose, generator
 from peer.matching.base import MatcherSettings
 from peer.matching.baselines import Uniform
 from peer.matching.common import Round
 from peer.matching.registry import method
-from peer.rng import Purpose, generator
 
 
 @method("dpsgd")

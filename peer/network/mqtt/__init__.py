@@ -1,1 +1,1 @@
-"""Meeting at an MQTT broker: the client, discovery, and the election of indices."""
+"""The client of an MQTT broker, and the election of indices there."""

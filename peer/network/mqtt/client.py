@@ -25,7 +25,7 @@ from urllib.parse import unquote, urlsplit
 from pydantic import SecretStr
 
 from peer.errors import UserError, first_failure
-from peer.network.address import is_loopback, parse_address, without_password
+from peer.network.wire.address import is_loopback, parse_address, without_password
 
 if TYPE_CHECKING:
     import aiomqtt

@@ -8,7 +8,7 @@ claimed it. Of several claimants the smallest id keeps it. While writes reach al
 `SETTLE` / 2 seconds, no two peers hold one index: a later claimant has seen the earlier claim.
 
 With a slower broker two peers can hold one index. Other peers then refuse one of them
-(`peer.network.membership`), and it ends with an error.
+(`peer.network.swarm.membership`), and it ends with an error.
 
 Claims are renewed. A claim that was not renewed for `VOID_AFTER` seconds of the reader's clock is
 void: when no other index is free, a new peer gets it. Writers' clocks do not count: writes are

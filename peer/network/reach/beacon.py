@@ -18,13 +18,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from peer.errors import UnreachableError, UserError
-from peer.network.address import HostPort, is_ip, is_loopback, source_for, unmapped
 from peer.network.reach import calls
 from peer.network.reach.board import RESERVATIONS, Board, Routes
 from peer.network.reach.calls import Tasks, Verb
 from peer.network.reach.gateway import Gateway
 from peer.network.reach.relay import HEARTBEAT, NOTICE_BYTES, SILENCE, Notice
 from peer.network.security.identity import IdentityKey
+from peer.network.wire.address import HostPort, is_ip, is_loopback, source_for, unmapped
 
 log = logging.getLogger(__name__)
 

@@ -16,10 +16,10 @@ from typing import Annotated, Final, NamedTuple
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
 from peer.errors import ProtocolError, UserError
-from peer.network.address import HostPort, parse_address
-from peer.network.messages import HOST_PORT, Digest, PeerId, Sync
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import ListedCredentials, Statement
+from peer.network.wire.address import HostPort, parse_address
+from peer.network.wire.messages import HOST_PORT, Digest, PeerId, Sync
 
 RESERVATIONS: Final = 2
 MAX_ROUTES: Final = 4096

@@ -19,8 +19,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgpack
 
 from peer.errors import DeniedError, OtherNodeError, ProtocolError, UnreachableError
-from peer.network.address import GATEWAY_NAME, HostPort, is_ip
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
+from peer.network.wire.address import GATEWAY_NAME, HostPort, is_ip
 
 MAGIC: Final = GATEWAY_NAME + b" 1\n"
 NONCE: Final = 16

@@ -16,13 +16,13 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from peer.errors import DeniedError, NotAdmittedError, UnreachableError
-from peer.network.address import CONTROL, DATA, HostPort, key_of, parse_address, place
 from peer.network.reach import calls
 from peer.network.reach.board import Board, Routes
 from peer.network.reach.calls import PATIENCE, Denial, Tasks, Verb
 from peer.network.reach.gateway import Gateway
 from peer.network.reach.relay import Notice, Relay
 from peer.network.reach.splice import Splice
+from peer.network.wire.address import CONTROL, DATA, HostPort, key_of, parse_address, place
 
 LEAD: Final = 0.4
 """Seconds by which a way has the lead over the next one."""

@@ -18,14 +18,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from peer.errors import DeniedError, ProtocolError, UnreachableError, UserError
-from peer.network.address import CONTROL, LAST_PORT, HostPort, resolve, unmapped
-from peer.network.counters import Fault
 from peer.network.reach import calls
 from peer.network.reach.calls import PATIENCE, Call, Denial, Tasks, Verb
 from peer.network.reach.splice import Splice
 from peer.network.security.limits import Allowance, Limiter
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.zap import Blame
+from peer.network.wire.address import CONTROL, LAST_PORT, HostPort, resolve, unmapped
+from peer.network.wire.counters import Fault
 
 log = logging.getLogger(__name__)
 

@@ -13,10 +13,6 @@ from typing import Final, Self
 from pydantic import ValidationError
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError, first_failure
-from peer.network.address import HostPort, key_address
-from peer.network.counters import Counters, Fault
-from peer.network.emulation import Shaper
-from peer.network.messages import MAX_SHARED, Buffer, Reason, Reply, Request, Sync, shared
 from peer.network.reach.beacon import Beacon
 from peer.network.reach.board import LONGEST_WAIT, Board, News, Routes
 from peer.network.reach.calls import PATIENCE
@@ -25,7 +21,11 @@ from peer.network.reach.gateway import Gateway
 from peer.network.reach.relay import Relay, RelayLimits
 from peer.network.security.member_list import ListedCredentials, revoked_error
 from peer.network.security.membership_file import Card
-from peer.network.transport import Handler, Transport
+from peer.network.transport.emulation import Shaper
+from peer.network.transport.transport import Handler, Transport
+from peer.network.wire.address import HostPort, key_address
+from peer.network.wire.counters import Counters, Fault
+from peer.network.wire.messages import MAX_SHARED, Buffer, Reason, Reply, Request, Sync, shared
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
 from peer.errors import DeniedError
-from peer.network.counters import Fault
 from peer.network.reach import calls
 from peer.network.reach.calls import PATIENCE, Denial, Verb
 from peer.network.reach.gateway import Gateway, Visit, channel_of
@@ -22,6 +21,7 @@ from peer.network.reach.splice import BLOCK, Splice
 from peer.network.security.limits import TokenBucket
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.zap import Blame
+from peer.network.wire.counters import Fault
 
 HEARTBEAT: Final = 2.0
 """Seconds between two bytes of a reservation's holder; the relay answers each."""

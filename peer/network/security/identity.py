@@ -31,9 +31,9 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
+from peer.base.files.secrets import read_secret_file, write_secret_file
+from peer.base.files.user_files import without_mark
 from peer.errors import ProtocolError, UserError
-from peer.files.secrets import read_secret_file, write_secret_file
-from peer.files.user_files import without_mark
 
 KEY_FILE = "identity.pem"
 """Name of a peer's key in its state directory."""

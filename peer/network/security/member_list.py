@@ -11,9 +11,9 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.errors import ProtocolError, UserError
-from peer.network.messages import MAX_PLAN, Index, Proof
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.security.membership_file import Card, Credentials, MembershipFile
+from peer.network.wire.messages import MAX_PLAN, Index, Proof
 
 
 class Statement(BaseModel):

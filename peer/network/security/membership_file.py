@@ -9,8 +9,8 @@ federation's; the bootstrap node; and who is admitted, in one or both of two way
   encrypted handshake, by a signature for the receiver's CURVE key: the receiver cannot use this
   proof towards another peer.
 
-A listener uses its own CURVE key, which its address names (`peer.network.address`). So both sides
-of each connection know each other, and a stranger's handshake fails. A peer signs its record.
+A listener uses its own CURVE key, which its address names (`peer.network.wire.address`). So both
+sides of each connection know each other, and a stranger's handshake fails. A peer signs its record.
 
 *Revoked* peers are refused in any case. The file may change while peers run.
 """
@@ -29,15 +29,15 @@ import msgpack
 import tomli_w
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, ValidationError
 
-from peer.compat.formats import FEDERATION
+from peer.base.files.atomic import write_atomically
+from peer.base.files.formats import FEDERATION
+from peer.base.files.secrets import read_secret_file, write_secret_file
+from peer.base.files.user_files import decode_text, parse_toml
 from peer.errors import ProtocolError, UserError
-from peer.files.atomic import write_atomically
-from peer.files.secrets import read_secret_file, write_secret_file
-from peer.files.user_files import decode_text, parse_toml
-from peer.network.address import dial_address, key_of, with_key
-from peer.network.messages import PeerId, PeerRecord
 from peer.network.security.identity import CurveKeys, IdentityKey, Signed, SignedPurpose, peer_id
-from peer.plan import describe
+from peer.network.wire.address import dial_address, key_of, with_key
+from peer.network.wire.messages import PeerId, PeerRecord
+from peer.plan.plan import describe
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ import zmq
 import zmq.asyncio
 from zmq.utils.monitor import parse_monitor_message
 
-from peer.network.counters import Fault
+from peer.network.wire.counters import Fault
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials

@@ -21,8 +21,8 @@ import numpy as np
 import torch
 from torch import nn
 
-from peer.learning.datasets.loading import load_dataset
-from peer.learning.partition import deal
+from peer.data.dataset.partition import deal
+from peer.data.loading.loading import load_dataset
 from peer.plan import Plan
 from simulations.experiments.bench.engine_speed import (
     Setting,

@@ -20,15 +20,16 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-from peer.catalog import CUSTOM
 from peer.compute.architectures import mlp
 from peer.compute.device import find_device
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.partition import PeerData, deal
+from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.learning.datasets.dataset import Dataset
-from peer.learning.datasets.loading import load_dataset
-from peer.learning.partition import PeerData, deal
-from peer.learning.training.models import build_model
-from peer.plan import Plan, TrainingPlan
+from peer.learning.modules.models import build_model
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
+from peer.plan.plan import TrainingPlan
 from simulations.engine.pool import Engine
 from simulations.populations.stacked import StackedPopulation
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from peer.catalog import OWN
+from peer.base.rng import Purpose, generator
 from peer.plan import Plan
-from peer.rng import Purpose, generator
+from peer.plan.catalog import OWN
 from simulations.experiments.bench.measured_peer import MEASURED
 from simulations.running.launcher import FederationProcesses
 

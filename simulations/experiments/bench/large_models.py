@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from peer.catalog import CUSTOM
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 from peer.storage.run_directory import read_metrics
 from simulations.experiments.bench.measured_peer import MEASURED
 from simulations.running.launcher import FederationProcesses, ManagedProcess

@@ -14,13 +14,13 @@ import re
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from peer.cli.display import RoundLog
+from peer.base.logs import configure_logging
 from peer.cli.process import end_on_signal, run_command
-from peer.logs import configure_logging
 from peer.runtime.allocator import return_freed_memory
 from peer.runtime.node import Peer
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.run_directory import write_json
+from peer.views.terminal import RoundLog
 from simulations.engine.machine import peak_memory
 
 if TYPE_CHECKING:

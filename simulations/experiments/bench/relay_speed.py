@@ -18,16 +18,16 @@ from bootstrap.server import BootstrapNode
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from peer.errors import UnreachableError
-from peer.network.address import HostPort, with_key
-from peer.network.counters import Counters
-from peer.network.messages import Buffer, Reply, Request, Share, shared
+from peer.joining.invited import redeem
 from peer.network.reach.dialer import Way
 from peer.network.reach.overlay import Listening, Overlay, address_of
 from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
+from peer.network.wire.address import HostPort, with_key
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import Buffer, Reply, Request, Share, shared
 from peer.plan import Plan
-from peer.runtime.invited import redeem
 from peer.storage.admission import Admission, key_in
 from simulations.running.launcher import UNSEEN, free_port
 

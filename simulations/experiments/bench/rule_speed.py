@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from bootstrap.coordination.bipartition import bipartition, contrast, cosines, gram
+from bootstrap.methods.bipartition import bipartition, contrast, cosines, gram
 from peer.matching.mixture import fit_two_gaussians
 from peer.matching.selection import most_similar
 

@@ -17,13 +17,13 @@ import torch
 from torch import nn
 from torch.utils.data import DataLoader, TensorDataset
 
-from peer.data_plan import TablePlan
+from peer.data.dataset.partition import PeerData, deal
 from peer.learning.build import load_data, module_of
-from peer.learning.partition import PeerData, deal
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.tasks import task_for
-from peer.methods import ALONE
 from peer.plan import Plan
+from peer.plan.methods import ALONE
+from peer.plan.tables.data import TablePlan
 from simulations.engine.pool import Engine
 from simulations.experiments.sites.planning import plan_sites
 

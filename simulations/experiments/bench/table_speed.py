@@ -107,11 +107,11 @@ def _reading(reader: str, path: Path) -> Callable[[], object]:
 
         return split
     if reader == "read_table":
-        from peer.learning.tables.reading import read_table
+        from peer.data.tables.reading import read_table
 
         return lambda: read_table(path, text=["y"], expect=["y"])
-    from peer.learning.datasets.loading import load_dataset
-    from peer.learning.datasets.spec import encoded
+    from peer.data.loading.loading import load_dataset
+    from peer.data.sources.spec import encoded
 
     return lambda: load_dataset(f"csv:{encoded(str(path))}#label=y", seed=0)
 

@@ -11,16 +11,16 @@ from typing import Any
 import numpy as np
 from sklearn import ensemble
 
+from peer.base.rng import Purpose, integer_seed
+from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.partition import PeerData, deal
+from peer.learning.blend.alone import best_kind
+from peer.learning.blend.estimators import KINDS, LINEAR, fit_estimator, scores_of
 from peer.learning.build import prepare
-from peer.learning.datasets.dataset import Array, Dataset
-from peer.learning.final.alone import best_kind
-from peer.learning.final.estimators import KINDS, LINEAR, fit_estimator, scores_of
 from peer.learning.learner import Learner
-from peer.learning.partition import PeerData, deal
 from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import unscaled
 from peer.plan import Plan
-from peer.rng import Purpose, integer_seed
 
 _MOST_BINS = 255
 

@@ -12,13 +12,13 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
-from peer.catalog import CUSTOM
+from peer.base.files.spreadsheet import csv_text
+from peer.base.files.user_files import write_output
+from peer.base.names import shown
 from peer.errors import UserError
-from peer.files.spreadsheet import csv_text
-from peer.files.user_files import write_output
-from peer.headline import headline_of
-from peer.methods import ALONE, AUTO
-from peer.names import shown
+from peer.metrics.headline import headline_of
+from peer.plan.catalog import CUSTOM
+from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from simulations.experiments.compare import make_console
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial

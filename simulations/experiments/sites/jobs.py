@@ -12,16 +12,16 @@ from typing import Any
 import numpy as np
 from safetensors.numpy import load_file
 
+from peer.data.dataset.dataset import Array, Dataset
+from peer.data.loading.loading import data_key
+from peer.data.tables.table import Dialect
+from peer.export.model import model_of_tensors
+from peer.learning.blend.alone import NETWORK, plan_alone
+from peer.learning.blend.estimators import LINEAR, TREES
 from peer.learning.build import prepare, provide
-from peer.learning.datasets.dataset import Array, Dataset
-from peer.learning.datasets.loading import data_key
-from peer.learning.final.alone import NETWORK, plan_alone
-from peer.learning.final.estimators import LINEAR, TREES
-from peer.learning.tables.table import Dialect
 from peer.learning.training.tasks import task_for
-from peer.methods import ALONE
 from peer.plan import Plan
-from peer.storage.export import model_of_tensors
+from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.workers import Workers

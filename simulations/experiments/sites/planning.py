@@ -9,22 +9,22 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from peer.catalog import OWN
-from peer.data_plan import TablePlan
+from peer.base.logs import warn_once
+from peer.base.names import printable, shown
+from peer.data.dataset.classes import one_class
+from peer.data.loading.advice import IMBALANCED
+from peer.data.loading.loading import read_data
+from peer.data.loading.tabular.inference import infer_task
+from peer.data.loading.tabular.labels import Classes
+from peer.data.loading.tabular.sites import Site
+from peer.data.loading.tabular.table_data import TableData
 from peer.errors import UserError
-from peer.learning.datasets.advice import IMBALANCED
-from peer.learning.datasets.classes import one_class
-from peer.learning.datasets.loading import read_data
-from peer.learning.datasets.tabular.inference import infer_task
-from peer.learning.datasets.tabular.labels import Classes
-from peer.learning.datasets.tabular.sites import Site
-from peer.learning.datasets.tabular.table_data import TableData
+from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
-from peer.logs import warn_once
-from peer.methods import ALONE, TABLE_TRAINING, traits_of
-from peer.names import printable, shown
 from peer.plan import Plan
-from peer.task_check import task_kind
+from peer.plan.catalog import OWN
+from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
+from peer.plan.tables.data import TablePlan
 from simulations.running.run import changed
 
 ROUNDS = 30

@@ -9,12 +9,12 @@ from typing import Literal
 
 import numpy as np
 
-from peer.headline import headline_named, headline_of
-from peer.learning.datasets.tabular.table_data import TableData
+from peer.base.names import printable
+from peer.data.loading.tabular.table_data import TableData
+from peer.export.model import prediction_cells
 from peer.learning.training.tasks import Metrics, task_for, unscaled
-from peer.methods import ALONE
-from peer.names import printable
-from peer.storage.export import prediction_cells
+from peer.metrics.headline import headline_named, headline_of
+from peer.plan.methods import ALONE
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.running.study import final_scores

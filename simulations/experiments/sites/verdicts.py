@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import numpy as np
 
-from peer.learning.datasets.dataset import Array
-from peer.learning.final.blend import LEAST_PROBABLE, shares_of
-from peer.learning.final.comparison import compare
+from peer.data.dataset.dataset import Array
+from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
+from peer.learning.blend.comparison import compare
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import task_for
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_topology
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.reports.verdicts import VerdictTable, verdict_table

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, as_completed
 from typing import Any, Self
 
+from peer.base.user_code import import_module
 from peer.errors import FederationError
-from peer.learning.user_code import import_module
 from simulations.engine.children import ONE_THREAD, search_path
 from simulations.engine.machine import cores
 

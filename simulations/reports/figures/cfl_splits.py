@@ -19,11 +19,11 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from peer.catalog import model_of
-from peer.formatting import CLUSTER_COLOURS
-from peer.headline import ACCURACY, Headline, headline_of
-from peer.metrics import MetricRow
+from peer.metrics.formatting import CLUSTER_COLOURS
+from peer.metrics.headline import ACCURACY, Headline, headline_of
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
+from peer.plan.catalog import model_of
 from simulations.reports.figures.single_run import FAINT, INK, MUTED, STYLE, score_axis, title
 
 Attempt = dict[str, Any]

@@ -22,9 +22,9 @@ from matplotlib.lines import Line2D
 from matplotlib.patches import Rectangle
 from matplotlib.ticker import MaxNLocator
 
-from peer.formatting import CLUSTER_COLOURS, human_bytes
-from peer.headline import Headline, headline_of
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.formatting import CLUSTER_COLOURS, human_bytes
+from peer.metrics.headline import Headline, headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from simulations.reports.curves import (
     Curve,

@@ -12,7 +12,7 @@ from matplotlib.axes import Axes
 from matplotlib.font_manager import findfont, get_font
 from scipy.cluster.hierarchy import leaves_list, linkage
 
-from peer.formatting import site_name
+from peer.metrics.formatting import site_name
 from peer.plan import Plan
 
 MAX_NAMES = 150

@@ -17,8 +17,8 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
-from peer.formatting import CLUSTER_COLOURS, human_bytes
-from peer.headline import Headline
+from peer.metrics.formatting import CLUSTER_COLOURS, human_bytes
+from peer.metrics.headline import Headline
 from simulations.reports.collection import Collection, Group, Run, setting_name
 from simulations.reports.curves import Band, Curve, Measure, band, has_time, over_rounds
 from simulations.reports.figures.bags import draw_theory, theory_mark

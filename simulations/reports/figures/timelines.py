@@ -17,8 +17,8 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from peer.formatting import CLUSTER_COLOURS
-from peer.metrics import MetricRow
+from peer.metrics.formatting import CLUSTER_COLOURS
+from peer.metrics.rows import MetricRow
 from simulations.reports.curves import start_of
 from simulations.reports.figures.single_run import (
     FAINT,

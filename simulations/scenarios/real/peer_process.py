@@ -22,12 +22,12 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.cli.display import RoundLog
+from peer.base.logs import configure_logging
+from peer.base.user_code import import_module
 from peer.cli.process import end_on_signal, run_command
-from peer.compat.cards import card_fields
 from peer.errors import first_failure
+from peer.learning.blend.access import Item
 from peer.learning.build import prepare
-from peer.learning.final.access import Item
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -41,15 +41,15 @@ from peer.learning.learner import (
 )
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import samples_per_round
-from peer.learning.user_code import import_module
-from peer.logs import configure_logging
 from peer.plan import Plan
 from peer.rounds.hooks import Hooks
 from peer.runtime.allocator import return_freed_memory
 from peer.runtime.node import Peer
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
+from peer.storage.cards import card_fields
 from peer.storage.run_directory import write_json
 from peer.storage.state import MODEL_CARD
+from peer.views.terminal import RoundLog
 from simulations.scenarios.real.control_messages import Begin, Go, Network, Word
 from simulations.scenarios.real.user_space_links import Aspect, EmulatedLinks
 from simulations.scenarios.spec.devices import forged, poison_of

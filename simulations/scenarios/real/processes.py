@@ -21,8 +21,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from peer.files.atomic import write_atomically
-from peer.metrics import MetricRow, TopologyRow, precision_and_recall
+from peer.base.files.atomic import write_atomically
+from peer.metrics.rows import MetricRow, TopologyRow, precision_and_recall
 from simulations.running.launcher import (
     NO_INPUTS,
     PLAN,
@@ -32,6 +32,7 @@ from simulations.running.launcher import (
     ProcessInputs,
 )
 from simulations.running.run import START_SECONDS
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.real.containers import Containers
 from simulations.scenarios.real.control_messages import Begin, Degraded, Go, Network, Word
 from simulations.scenarios.real.namespaces import Namespaces
@@ -41,7 +42,6 @@ from simulations.scenarios.spec.links import Conditions
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 from simulations.scenarios.spec.script import Degrade
 from simulations.scenarios.spec.values import select
-from simulations.scenarios.virtual.event_loop import EventLoop
 
 FAREWELL_SECONDS = 15.0
 """How long a peer that has taken its leave may take to end before it is started again."""

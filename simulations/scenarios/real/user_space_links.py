@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from enum import StrEnum
 
-from peer.rng import Purpose, generator
+from peer.base.rng import Purpose, generator
 from simulations.scenarios.spec.links import Conditions
 from simulations.scenarios.virtual.link_model import Lane, delay
 
@@ -26,7 +26,8 @@ class Aspect(StrEnum):
 
 
 class EmulatedLinks:
-    """All links of peer `own`, as its transport meets them: a `peer.network.emulation.Shaper`.
+    """All links of peer `own`, as its transport meets them: a
+    `peer.network.transport.emulation.Shaper`.
 
     `conditions` may change at any time, and so may `sides` [n], which must be equal for two peers
     to reach each other. [choice] The bootstrap node, and whoever is not known yet, is next to peer

@@ -11,10 +11,10 @@ from typing import Annotated, Literal
 import numpy as np
 from pydantic import Field
 
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.partition import Poison
 from peer.learning.learner import Vector
-from peer.learning.partition import Poison
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 from simulations.populations.attacks import Threat, View, attack_names
 from simulations.scenarios.spec.links import MEGABIT
 from simulations.scenarios.spec.toml_location import Key, MistakeError

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 from pydantic import Field
 
-from peer.rng import Purpose, generator
+from peer.base.rng import Purpose, generator
 from simulations.scenarios.spec.toml_location import MistakeError
 from simulations.scenarios.spec.values import Distribution, PeerGroups, SpecTable, Spread
 

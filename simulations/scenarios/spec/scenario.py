@@ -17,10 +17,11 @@ import networkx as nx
 import tomli_w
 from pydantic import Field, ValidationError, field_validator
 
-from peer.compat.digests import digest_of
+from peer.base.files.user_files import parse_toml, text_of, user_path
 from peer.errors import UserError
-from peer.files.user_files import parse_toml, text_of, user_path
-from peer.plan import Name, Plan, cause_of
+from peer.plan import Plan
+from peer.plan.digests import digest_of
+from peer.plan.plan import Name, cause_of
 from simulations.running.plans import load_plan, simulated
 from simulations.scenarios.spec.devices import (
     Centre,

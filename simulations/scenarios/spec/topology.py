@@ -12,8 +12,8 @@ from typing import Annotated, Any, Literal
 import networkx as nx
 from pydantic import Field
 
+from peer.base.files.user_files import text_of
 from peer.errors import UserError
-from peer.files.user_files import text_of
 from simulations.scenarios.spec.toml_location import MistakeError
 from simulations.scenarios.spec.values import SpecTable
 

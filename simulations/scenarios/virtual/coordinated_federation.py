@@ -1,7 +1,7 @@
 """The virtual federation with a coordinator: FedAvg, IFCA and CFL in virtual time.
 
-Peers and coordinator talk as `peer.rounds.coordinated` and `bootstrap.coordinator.service` do: a
-peer reports and gets a task, fetches the models for it one after the other, does it and reports
+Peers and coordinator talk as `peer.rounds.live.coordinated` and `bootstrap.coordinator.service` do:
+a peer reports and gets a task, fetches the models for it one after the other, does it and reports
 again; the coordinator fetches the result. `bootstrap.coordinator.decisions` decides who takes part,
 and how long others wait for whom, as in a bootstrap node.
 
@@ -20,7 +20,10 @@ from typing import Any
 
 import networkx as nx
 
-from bootstrap.coordination.exchanges import (
+from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
+from bootstrap.coordinator.service import SILENCE
+from bootstrap.coordinator.summaries import Summaries
+from bootstrap.methods.exchanges import (
     Answers,
     Exchange,
     Exchanges,
@@ -29,30 +32,27 @@ from bootstrap.coordination.exchanges import (
     advance,
     new_method,
 )
-from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
-from bootstrap.coordinator.service import SILENCE
-from bootstrap.coordinator.summaries import Summaries
 from bootstrap.server import LOST_AFTER
-from peer.learning.budget import spent_by
-from peer.learning.final.access import summary_of
+from peer.learning.blend.access import summary_of
 from peer.learning.learner import Vector, local_state
+from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence
-from peer.network.messages import Task, Work
-from peer.network.vectors import WIDTH
-from peer.rounds.coordinated import IDLE, QUICK, SLOWEST
-from peer.rounds.exchange import PULLS_AT_ONCE
+from peer.network.wire.messages import Task, Work
+from peer.network.wire.vectors import WIDTH
 from peer.rounds.final_step import final_model, pools
 from peer.rounds.ifca_init import best_model, initial_model
+from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
+from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.rules import has_diverged
 from peer.storage.peer_state import PeerState
 from simulations.populations.snapshots import Rules, arrive, offered
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import (
     DeferredTraining,
     Training,
     VirtualSnapshot,
 )
-from simulations.scenarios.virtual.event_loop import EventLoop
 from simulations.scenarios.virtual.federation import Member, VirtualFederation
 from simulations.scenarios.virtual.network_view import Delays, NetworkView
 

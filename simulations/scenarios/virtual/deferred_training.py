@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Protocol, Self, TypeVar
 
-from peer.learning.budget import spent_by
 from peer.learning.learner import Learner, Manifest, Scores, Vector
+from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence, MatcherSettings
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence

@@ -14,7 +14,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 
 from peer.learning.learner import Vector, columns_of, restore
 from peer.learning.training.schedule import samples_per_round
-from peer.metrics import MetricRow, Seconds, TopologyRow, precision_and_recall
+from peer.metrics.rows import MetricRow, Seconds, TopologyRow, precision_and_recall
 from peer.plan import Plan
 from peer.storage.peer_state import PeerState
 from simulations.scenarios.script_runner import ScriptRunner

@@ -1,8 +1,9 @@
 """The virtual federation of gossip: live peers' rounds and exchanges in virtual time.
 
 It answers the requests of `peer.rounds.program` as events, with the waits and time-outs of
-`peer.rounds.exchange`. [choice] A finished peer serves until the end; progress of others is known
-without delay; repeating a diverged training takes no extra time; nobody is left out for an offence.
+`peer.rounds.live.exchange`. [choice] A finished peer serves until the end; progress of others is
+known without delay; repeating a diverged training takes no extra time; nobody is left out for an
+offence.
 """
 
 from __future__ import annotations
@@ -12,24 +13,24 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from peer.learning.budget import spent_by
-from peer.learning.final.access import summary_of
+from peer.learning.blend.access import summary_of
 from peer.learning.learner import Vector
+from peer.learning.training.budget import spent_by
 from peer.matching.base import MatcherSettings
 from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.rounds import program, rules
-from peer.rounds.exchange import PULLS_AT_ONCE
+from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.local_work import LocalWork
 from peer.storage.peer_state import PeerState
 from simulations.populations.snapshots import Rules
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import (
     DeferredTraining,
     Training,
     VirtualSnapshot,
 )
-from simulations.scenarios.virtual.event_loop import EventLoop
 from simulations.scenarios.virtual.federation import Member, VirtualFederation
 from simulations.scenarios.virtual.network_view import Delays, NetworkView
 

@@ -13,9 +13,9 @@ from typing import Any
 
 import numpy as np
 
-from peer.rng import Purpose, generator
+from peer.base.rng import Purpose, generator
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.links import Conditions, Link, stall
-from simulations.scenarios.virtual.event_loop import EventLoop
 
 
 class Lane:

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Self
 
-from peer.network.membership import detection_seconds
-from peer.network.swarm import STEADY
+from peer.network.swarm.membership import detection_seconds
+from peer.network.swarm.swarm import STEADY
 from peer.plan import Plan
-from simulations.scenarios.virtual.event_loop import EventLoop
+from simulations.scenarios.event_loop import EventLoop
 
 if TYPE_CHECKING:
     import networkx as nx

@@ -11,16 +11,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from bootstrap.coordination.exchanges import (
-    Answers,
-    Exchange,
-    Exchanges,
-    Round,
-    advance,
-    new_method,
-)
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange
-from peer.network.messages import Task, Work
+from bootstrap.methods.exchanges import Answers, Exchange, Exchanges, Round, advance, new_method
+from peer.network.wire.messages import Task, Work
 from peer.plan import Plan
 
 TIMEOUT = 60.0

@@ -14,14 +14,15 @@ import numpy as np
 import pytest
 
 from bootstrap import server
-from bootstrap.coordination.exchanges import ClusterRounds, new_method
 from bootstrap.coordinator import service as module
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
+from bootstrap.methods.exchanges import ClusterRounds, new_method
 from bootstrap.server import BootstrapNode
 from peer.errors import RefusedError, StateError, UserError
 from peer.learning.learner import Vector
-from peer.network.counters import Counters
-from peer.network.messages import (
+from peer.network.transport.transport import Transport
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import (
     Announce,
     Assignment,
     Buffer,
@@ -41,8 +42,7 @@ from peer.network.messages import (
     Update,
     Work,
 )
-from peer.network.transport import Transport
-from peer.network.vectors import decode_vector, encode_vector
+from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.storage.run_directory import read_metrics

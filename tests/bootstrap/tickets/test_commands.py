@@ -9,7 +9,7 @@ import pytest
 
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import load_model
-from peer.network.ticket import Ticket
+from peer.network.security.ticket import Ticket
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_plan
 from simulations.running.launcher import UNSEEN, free_port

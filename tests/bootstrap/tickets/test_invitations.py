@@ -7,12 +7,12 @@ import pytest
 
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.first_plan import Wishes, plan_text
-from peer.data_plan import TablePlan
 from peer.errors import DeniedError, StateError, UserError
 from peer.network.security.identity import IdentityKey
 from peer.network.security.member_list import ticket_key
 from peer.network.security.membership_file import Card
 from peer.plan import Plan
+from peer.plan.tables.data import TablePlan
 from tests.support.invited import table_plan
 
 HERE = Addresses(listen="127.0.0.1:7700")

@@ -12,20 +12,21 @@ import pytest
 
 from peer.aggregation.defence import admitted, aggregate, pool, refusals
 from peer.aggregation.mean import average
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.partition import PeerData, deal
+from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
 from peer.learning.build import prepare
-from peer.learning.datasets.loading import load_dataset
 from peer.learning.learner import Learner, Vector
-from peer.learning.partition import PeerData, deal
-from peer.learning.training.models import build_model
+from peer.learning.modules.models import build_model
 from peer.learning.training.schedule import epoch_orders, held_out
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.torch_learner import TorchLearner
-from peer.plan import DefencePlan, Plan
-from peer.plan_check import check_plan
-from peer.rng import Purpose, generator
+from peer.plan import Plan
+from peer.plan.plan import DefencePlan
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import round_of
+from peer.runtime.plan_check import check_plan
 
 
 def vector(*values: float) -> Vector:

@@ -35,7 +35,7 @@ def written(app: typer.Typer, *words: str) -> Iterator[tuple[tuple[str, ...], li
         yield from written(group.typer_instance, *words, group.name)
 
 
-@pytest.mark.parametrize("module", ["peer.cli.main", "bootstrap.cli", "simulations.cli.main"])
+@pytest.mark.parametrize("module", ["peer.cli.main", "bootstrap.cli.main", "simulations.cli.main"])
 def test_no_word_of_a_help_is_lost(module: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("typer.rich_utils.MAX_WIDTH", 400)
     app = import_module(module).app

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from peer import Plan, run
+from peer.base.files.formats import STATE
 from peer.cli.main import _last
-from peer.compat.formats import STATE
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_json
 from simulations.running.launcher import ManagedProcess, free_port
 from tests.support.live_federation import alone, command, log, small, wait_for

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from bootstrap.results import Results
-from bootstrap.view import result_lines
+from bootstrap.cli.view import result_lines
+from bootstrap.registry.results import Results
 from peer.cli import observe
 from peer.cli.last_lines import tell_verdicts
 from peer.cli.main import app

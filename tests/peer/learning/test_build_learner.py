@@ -12,7 +12,8 @@ import pytest
 
 from peer.errors import UserError
 from peer.learning.build import make_learner, prepare
-from peer.plan import PartitionPlan, Plan
+from peer.plan import Plan
+from peer.plan.plan import PartitionPlan
 
 
 def plan(**values: Any) -> Plan:

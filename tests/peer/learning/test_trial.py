@@ -12,14 +12,14 @@ import pytest
 import torch
 from torch import nn
 
+from peer.base.user_code import user_code_errors
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.learning.learner import digest
-from peer.learning.partition import PeerData
-from peer.learning.training.models import instantiate
+from peer.learning.modules.models import instantiate
 from peer.learning.training.torch_learner import TorchLearner
 from peer.learning.trial import SCALE_HINT
-from peer.learning.user_code import user_code_errors
 from peer.plan import Plan
 from tests.support import odd_models
 from tests.support.odd_models import REFUSED, WORKING

@@ -27,7 +27,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from peer.network.messages import (
+from peer.network.wire.messages import (
     Announce,
     Await,
     Enrol,

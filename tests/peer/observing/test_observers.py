@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 
 from peer.errors import UserError
-from peer.metrics import MetricRow, TopologyRow
-from peer.network.counters import Counters
-from peer.network.messages import (
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.network.transport.transport import Transport
+from peer.network.wire.counters import Counters
+from peer.network.wire.messages import (
     Buffer,
     Known,
     Members,
@@ -28,7 +29,6 @@ from peer.network.messages import (
     Status,
     Update,
 )
-from peer.network.transport import Transport
 from peer.observing import federation_log
 from peer.observing.directories import Directories
 from peer.observing.federation_log import FederationLog
@@ -36,7 +36,7 @@ from peer.observing.members import FederationObserver
 from peer.observing.presence import Presence
 from peer.storage.journal import LONGEST, PART, Journal, read_lines
 from peer.storage.run_directory import RunWriter
-from peer.web import charts
+from peer.views.web import charts
 from tests.support.live_federation import small
 
 PLAN = small(n=4, rounds=8)

@@ -12,21 +12,20 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from bootstrap.cli import app as bootstrap_app
-from bootstrap.results import Results
+from bootstrap.cli.main import app as bootstrap_app
+from bootstrap.cli.view import print_results
+from bootstrap.registry.results import Results
 from bootstrap.server import BootstrapNode
 from bootstrap.tickets.directory import Addresses, FederationDirectory
-from bootstrap.view import print_results
-from peer.cli.display import round_line
+from peer.base.files.atomic import hold_directory
 from peer.cli.last_lines import Renewals
 from peer.cli.observe import look_once
-from peer.cli.status_text import print_status
-from peer.devices import DeviceReport
 from peer.errors import UserError
-from peer.files.atomic import hold_directory
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.metrics.verdict import Verdict
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Credentials, found
+from peer.network.wire.devices import DeviceReport
 from peer.observing import federation_log, overview
 from peer.observing.directories import Directories
 from peer.observing.federation_log import FederationLog
@@ -35,8 +34,9 @@ from peer.observing.presence import Presence
 from peer.observing.stored import log_of
 from peer.plan import Plan
 from peer.storage.run_directory import RunWriter
-from peer.verdict import Verdict
-from peer.web import charts
+from peer.views.status_text import print_status
+from peer.views.terminal import round_line
+from peer.views.web import charts
 from tests.support.invited import federation
 
 OPEN = Plan.model_validate({"data": "own", "method": "auto", "rounds": "open", "pace": "10m"})

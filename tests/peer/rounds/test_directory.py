@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 
 from peer.errors import ForgedError, ProtocolError
-from peer.network.messages import Entries, Lookup
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Credentials, found
+from peer.network.wire.messages import Entries, Lookup
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
 
 

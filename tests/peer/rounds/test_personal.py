@@ -10,15 +10,15 @@ import numpy as np
 import pytest
 import torch
 
+from peer.data.dataset.partition import deal
+from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.learning.datasets.loading import load_dataset
-from peer.learning.partition import deal
-from peer.learning.training.models import build_model
+from peer.export.model import load_model
+from peer.learning.modules.models import build_model
 from peer.learning.training.schedule import batches, epoch_orders
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
-from peer.plan_check import check_plan
-from peer.storage.export import load_model
+from peer.runtime.plan_check import check_plan
 from simulations.populations.reference import ReferencePopulation
 from simulations.running.run import changed
 from tests.peer.storage.test_crashes import life_until, whole_run

@@ -14,7 +14,7 @@ import numpy as np
 import psutil
 import pytest
 
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_metrics
 from simulations.running.launcher import ManagedProcess, free_port
 from tests.support.live_federation import (

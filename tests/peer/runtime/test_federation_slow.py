@@ -10,8 +10,8 @@ from datetime import datetime
 
 import pytest
 
+from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.learning.datasets.loading import load_dataset
 from peer.plan import Plan
 from simulations.running.launcher import ManagedProcess
 from tests.support.live_federation import (

@@ -11,13 +11,13 @@ from safetensors.numpy import load_file
 
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, load_model, run
+from peer.data.dataset.sides import Sides
 from peer.errors import StateError, UnreachableError, UserError
-from peer.learning.datasets.sides import Sides
-from peer.metrics import MetricRow
-from peer.network import swarm
-from peer.network.agreement import protocol
-from peer.network.messages import Announce, Leave
-from peer.network.transport import Transport
+from peer.joining.agreement import protocol
+from peer.metrics.rows import MetricRow
+from peer.network.swarm import swarm
+from peer.network.transport.transport import Transport
+from peer.network.wire.messages import Announce, Leave
 from peer.runtime import new_data
 from peer.storage import recorder, run_directory
 from peer.storage.checkpoint import newest_checkpoint

@@ -15,7 +15,7 @@ from peer import Peer, PeerSettings, Plan, Result, run
 from peer.errors import StateError, UserError
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, Vector
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.reference import ReferencePopulation
 

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from peer.errors import StateError, UserError
-from peer.learning.budget import Budget
+from peer.learning.training.budget import Budget
 from peer.plan import Plan
-from peer.plan_check import check_plan
+from peer.runtime.plan_check import check_plan
 from peer.runtime.runner import run
 from peer.storage.run_directory import SUMMARY, read_json, read_metrics
 from peer.storage.state import LEDGER, StateDirectory

@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 from peer.errors import UserError, install
-from peer.metrics import MetricRow
-from peer.network.address import HostPort
-from peer.network.messages import Status
+from peer.metrics.rows import MetricRow
+from peer.network.wire.address import HostPort
+from peer.network.wire.messages import Status
 from peer.plan import Plan
 from peer.runtime.health import Health
 from peer.runtime.node import Peer
 from peer.runtime.runner import host
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from simulations.running.launcher import free_port
 from tests.support.softmax_learner import Softmax
 

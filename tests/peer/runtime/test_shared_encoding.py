@@ -14,22 +14,22 @@ import pytest
 from pydantic import SecretStr
 
 from bootstrap.server import BootstrapNode
-from peer.data_plan import Encoding
+from peer.data.encoding.merging import merge
+from peer.data.loading.loading import read_data
 from peer.errors import StateError, UserError
-from peer.learning.datasets.loading import read_data
-from peer.learning.encoding.merging import merge
-from peer.network.agreement import protocol
+from peer.joining.agreement import protocol
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Credentials, found
 from peer.plan import Plan
-from peer.rounds.gossip import GossipRounds, Result
+from peer.plan.tables.data import Encoding
+from peer.rounds.live.gossip import GossipRounds, Result
 from peer.runtime.node import Peer
 from peer.runtime.runner import host
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.run_directory import HEALTH
 from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
-from tests.peer.network.test_agreement import until
-from tests.peer.network.test_schema_agreement import plan as small
+from tests.peer.joining.test_agreement import until
+from tests.peer.network.swarm.test_schema_agreement import plan as small
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 
 

@@ -10,7 +10,7 @@ import threading
 import pytest
 
 from panmesh import Peer, PeerSettings, Plan
-from peer.compat.formats import STATE
+from peer.base.files.formats import STATE
 from peer.errors import StateError, UserError
 from peer.learning.build import make_learner
 from peer.network.security.identity import KEY_FILE

@@ -28,22 +28,22 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from bootstrap.coordination.exchanges import ClusterRounds, ModelRounds, new_method
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
-from bootstrap.index_registry import Registry
-from peer.compat.formats import STATE
+from bootstrap.methods.exchanges import ClusterRounds, ModelRounds, new_method
+from bootstrap.registry.index_registry import Registry
+from peer.base.files.atomic import hold_directory
+from peer.base.files.formats import STATE
 from peer.errors import StateError, UserError
-from peer.files.atomic import hold_directory
 from peer.learning.learner import Vector
-from peer.metrics import MetricRow, TopologyRow
-from peer.network.messages import PeerRecord
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.network.wire.messages import PeerRecord
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
-from peer.rounds.gossip import Result
+from peer.rounds.live.gossip import Result
 from peer.runtime.node import Peer
 from peer.runtime.runner import run
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.run_directory import RunWriter, read_json, read_metrics
 from peer.storage.state import Checkpoint, Identity, StateDirectory, newest_checkpoint
 from tests.support.coordinated_federation import Target

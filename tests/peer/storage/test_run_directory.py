@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from peer.errors import StateError, UserError
-from peer.metrics import MetricRow, Seconds, TopologyRow
+from peer.metrics.rows import MetricRow, Seconds, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import (
     METRICS,

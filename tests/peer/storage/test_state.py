@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from peer.base.files.atomic import write_atomically
 from peer.errors import StateError
-from peer.files.atomic import write_atomically
-from peer.network.membership import LEAP, STRIDE
-from peer.network.messages import PeerRecord
+from peer.network.swarm.membership import LEAP, STRIDE
+from peer.network.wire.messages import PeerRecord
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint
 
 

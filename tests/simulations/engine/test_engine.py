@@ -19,12 +19,12 @@ import pytest
 import torch
 from torch import nn
 
-from peer.catalog import model_of
 from peer.compute.architectures import MODELS
+from peer.data.dataset.partition import Dealer
 from peer.errors import FederationError, UserError
 from peer.learning.build import make_learner, prepare
-from peer.learning.partition import Dealer
 from peer.plan import Plan
+from peer.plan.catalog import model_of
 from simulations.engine.pool import Engine
 from simulations.experiments.bench.engine_speed import bench_data
 from simulations.populations.reference import ReferencePopulation

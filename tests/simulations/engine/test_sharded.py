@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from peer.errors import UserError
-from peer.network.vectors import WIDTH
+from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from simulations.engine import sharded
 from simulations.engine.shard import Shard

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from peer.learning.datasets.loading import load_dataset
+from peer.data.loading.loading import load_dataset
 from peer.plan import Plan
 from simulations.cli.main import app
 from simulations.experiments.bench import engine_speed, rule_speed

@@ -13,9 +13,9 @@ import numpy as np
 import pytest
 
 from peer.errors import UserError
-from peer.methods import central_methods
-from peer.metrics import TopologyRow
+from peer.metrics.rows import TopologyRow
 from peer.plan import Plan
+from peer.plan.methods import central_methods
 from peer.storage.run_directory import read_plan
 from simulations.experiments.paper import _study, reading, run_paper, table_names
 from simulations.experiments.paper_tables import TABLES, PaperClaim

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import RunWriter
 from simulations.experiments.separation import separation, separation_rows

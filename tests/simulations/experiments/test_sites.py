@@ -16,8 +16,8 @@ from typer.testing import CliRunner
 
 from peer import Plan, load_model
 from peer.cli.main import app as peer
-from peer.data_plan import TablePlan
 from peer.errors import UserError
+from peer.plan.tables.data import TablePlan
 from simulations.cli.main import app as simulate
 from simulations.experiments.sites import jobs, workers
 from simulations.experiments.sites.planning import plan_sites, read_sites

@@ -12,12 +12,12 @@ import numpy as np
 import pytest
 
 from peer.aggregation.robust import norm
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.partition import deal
+from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.learning.datasets.loading import load_dataset
-from peer.learning.partition import deal
 from peer.matching.similarity import GradientEvidence
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 from peer.rounds.program import Publish, Train
 from peer.storage.run_directory import final_rows, read_metrics
 from simulations.engine.pool import Engine

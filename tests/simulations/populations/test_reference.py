@@ -9,13 +9,13 @@ import numpy as np
 import pytest
 
 from peer.aggregation.mean import average
+from peer.base.rng import Purpose, generator
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.matching.similarity import GradientEvidence, gradient_similarity
 from peer.matching.sketch import CountSketch
-from peer.network.vectors import decode_vector, encode_vector
+from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
-from peer.rng import Purpose, generator
 from simulations.populations.lockstep import Row
 from simulations.populations.reference import ReferencePopulation
 from tests.support.softmax_learner import CLASSES, FEATURES, Softmax

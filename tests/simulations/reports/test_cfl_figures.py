@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from simulations.reports.figures.cfl_splits import attempts_of, clustering_figure
 

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 from peer.errors import UserError
-from peer.methods import METHODS
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
+from peer.plan.methods import METHODS
 from peer.storage.run_directory import RunWriter
 from simulations.reports.collection import ANY, read_collection, setting_name, short_key
 from simulations.reports.curves import Curve, band, over_rounds, over_time

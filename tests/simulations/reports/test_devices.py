@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import RunWriter, read_metrics, read_plan, read_topology
 from simulations.reports import report

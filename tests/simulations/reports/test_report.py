@@ -16,8 +16,8 @@ from matplotlib.quiver import Quiver
 from safetensors.numpy import save_file
 
 from peer.errors import UserError
-from peer.formatting import CLUSTER_COLOURS
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.formatting import CLUSTER_COLOURS
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import RunWriter, read_metrics, read_plan, read_topology, summarise
 from simulations.reports.figures.bags import topology_figure

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage.run_directory import SUMMARY, RunWriter, write_json
 from simulations.experiments.attack_matrix import misses
 from simulations.reports.collection import read_collection

@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from peer.errors import FederationError, UserError
-from peer.metrics import MetricRow
+from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import read_plan
 from simulations.engine import children

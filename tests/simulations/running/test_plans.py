@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from peer.base.logs import warn_once
 from peer.errors import UserError
-from peer.logs import warn_once
 from peer.plan import Plan
 from simulations.cli import run_commands
 from simulations.cli.main import app

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
+from peer.data.loading.loading import load_dataset
 from peer.errors import FederationError, UserError, install
-from peer.learning.datasets.loading import load_dataset
 from peer.plan import Plan
 from peer.storage.run_directory import METRICS, SUMMARY, TOPOLOGY
 from simulations.cli.main import _with_address

@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from bootstrap.coordination.tree_store import INDEX, TREE, read_index
+from bootstrap.methods.tree_store import INDEX, TREE, read_index
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_plan, read_topology

@@ -11,10 +11,10 @@ import pytest
 
 from peer import load_model, run
 from peer.errors import UserError
+from peer.export.model import predict_file
 from peer.learning.build import prepare
 from peer.plan import Plan
-from peer.plan_check import check_plan
-from peer.storage.export import predict_file
+from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import perplexity, read_metrics, read_plan, read_topology
 from simulations.engine.pool import Engine
 from simulations.reports.gallery import pictures_of_run

@@ -8,14 +8,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer.catalog import ESTIMATORS
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.learner import Learner, Vector, digest
-from peer.learning.partition import PeerData
-from peer.learning.training.models import build_model
+from peer.learning.modules.models import build_model
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.torch_learner import TorchLearner
-from peer.plan import Plan, TrainingPlan
+from peer.plan import Plan
+from peer.plan.catalog import ESTIMATORS
+from peer.plan.plan import TrainingPlan
 
 
 def make_data(classes: int = 3, m: int = 90) -> PeerData:

@@ -14,17 +14,17 @@ import torch
 from sklearn import metrics
 
 from panmesh import Plan, Task
-from peer.data_plan import Encoding, Scale
+from peer.data.dataset.dataset import Dataset
 from peer.errors import UserError
 from peer.learning.build import prepare, rebuild
-from peer.learning.datasets.dataset import Dataset
 from peer.learning.learner import Scores, columns_of
-from peer.learning.privacy import Sampling
-from peer.learning.training.models import build_model
+from peer.learning.modules.models import build_model
+from peer.learning.training.privacy import Sampling
 from peer.learning.training.schedule import batches, epoch_orders, held_out
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Regression, task_for
-from peer.metrics import METRICS
-from peer.plan_check import check_plan
+from peer.metrics.rows import METRICS
+from peer.plan.tables.data import Encoding, Scale
+from peer.runtime.plan_check import check_plan
 
 MODELS = ["mlp", "sklearn-sgd", "sklearn-mlp"]
 NUMBER = {"kind": "regression"}

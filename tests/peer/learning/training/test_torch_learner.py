@@ -12,13 +12,14 @@ import torch
 from torch import nn
 
 from peer.compute.device import find_device
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.learner import Learner, Vector
-from peer.learning.partition import PeerData
-from peer.learning.training.models import build_model
+from peer.learning.modules.models import build_model
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate, loss_sample
 from peer.learning.training.torch_learner import TorchLearner
-from peer.plan import MatchingPlan, Plan, TrainingPlan
+from peer.plan import Plan
+from peer.plan.plan import MatchingPlan, TrainingPlan
 
 torch.set_num_threads(1)
 

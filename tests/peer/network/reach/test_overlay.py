@@ -6,12 +6,12 @@ import os
 import pytest
 
 from peer.errors import ProtocolError, UnreachableError, UserError
-from peer.network.address import HostPort
 from peer.network.reach import beacon, dialer, overlay, splice
 from peer.network.reach.board import Routes
 from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import IdentityKey, SignedPurpose
 from peer.network.security.member_list import MemberList, Statement
+from peer.network.wire.address import HostPort
 from tests.support.invited import HIDDEN, OPEN, federation, fetch, ways
 from tests.support.waiting import until
 

@@ -17,7 +17,7 @@ from peer.network.security.membership_file import Credentials, MembershipFile, f
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.runtime.runner import host
-from peer.runtime.settings import PeerSettings
+from peer.settings import PeerSettings
 from peer.storage.run_directory import read_metrics, replica_states
 from peer.storage.state import newest_checkpoint
 from simulations.running.launcher import ManagedProcess
@@ -288,7 +288,7 @@ async def test_what_does_not_fit_is_told(
 
 
 def test_the_bootstrap_node_needs_its_own_key(tmp_path: Path, file: Path) -> None:
-    from bootstrap import cli
+    from bootstrap.cli import main as cli
 
     plan = tmp_path / "plan.toml"
     plan.write_text(PLAN.to_toml())

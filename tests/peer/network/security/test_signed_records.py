@@ -7,11 +7,20 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from peer.network.membership import Change, Membership
-from peer.network.messages import PeerRecord, Ping, State, Status, Update, decode, encode, fitting
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
-from peer.plan import NetworkPlan
+from peer.network.swarm.membership import Change, Membership
+from peer.network.wire.messages import (
+    PeerRecord,
+    Ping,
+    State,
+    Status,
+    Update,
+    decode,
+    encode,
+    fitting,
+)
+from peer.plan.plan import NetworkPlan
 
 
 def federation(folder: Path, *, token: bool = True) -> Path:

@@ -14,10 +14,16 @@ import zmq
 import zmq.asyncio
 
 from peer.errors import NotAdmittedError, RefusedError, UnreachableError, UserError
-from peer.network import transport as module
-from peer.network.address import dial_address, key_of
-from peer.network.counters import Counters, Fault
-from peer.network.messages import (
+from peer.network.security import zap as gate_module
+from peer.network.security.identity import CurveKeys, IdentityKey
+from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
+from peer.network.security.zap import METADATA
+from peer.network.swarm.reputation import Reputation
+from peer.network.transport import transport as module
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import dial_address, key_of
+from peer.network.wire.counters import Counters, Fault
+from peer.network.wire.messages import (
     Buffer,
     Model,
     PeerRecord,
@@ -29,12 +35,6 @@ from peer.network.messages import (
     Request,
     encode,
 )
-from peer.network.security import zap as gate_module
-from peer.network.security.identity import CurveKeys, IdentityKey
-from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
-from peer.network.security.reputation import Reputation
-from peer.network.security.zap import METADATA
-from peer.network.transport import Transport
 
 PATIENCE = 20.0
 SHORT = 1.0

@@ -12,7 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from peer.errors import UserError
-from peer.metrics import MetricRow, TopologyRow
+from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.cli.main import app
 from simulations.running.run import ComputeOptions

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.real.user_space_links import Aspect, EmulatedLinks
 from simulations.scenarios.spec.scenario import Scenario
-from simulations.scenarios.virtual.event_loop import EventLoop
 from simulations.scenarios.virtual.link_model import LinkModel
 
 N = 4

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peer.metrics import MetricRow, TopologyRow
-from peer.rounds.coordinated import IDLE
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.rounds.live.coordinated import IDLE
 from simulations.populations.central import CentralPopulation, LearnerClients
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.coordinated_federation import DELAYS, CoordinatedFederation

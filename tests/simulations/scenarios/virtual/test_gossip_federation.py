@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from peer.metrics import MetricRow, TopologyRow
-from peer.network.membership import detection_seconds
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.network.swarm.membership import detection_seconds
 from simulations.populations.reference import ReferencePopulation
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.gossip_federation import GossipFederation, Progress

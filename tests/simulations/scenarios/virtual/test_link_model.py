@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.links import Conditions, Link, Links, stall
 from simulations.scenarios.spec.values import Distribution, PeerGroups
-from simulations.scenarios.virtual.event_loop import EventLoop
 from simulations.scenarios.virtual.link_model import LinkModel
 
 LIMITLESS = [math.inf] * 4

@@ -1,0 +1,307 @@
+"""The `bootstrap` command."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from bootstrap.cli.serving import Page, serve, serve_directory
+from bootstrap.cli.status import status
+from bootstrap.cli.tickets import Advertise, addresses, init, invite, revoke, tell_of_founding
+from bootstrap.cli.tree import theory, tree
+from bootstrap.cli.view import print_results
+from bootstrap.server import BootstrapNode
+from peer.base.logs import configure_logging
+from peer.base.user_code import import_module
+from peer.cli.entry_points import make_callable
+from peer.cli.process import VERSION_HELP, Commands, end_on_signal, run_command
+from peer.errors import UserError
+from peer.metrics.formatting import rounds_of
+from peer.network.wire.address import BOOTSTRAP_PORT
+from peer.network.wire.messages import plan_text
+from peer.plan import Plan
+from peer.runtime.plan_check import check_plan, warn_of_choice
+from peer.storage.run_directory import INVITATIONS
+
+if TYPE_CHECKING:
+    from bootstrap.registry.results import Results
+    from bootstrap.tickets.directory import Addresses, FederationDirectory
+    from peer.network.security.membership_file import Credentials
+    from peer.network.wire.devices import DeviceReport
+
+logger = logging.getLogger(__name__)
+
+app = Commands(pretty_exceptions_enable=False, epilog=VERSION_HELP)
+
+
+class LogForm(StrEnum):
+    """Form of the log lines."""
+
+    TEXT = "text"
+    JSON = "json"
+
+
+def main() -> None:
+    """Run the command line."""
+    run_command(app)
+
+
+@app.callback(invoke_without_command=True)
+def bootstrap(
+    context: typer.Context,
+    *,
+    plan: Annotated[
+        Path | None,
+        typer.Option(help="Plan file to serve without tickets.", envvar="PANMESH_BOOTSTRAP_PLAN"),
+    ] = None,
+    listen: Annotated[
+        str | None,
+        typer.Option(
+            help=f"Address to listen on. With tickets port {BOOTSTRAP_PORT} of every address, "
+            f"else 127.0.0.1:{BOOTSTRAP_PORT}.",
+            metavar="HOST:PORT",
+            envvar="PANMESH_BOOTSTRAP_LISTEN",
+        ),
+    ] = None,
+    advertise: Advertise = None,
+    relay_limit: Annotated[
+        float,
+        typer.Option(
+            help="Megabytes per second that the node relays at most.",
+            min=0.01,
+            envvar="PANMESH_BOOTSTRAP_RELAY_LIMIT",
+        ),
+    ] = 100.0,
+    state: Annotated[
+        Path | None,
+        typer.Option(
+            help="Directory of the federation; a new one is founded unless --plan is given. "
+            "It keeps indices, and what a coordinator knows, across restarts.",
+            envvar="PANMESH_BOOTSTRAP_STATE",
+        ),
+    ] = None,
+    reclaim_after: Annotated[
+        float,
+        typer.Option(
+            help="Without tickets: seconds unseen after which a peer's index can go to another, "
+            "if none is free.",
+            min=0,
+            envvar="PANMESH_BOOTSTRAP_RECLAIM_AFTER",
+        ),
+    ] = 60.0,
+    exit_when_done: Annotated[
+        bool,
+        typer.Option(
+            "--exit-when-done",
+            help="End once all peers have finished, or have and the rest are gone.",
+            envvar="PANMESH_BOOTSTRAP_EXIT_WHEN_DONE",
+        ),
+    ] = False,
+    federation: Annotated[
+        Path | None,
+        typer.Option(
+            help="Federation file; connections are then encrypted.",
+            envvar="PANMESH_BOOTSTRAP_FEDERATION",
+        ),
+    ] = None,
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            help="The bootstrap node's secret key, with --federation.",
+            envvar="PANMESH_BOOTSTRAP_KEY",
+        ),
+    ] = None,
+    insecure: Annotated[
+        bool,
+        typer.Option(
+            "--insecure",
+            help="Listen beyond loopback without keys.",
+            envvar="PANMESH_BOOTSTRAP_INSECURE",
+        ),
+    ] = False,
+    observable: Annotated[
+        bool,
+        typer.Option(
+            "--observable",
+            help="Answer observers on other machines without keys.",
+            envvar="PANMESH_BOOTSTRAP_OBSERVABLE",
+        ),
+    ] = False,
+    web: Annotated[
+        str | None,
+        typer.Option(
+            help="Show the federation as a page at this address.",
+            metavar="HOST:PORT",
+            envvar="PANMESH_BOOTSTRAP_WEB",
+        ),
+    ] = None,
+    web_token: Annotated[
+        Path | None,
+        typer.Option(
+            "--web-token-file",
+            help="File with the token that the page asks for beyond loopback.",
+            envvar="PANMESH_BOOTSTRAP_WEB_TOKEN_FILE",
+        ),
+    ] = None,
+    imports: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--import",
+            help="Module with methods or metrics of your own; repeatable.",
+            metavar="MODULE",
+            envvar="PANMESH_BOOTSTRAP_IMPORTS",
+        ),
+    ] = None,
+    log: Annotated[
+        LogForm, typer.Option(help="Form of the log lines.", envvar="PANMESH_BOOTSTRAP_LOG")
+    ] = LogForm.TEXT,
+) -> None:
+    """Serve a federation: admit devices, tell them of each other, relay for those behind routers,
+    and coordinate central methods.
+
+    Example: bootstrap --state clinics, then bootstrap invite NAME for each device.
+    """
+    for module in ",".join(imports or []).split(","):
+        if module.strip():
+            import_module(module.strip(), "--import")
+    if context.invoked_subcommand is not None:
+        context.obj = state
+        return
+    configure_logging("json" if log is LogForm.JSON else "text")
+    page = None if web is None else Page(web, web_token, federation)
+    make = partial(
+        _node,
+        listen=listen or f"127.0.0.1:{BOOTSTRAP_PORT}",
+        reclaim_after=reclaim_after,
+        exit_when_done=exit_when_done,
+        tell=_log_results if log is LogForm.JSON else print_results,
+    )
+    if state is not None and (plan is None or (state / INVITATIONS).exists()):
+        if federation or key or insecure:
+            raise UserError(
+                f"{state} has tickets and its own key" if plan else "there is no plan to serve",
+                "leave out --federation, --key and --insecure"
+                + ("" if plan else ", or give --plan"),
+            )
+        directory, own = _directory(state, listen, advertise)
+        nodes = partial(_node_with_tickets, make, directory, own, relay_limit)
+        end_on_signal(serve_directory(directory, plan, nodes, page))
+        return
+    if plan is None:
+        raise UserError(
+            "there is no plan to serve",
+            "give --state DIR to found or serve a federation, or --plan FILE",
+        )
+    if advertise:
+        raise UserError("--advertise is the address in tickets", "leave it out with --plan")
+    served = Plan.load(plan)
+    check_plan(served, central=True)
+    warn_of_choice(served)
+    credentials = _credentials(federation, key)
+    node = make(
+        served, state=state, credentials=credentials, insecure=insecure, observable=observable
+    )
+    end_on_signal(serve(node, page))
+
+
+def _node(
+    plan: Plan, *, tell: Callable[[Results, Sequence[DeviceReport]], None], **options: Any
+) -> BootstrapNode:
+    """Return a node that gives `tell` its results, with its reports of the devices."""
+    node: BootstrapNode = BootstrapNode(
+        plan, on_results=lambda results: tell(results, node.reports()), **options
+    )
+    return node
+
+
+def _directory(
+    state: Path, listen: str | None, advertise: list[str] | None
+) -> tuple[FederationDirectory, Addresses]:
+    """Return the federation in `state`, founded now if need be, and its addresses by the flags."""
+    from bootstrap.tickets.directory import Addresses, FederationDirectory
+    from bootstrap.tickets.first_plan import Wishes, plan_text
+
+    if not FederationDirectory.is_at(state):
+        if any(state.glob("*.json")):
+            raise UserError(
+                f"there is no plan to serve: {state} holds a run without tickets",
+                "give its --plan FILE, or another --state",
+            )
+        text, own = (
+            plan_text(Wishes(state.resolve().name)),
+            addresses(Addresses(), listen, advertise),
+        )
+        tell_of_founding(FederationDirectory.found(state, text, own))
+    directory = FederationDirectory(state)
+    return directory, addresses(directory.addresses(), listen, advertise)
+
+
+def _node_with_tickets(
+    make: Callable[..., BootstrapNode],
+    directory: FederationDirectory,
+    own: Addresses,
+    relay_limit: float,
+    plan: Plan,
+) -> BootstrapNode:
+    from bootstrap.tickets.admissions import Admissions
+    from peer.network.reach.relay import RelayLimits
+
+    admissions = Admissions(directory, own, RelayLimits(rate=1e6 * relay_limit))
+    return make(plan, state=directory.run, admissions=admissions)
+
+
+app.command()(init)
+app.command()(invite)
+app.command()(revoke)
+app.command()(status)
+
+
+@app.command()
+def check(plan: Annotated[Path, typer.Argument(help="Plan file.")]) -> None:
+    """Say what a plan runs, or what is wrong with it."""
+    checked = Plan.load(plan)
+    check_plan(checked, central=True)
+    plan_text(checked)
+    warn_of_choice(checked)
+    peers = f"{checked.n} peers" if checked.n else "open membership"
+    print(
+        f"{plan}: {checked.name} ({checked.method}, {checked.data}), {peers}, {rounds_of(checked)}"
+    )
+
+
+app.command()(tree)
+app.command()(theory)
+
+
+def _log_results(results: Results, reports: Sequence[DeviceReport]) -> None:
+    """Log the results for programs, which have no table to look at."""
+    peers = {index: result.model_dump() for index, result in sorted(results.peers.items())}
+    devices = [report.model_dump(mode="json") for report in reports]
+    told = results.summary() | {"peers": peers, "devices": devices}
+    logger.info("results", extra={"results": told})
+
+
+def _credentials(federation: Path | None, key: Path | None) -> Credentials | None:
+    """Return the node's credentials, None without any. Raises UserError when they do not fit."""
+    if federation is None and key is None:
+        return None
+    if federation is None or key is None:
+        raise UserError(
+            "--federation and --key go together", "peer federation new makes federation and key"
+        )
+    from peer.network.security.identity import IdentityKey
+    from peer.network.security.membership_file import Credentials
+
+    credentials = Credentials(IdentityKey.load(key), federation)
+    if credentials.key.peer != credentials.federation.bootstrap.peer:
+        raise UserError(f"{key} is not the key of the bootstrap node that {federation} names")
+    return credentials
+
+
+make_callable(__name__)

@@ -1,0 +1,150 @@
+"""Runs the command's bootstrap node: with its table and page, and anew when its plan changes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from bootstrap.cli.view import live_table
+from bootstrap.registry.results import front_in
+from bootstrap.server import BootstrapNode
+from peer.base.files.atomic import hold_directory
+from peer.errors import StateError, UserError, first_failure
+from peer.network.wire.address import WILDCARDS, HostPort, parse_address
+from peer.plan import Plan
+from peer.storage.run_directory import PLAN
+
+if TYPE_CHECKING:
+    from bootstrap.tickets.directory import FederationDirectory
+    from peer.observing.members import FederationObserver
+
+log = logging.getLogger(__name__)
+
+LOOK: Final = 0.5
+"""Seconds between two looks at the plan's file. A change counts once it has lasted that long."""
+
+
+class Page(NamedTuple):
+    """Where the page is shown, the file of its token, and the federation file of its observer."""
+
+    address: str
+    token_file: Path | None = None
+    federation: Path | None = None
+
+
+async def serve(node: BootstrapNode, page: Page | None) -> None:
+    """Serve, and show the page beside it."""
+    async with node:
+        with live_table(node):
+            try:
+                async with asyncio.TaskGroup() as group:
+                    shown = page and group.create_task(_show(_observer(node, page), page))
+                    await node.serve()
+                    if shown:
+                        shown.cancel()
+            except BaseExceptionGroup as failures:
+                raise first_failure(failures) from None
+
+
+async def serve_directory(
+    directory: FederationDirectory,
+    file: Path | None,
+    make: Callable[[Plan], BootstrapNode],
+    page: Page | None,
+) -> None:
+    """Serve a federation with tickets by the nodes that `make` returns, one for each plan that its
+    plan file, or `file`, comes to hold. Raises UserError or StateError."""
+    from bootstrap.tickets.changes import check_change
+
+    with hold_directory(directory.path):
+        plan, shown = directory.plan(file), None
+        check_change(directory, plan)
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    _clear_for(directory, plan)
+                    async with make(plan) as node:
+                        if page is not None and shown is None:
+                            shown = group.create_task(_show_directory(directory.path, page))
+                        if (
+                            changed := await _serve_until_changed(node, directory, file, plan)
+                        ) is None:
+                            break
+                    log.info(
+                        "the plan has changed: running devices follow; start finished ones again"
+                    )
+                    plan = changed
+                if shown is not None:
+                    shown.cancel()
+        except BaseExceptionGroup as failures:
+            raise first_failure(failures) from None
+
+
+async def _serve_until_changed(
+    node: BootstrapNode, directory: FederationDirectory, file: Path | None, plan: Plan
+) -> Plan | None:
+    """Return the next plan, or None when the node has ended."""
+    with live_table(node):
+        async with asyncio.TaskGroup() as group:
+            serving = group.create_task(node.serve(), name="serve")
+            watching = group.create_task(_next_plan(directory, file, plan), name="watch-plan")
+            done, running = await asyncio.wait([serving, watching], return_when="FIRST_COMPLETED")
+            for task in running:
+                task.cancel()
+    return watching.result() if watching in done else None
+
+
+async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Plan) -> Plan:
+    """Wait until the file holds another plan that can be served. One that cannot is logged."""
+    from bootstrap.tickets.changes import check_change
+
+    seen = tried = None
+    while True:
+        await asyncio.sleep(LOOK)
+        stamp = None
+        with suppress(OSError):
+            status = (file or directory.path / PLAN).stat()
+            stamp = status.st_mtime_ns, status.st_size
+        if stamp == seen and stamp != tried:
+            tried = stamp
+            try:
+                if (changed := directory.plan(file)) != plan:
+                    check_change(directory, changed)
+                    return changed
+            except (UserError, StateError) as error:
+                log.error("%s; serving the plan of before", error)
+        seen = stamp
+
+
+def _clear_for(directory: FederationDirectory, plan: Plan) -> None:
+    served = directory.invitations.read().plan
+    if served and not front_in(directory.run) and Plan.from_toml(served).digest != plan.digest:
+        directory.forget_run()
+
+
+def _observer(node: BootstrapNode, page: Page) -> FederationObserver:
+    """Return an observer on this machine of a node without tickets."""
+    from peer.network.security.identity import IdentityKey
+    from peer.network.security.membership_file import Credentials
+    from peer.observing.members import FederationObserver
+
+    own = None if page.federation is None else Credentials(IdentityKey.generate(), page.federation)
+    host, port = parse_address(node.address.rpartition("@")[2], listening=True)
+    here = HostPort("127.0.0.1" if host in WILDCARDS else host, port)
+    return FederationObserver([str(here)], credentials=own)
+
+
+async def _show_directory(path: Path, page: Page) -> None:
+    from peer.observing.members import FederationObserver
+
+    await _show(FederationObserver.of_state(path), page)
+
+
+async def _show(observer: FederationObserver, page: Page) -> None:
+    from peer.cli.observe import show_page
+
+    await show_page([observer], page.address, page.token_file)

@@ -1,0 +1,65 @@
+"""The command `bootstrap status`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from bootstrap.cli.tickets import State
+from bootstrap.registry.device_log import DeviceLog
+from bootstrap.tickets.reports import with_invitations
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.storage.run_directory import ADMISSION
+
+if TYPE_CHECKING:
+    from bootstrap.tickets.directory import FederationDirectory
+    from peer.observing.federation_log import FederationLog
+
+
+def status(
+    context: typer.Context,
+    state: State = None,
+    as_json: Annotated[bool, typer.Option("--json", help="Print JSON for programs.")] = False,
+) -> None:
+    """Print each device's health, gain and partners; exit with 1 if something is wrong."""
+    from bootstrap.tickets.directory import FederationDirectory
+    from peer.cli.observe import look_once
+    from peer.observing.members import FederationObserver
+    from peer.observing.stored import is_deserted
+    from peer.views.status_text import print_status
+
+    directory = FederationDirectory.find(state or context.obj)
+    if is_deserted(directory.path) or not (directory.path / ADMISSION).exists():
+        log = _stored(directory)
+    else:
+        log = asyncio.run(look_once(FederationObserver.of_state(directory.path, brief=True)))
+        log.set_trouble(log.trouble or _refusal(directory))
+    if not print_status(log, as_json=as_json):
+        raise typer.Exit(1)
+
+
+def _refusal(directory: FederationDirectory) -> str:
+    """Return why the running node does not serve what the plan's file says now; "" if it does."""
+    from bootstrap.tickets.changes import check_change
+
+    try:
+        check_change(directory, directory.plan())
+    except UserError as error:
+        return f"{error}; the node serves the plan of before"
+    return ""
+
+
+def _stored(directory: FederationDirectory) -> FederationLog:
+    """Return what a node that is not running has left in its directory."""
+    from peer.observing.stored import log_of
+
+    saved = directory.invitations.read()
+    plan = Plan.from_toml(saved.plan) if saved.plan else directory.plan()
+    devices = DeviceLog(plan, directory.run)
+    devices.load()
+    log = log_of(plan, with_invitations(devices, saved.invitations), is_current=False)
+    log.set_trouble("the bootstrap node is not running; this is what it has stored")
+    return log

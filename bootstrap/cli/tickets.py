@@ -1,0 +1,164 @@
+"""The commands of a federation with tickets: `bootstrap init`, `invite` and `revoke`."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from peer.base.files.user_files import text_of
+from peer.cli import table_options as table
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.catalog import HUB, OWN
+from peer.plan.periods import OPEN, seconds_of
+from peer.storage.run_directory import PLAN
+
+if TYPE_CHECKING:
+    from bootstrap.tickets.directory import Addresses, FederationDirectory
+
+State = Annotated[
+    Path | None,
+    typer.Option(
+        help="The federation's directory; if not given, the current one or the only one in it.",
+        envvar="PANMESH_BOOTSTRAP_STATE",
+        metavar="DIR",
+    ),
+]
+Advertise = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="Address that tickets name; repeatable. This machine's own if not given.",
+        metavar="HOST[:PORT]",
+        envvar="PANMESH_BOOTSTRAP_ADVERTISE",
+    ),
+]
+Name = Annotated[str, typer.Argument(help="The device's name.")]
+
+
+def init(
+    directory: Annotated[Path, typer.Argument(help="Directory to make.", metavar="DIR")],
+    *,
+    label: Annotated[
+        str | None, typer.Option(help="Column that the devices predict.", metavar="COLUMN")
+    ] = None,
+    task: Annotated[str | None, typer.Option(help="classification or regression.")] = None,
+    model: Annotated[
+        str | None,
+        typer.Option(help="A pretrained model, for texts or photographs.", metavar="hf:NAME"),
+    ] = None,
+    text: table.Texts = None,
+    positive: table.Positive = None,
+    omit: table.Omit = None,
+    rounds: Annotated[str, typer.Option(help="A number, or open.", metavar="N|open")] = OPEN,
+    pace: Annotated[
+        str | None, typer.Option(help="Time from round to round; 10m with open rounds.")
+    ] = None,
+    min_peers: Annotated[int, typer.Option(help="Devices that must be present to begin.")] = 2,
+    start_from: Annotated[
+        Path | None, typer.Option(help="A safetensors export to start from.", metavar="FILE")
+    ] = None,
+    plan: Annotated[
+        Path | None, typer.Option(help="A plan of your own, instead of the options above.")
+    ] = None,
+    listen: Annotated[
+        str | None, typer.Option(help="Where to listen; port 7700 everywhere.", metavar="HOST:PORT")
+    ] = None,
+    advertise: Advertise = None,
+) -> None:
+    """Found a federation: write a commented plan and the node's key into DIR."""
+    from bootstrap.tickets.directory import Addresses, FederationDirectory
+    from bootstrap.tickets.first_plan import Wishes, plan_text
+
+    if task not in (None, "classification", "regression"):
+        raise UserError(f"there is no task {task!r}", "write classification or regression")
+    if not (rounds == OPEN or (rounds.isascii() and rounds.isdigit() and len(rounds) < 10)):
+        raise UserError(f"--rounds {rounds} is no number", "write a number, or open")
+    roles = table.roles_of(label, task, positive=positive, omit=omit, text=text)
+    start, content = None, None
+    if start_from is not None:
+        from peer.joining.agreement.requests import digest_of
+        from peer.storage.start import Start
+
+        first = Start.of(start_from)
+        content = first.content()
+        start = first.card, digest_of(content)
+    name, count = directory.resolve().name, OPEN if rounds == OPEN else int(rounds)
+    wishes = Wishes(name, roles, task, count, pace, min_peers, start, model)
+    has_own = plan is not None or (directory / PLAN).exists()
+    if has_own and not FederationDirectory.is_at(directory) and (
+        wishes != Wishes(name) or (plan is not None and (directory / PLAN).exists())
+    ):  # fmt: skip
+        raise UserError(
+            f"the plan is {plan or directory / PLAN}, so options of a plan have no effect",
+            "leave them out, or name an empty directory without --plan",
+        )
+    toml = plan_text(wishes) if plan is None else text_of(plan, "the plan")
+    if start_from is not None:
+        first.check(Plan.from_toml(toml))
+    made = FederationDirectory.found(
+        directory, toml, addresses(Addresses(), listen, advertise), content
+    )
+    tell_of_founding(made)
+    print(f"serve it: bootstrap --state {shlex.quote(str(directory))}")
+
+
+def addresses(stored: Addresses, listen: str | None, advertise: list[str] | None) -> Addresses:
+    """Return the stored addresses, with those that flags replace."""
+    named = tuple(
+        part.strip() for own in advertise or () for part in own.split(",") if part.strip()
+    )
+    return stored.model_copy(
+        update={"listen": listen or stored.listen, "advertise": named or stored.advertise}
+    )
+
+
+def tell_of_founding(made: FederationDirectory) -> None:
+    """Print what a new directory holds, and the next step."""
+    print(f"wrote {made.path / PLAN} and the node's secret key")
+    if (plan := made.plan()).data == OWN and not plan.table.labels:
+        print("for tables, name the column to predict there: label, under [table]")
+    if plan.model.startswith(HUB):
+        print(f"each device agrees to the download by --model {plan.model}")
+        print("its --data is a table with text, or images:FOLDER")
+    print("invite each device: bootstrap invite NAME", flush=True)
+
+
+def invite(
+    context: typer.Context,
+    name: Name,
+    state: State = None,
+    expires: Annotated[str, typer.Option(help="How long the ticket is valid: 2h, 7d.")] = "7d",
+) -> None:
+    """Print a ticket that admits one device by this name."""
+    from bootstrap.tickets.directory import FederationDirectory
+
+    try:
+        seconds = seconds_of(expires)
+    except ValueError as error:
+        raise UserError(f"--expires {expires}: {error}") from None
+    ticket = FederationDirectory.find(state or context.obj).invite(name, min(seconds, 1e9))
+    print(ticket.text())
+    print(
+        f"This ticket admits one device as {name.strip()}, within {expires}. Keep it secret.\n"
+        "On the device: peer --bootstrap TICKET --data FILE\n"
+        f"The device must reach {' or '.join(map(str, ticket.addresses))}; "
+        "bootstrap --advertise HOST changes that.",
+        file=sys.stderr,
+    )
+
+
+def revoke(context: typer.Context, name: Name, state: State = None) -> None:
+    """Expel a device, or cancel its ticket. The running node tells all members."""
+    from bootstrap.tickets.directory import FederationDirectory
+
+    found = FederationDirectory.find(state or context.obj).invitations.revoke(name)
+    if found.revoked:
+        print(f"{found.name} was revoked before")
+    elif found.card is None:
+        print(f"cancelled the ticket for {found.name}")
+    else:
+        print(f"revoked {found.name}; the running bootstrap node tells the members")

@@ -1,0 +1,98 @@
+"""The encoding that a coordinator's models were trained with.
+
+A coordinator has a model for a newcomer even when all members are gone, and the newcomer needs
+the encoding to use it. The coordinator only passes the text on; it never sees a summary.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from pathlib import Path
+
+from peer.base.files.checksummed import Checksummed
+from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.joining.agreement.requests import download, knows_agreement
+from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import (
+    Buffer,
+    Meet,
+    Met,
+    PeerRecord,
+    Reason,
+    Reply,
+    Share,
+    Stage,
+    Standing,
+    shared,
+)
+
+log = logging.getLogger(__name__)
+
+FILE = "encoding.json"
+
+
+class _Saved(Checksummed):
+    stage: Stage
+    digest: str = ""
+    text: str = ""
+
+
+class EncodingStore:
+    """Gets the encoding from a member, and keeps it in the directory `state`, if there is one."""
+
+    def __init__(self, transport: Transport, state: Path | None) -> None:
+        self._transport = transport
+        self._path = None if state is None else state / FILE
+        self._saved: _Saved | None = None
+        self._asked: dict[int, PeerRecord] = {}
+
+    @property
+    def standing(self) -> Standing:
+        """What this node tells a peer that looks for the encoding."""
+        saved = self._saved or _Saved(stage=Stage.NO_TABLE)
+        return Standing(stage=saved.stage, encoding=saved.digest, joined=True)
+
+    def load(self) -> None:
+        """Take over the stored encoding, if any. Raises StateError when it is damaged."""
+        if self._path is not None and self._path.exists():
+            self._saved = _Saved.load(self._path)
+
+    def share(self, request: Share) -> tuple[Reply, Sequence[Buffer]]:
+        """Answer a `Share`. Raises RefusedError."""
+        if self._saved is None or request.digest != self._saved.digest:
+            raise RefusedError(Reason.GONE, "nothing to share")
+        return shared(self._saved.text.encode())
+
+    async def learn(self, member: PeerRecord) -> None:
+        """Ask a member for the encoding, once, unless the encoding is known."""
+        if self._saved or not member.schema_digest or self._asked.get(member.index) == member:
+            return
+        self._asked[member.index] = member
+        try:
+            saved = await self._ask(member.control)
+            if self._saved is None:
+                self._saved = saved
+                if self._path is not None and saved.stage is not Stage.NO_TABLE:
+                    saved.write(self._path)
+        except (RefusedError, UnreachableError) as error:
+            log.debug("peer %d shows no encoding: %s", member.index, error)
+        except (ProtocolError, UnicodeError):
+            detail = f"peer {member.index} sent no valid encoding"
+            self._transport.blame(Fault.CONTENT, ("shared", member.peer), detail)
+        except OSError as error:
+            log.error("cannot write %s: %s", self._path, error.strerror)
+
+    async def _ask(self, address: str) -> _Saved:
+        if not await knows_agreement(self._transport, address, RENDEZVOUS_TIMEOUT):
+            return _Saved(stage=Stage.AS_BEFORE)
+        met, _ = await self._transport.request(address, Meet(), timeout=RENDEZVOUS_TIMEOUT)
+        assert isinstance(met, Met)
+        stage, digest = met.standing.stage, met.standing.encoding
+        if stage is Stage.WAITING:
+            raise RefusedError(Reason.NOT_YET, "it has started again")
+        if stage is not Stage.FIXED:
+            return _Saved(stage=stage)
+        content = await download(self._transport, address, digest)
+        return _Saved(stage=stage, digest=digest, text=content.decode())

@@ -1,0 +1,1 @@
+"""What is written to and read from disk: atomic, checksummed, secret, or named by a person."""

@@ -1,0 +1,61 @@
+"""JSON files with a checksum over their content, which detects damage."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from pathlib import Path
+from typing import Any, ClassVar, Self
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic_core import from_json
+
+from peer.base.files.atomic import write_atomically
+from peer.base.files.formats import STATE, Format
+from peer.errors import StateError
+
+_CHECKSUM = "checksum"
+
+
+class Checksummed(BaseModel):
+    """What one JSON file holds; the file also has the version of its `FORMAT`, and a checksum."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    FORMAT: ClassVar[Format] = STATE
+
+    def write(self, path: Path, *, mode: int = 0o644) -> None:
+        """Replace `path`, atomically. Raises OSError."""
+        fields = self.FORMAT.fields | self.model_dump(mode="json")
+        content = {**fields, _CHECKSUM: _checksum(fields)}
+        write_atomically(path, json.dumps(content, indent=1), mode=mode)
+
+    @classmethod
+    def load(cls, path: Path) -> Self:
+        """Return what `write` wrote to `path`.
+
+        Raises FileNotFoundError when it is not there, StateError when it is anything else.
+        """
+        try:
+            content = path.read_bytes()
+        except FileNotFoundError:
+            raise
+        except OSError as error:
+            raise StateError(f"cannot read {path}: {error.strerror}") from None
+        try:
+            fields: Any = from_json(content)
+            if not isinstance(fields, dict):
+                raise ValueError("not an object")
+            cls.FORMAT.check(fields, path)  # first: a later version may have another checksum
+            if fields.pop(_CHECKSUM, None) != _checksum(fields):
+                raise ValueError("its checksum does not fit")
+            fields.pop(cls.FORMAT.key, None)
+            return cls.model_validate(fields)
+        except ValidationError:
+            raise StateError(f"{path} is damaged: it lacks what belongs into it") from None
+        except ValueError as error:
+            raise StateError(f"{path} is damaged: {error}") from None
+
+
+def _checksum(fields: dict[str, Any]) -> str:
+    return hashlib.sha256(json.dumps(fields, sort_keys=True).encode()).hexdigest()

@@ -1,0 +1,76 @@
+"""Files with secrets (keys, federation files, passwords): permissions, reading, writing.
+
+One rule for all: a file that other users of the machine can read is refused. One exception: a
+container's runtime often mounts secrets read-only and readable by all (mode 0444, of root), and
+nobody inside can change the mode. [choice] On a read-only mount the mode does not count.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import IO
+
+from peer.base.files.atomic import write_atomically
+from peer.base.files.user_files import without_mark
+from peer.errors import UserError
+
+MAX_SECRET = 65_536
+"""Bytes of a file with a secret that a person wrote."""
+
+
+def read_secret_file(path: Path, limit: int) -> bytes:
+    """Return what a file of at most `limit` bytes holds.
+
+    Raises UserError when it cannot be read, is longer, or others than its owner may read it.
+    """
+    try:
+        with path.open("rb") as file:
+            exposed = _is_exposed(file)
+            content = file.read(limit + 1)
+    except OSError as error:
+        raise UserError(f"cannot read {path}: {error.strerror}") from None
+    if exposed:
+        raise UserError(f"{path} holds a secret that others can read", f"chmod 600 {path}")
+    if len(content) > limit:
+        raise UserError(f"{path} is longer than {limit} bytes")
+    return content
+
+
+def _is_exposed(file: IO[bytes]) -> bool:
+    """Return whether others than its owner may use a file, and its owner could forbid it."""
+    if not os.fstat(file.fileno()).st_mode & 0o077:
+        return False
+    return not os.fstatvfs(file.fileno()).f_flag & os.ST_RDONLY
+
+
+def close_to_group(path: Path) -> None:
+    """Give a key that this process made its mode 0600 back, if only its group has gained access.
+
+    Kubernetes opens every file of a volume to the pod's `fsGroup` when it mounts the volume. A key
+    that all users can read is left as it is, and refused.
+    """
+    with suppress(OSError):  # reading the key reports it
+        mode = path.stat().st_mode
+        if mode & 0o070 and not mode & 0o007:
+            path.chmod(0o600)
+
+
+def read_secret(path: Path) -> bytes:
+    """Return the secret that a person wrote, without an editor's final newline and byte-order mark.
+
+    Raises UserError as `read_secret_file` does.
+    """
+    return without_mark(read_secret_file(path, MAX_SECRET)).rstrip(b"\r\n")
+
+
+def write_secret_file(path: Path, content: bytes) -> None:
+    """Write a new file of mode 0600. Raises UserError when it exists or cannot be written."""
+    if path.exists():
+        raise UserError(f"{path} exists", "a key that is lost is lost: move it away first")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_atomically(path, content, mode=0o600)
+    except OSError as error:
+        raise UserError(f"cannot write {path}: {error.strerror}") from None

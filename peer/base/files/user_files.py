@@ -1,0 +1,110 @@
+"""Files that people name and write: paths with ~, text encodings, outputs of commands."""
+
+from __future__ import annotations
+
+import os
+import stat
+import tomllib
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+from pydantic import AfterValidator
+
+from peer.base.files.atomic import write_atomically
+from peer.errors import UserError
+
+_MARK: Final = b"\xef\xbb\xbf"
+_OTHER_MARKS: Final = {b"\xff\xfe": "UTF-16", b"\xfe\xff": "UTF-16"}
+"""What editors put in front of a text in UTF-8, and in other encodings."""
+
+
+def user_path(path: Path | str) -> Path:
+    """Return a path that a person wrote, with ~ and ~USER put in full.
+
+    Raises UserError when that user's home is not known.
+    """
+    try:
+        return Path(path).expanduser()
+    except RuntimeError:
+        raise UserError(
+            f"cannot tell which folder ~ is in {str(path)!r}: this user has no home",
+            "write the whole path, or set HOME",
+        ) from None
+
+
+def user_text(path: str) -> str:
+    """Return a path as `user_path` does, but exactly as it was written where it names no home."""
+    return str(user_path(path)) if path.startswith("~") else path
+
+
+UserPath = Annotated[Path, AfterValidator(user_path)]
+"""A path in a model of pydantic that people write."""
+
+
+def without_mark(content: bytes) -> bytes:
+    """Return what a person wrote without the byte-order mark of UTF-8 that some editors add."""
+    return content.removeprefix(_MARK)
+
+
+def decode_text(content: bytes, source: str) -> str:
+    """Return the text of a file that a person wrote; `source` names it in errors.
+
+    Raises UserError for text that is not UTF-8, with or without a byte-order mark.
+    """
+    known = _OTHER_MARKS.get(content[:2])
+    try:
+        if known is None:
+            return without_mark(content).decode("utf-8")
+    except UnicodeDecodeError as error:
+        line = content.count(b"\n", 0, error.start) + 1
+        where = f" (line {line})" if b"\0" not in content else ""
+        raise UserError(f"{source} is not UTF-8 text{where}", "save it as UTF-8") from None
+    raise UserError(f"{source} is {known} text, not UTF-8", "save it as UTF-8")
+
+
+def parse_toml(text: str) -> dict[str, Any]:
+    """Return the table of a TOML text. Raises ValueError, also where Python's limits are passed."""
+    try:
+        return tomllib.loads(text)
+    except RecursionError:
+        raise ValueError("its values are nested too deeply") from None
+
+
+def text_of(path: Path, kind: str, *, limit: int | None = None) -> str:
+    """Return the text of a file that a person wrote: UTF-8, with or without a byte-order mark.
+
+    `kind` says in errors what the file is ("the plan"), `limit` how many bytes it may have. Raises
+    UserError when it cannot be read.
+    """
+    try:
+        with path.open("rb") as file:
+            content = file.read() if limit is None else file.read(limit + 1)
+    except OSError as error:
+        raise UserError(f"cannot read {kind} {path}: {error.strerror}") from None
+    if limit is not None and len(content) > limit:
+        raise UserError(f"{kind} {path} is longer than {limit} bytes")
+    return decode_text(content, f"{kind} {path}")
+
+
+def write_output(path: Path, content: bytes | str) -> None:
+    """Write a command's output file completely, or not at all.
+
+    Writes to devices and pipes, follows links. Raises UserError.
+    """
+    raw = content.encode() if isinstance(content, str) else content
+    try:
+        target = path.resolve() if path.is_symlink() else path
+        if target.exists() and not stat.S_ISREG(target.stat().st_mode):
+            with target.open("wb") as file:
+                file.write(raw)
+        else:
+            write_atomically(target, raw)
+    except OSError as error:
+        raise unwritable(path, error) from None
+
+
+def unwritable(path: Path, error: OSError) -> UserError:
+    """Return what to raise for an output that cannot be written."""
+    if isinstance(error, FileNotFoundError) and not path.parent.exists():
+        return UserError(f"cannot write {path}: there is no folder {path.parent}", "make it first")
+    return UserError(f"cannot write {path}: {os.strerror(error.errno) if error.errno else error}")

@@ -1,0 +1,29 @@
+"""The entry points `peer.cli:main`, `bootstrap.cli:main` and `simulations.cli:main`.
+
+They were functions in earlier releases, and are modules now. An editable install still calls them.
+"""
+
+from __future__ import annotations
+
+import sys
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+
+class _Command(ModuleType):
+    def __call__(self) -> None:
+        self.main()
+
+
+def make_callable(module: str) -> None:
+    """Let a call of the named module run its function `main`."""
+    sys.modules[module].__class__ = _Command
+
+
+def attribute(package: str, name: str) -> Any:
+    """Return `main` or `app` of a package of commands. Raises AttributeError for other names."""
+    if name not in ("main", "app"):
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+    main = import_module(f"{package}.main")
+    return main if name == "main" else main.app

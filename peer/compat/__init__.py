@@ -1,8 +1,0 @@
-"""Compatibility with other releases: the versions of stored formats, and every migration.
-
-A reader converts what an earlier release wrote, in memory. A node that goes on writing first copies
-its state (`originals`), then replaces one whole file at a time. Each file has its own version, so
-any mixture of old and new files is a valid state, and a crash loses nothing.
-
-`modules` holds the import paths of release f270cb2. docs/releasing.md lists the formats.
-"""

@@ -1,5 +1,0 @@
-"""`peer.hosting` of release f270cb2."""
-
-from peer.runtime.runner import host, run
-
-__all__ = ["host", "run"]

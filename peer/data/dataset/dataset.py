@@ -1,0 +1,119 @@
+"""A data set: training and test samples, and their schema."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.data.dataset.card import BaseCard
+from peer.data.dataset.fields import Field
+from peer.data.dataset.schema import Schema, Statistics
+from peer.data.tables.table import Dialect
+from peer.plan.tables.data import Encoding, Scale
+
+Array = npt.NDArray[Any]
+Labels = npt.NDArray[np.int64]
+
+
+@dataclass(frozen=True)
+class Dataset:
+    """Inputs x [m, *shape] as stored (bytes, or float32), labels y int64 [m] in 0 to classes - 1.
+
+    `shape` is that of one input, channels first for images; a model takes x * `scale`. Text inputs
+    are token ids (int32) in 0 to classes - 1; the label is the next word. `class_names`, `features`
+    and `colour` are those of a `Schema`. `groups`: sorted names of natural groups (sites, writers,
+    topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
+    table's columns that are no features. `statistics`: of the standardisation, if any. Byte inputs
+    may be mapped from the disk; what panmesh reads itself may be `LazyRows`. `encoding`, `dialect`
+    and `labels` are those of a `ModelCard`. `drawn`: the test set was drawn by the seed. Labels
+    that are numbers are as `PeerData` has them.
+    """
+
+    train_x: Array
+    train_y: Array
+    test_x: Array
+    test_y: Array
+    classes: int
+    shape: tuple[int, ...]
+    class_names: tuple[str, ...] | None = None
+    scale: float = 1.0
+    groups: tuple[str, ...] = ()
+    train_group: Labels | None = None
+    test_group: Labels | None = None
+    left_out: tuple[str, ...] = ()
+    features: tuple[str, ...] | None = None
+    colour: str | None = None
+    statistics: Statistics | None = None
+    encoding: Encoding | None = None
+    dialect: Dialect | None = None
+    labels: tuple[str, ...] = ()
+    drawn: bool = False
+    with_identifiers: tuple[str, ...] = ()
+    """See `ModelCard`."""
+    data_version: int | None = None
+    """See `ModelCard`."""
+    base: BaseCard | None = None
+    """See `ModelCard`."""
+    fields: tuple[Field, ...] = ()
+    """See `ModelCard`."""
+
+    def in_memory(self) -> Dataset:
+        """Return the data set with arrays as its inputs. Raises UserError."""
+        return replace(self, train_x=np.asanyarray(self.train_x), test_x=np.asanyarray(self.test_x))
+
+    @property
+    def target(self) -> Scale | None:
+        """The scale by which the labels of a regression were standardised."""
+        return None if self.encoding is None else self.encoding.target
+
+    @property
+    def schema(self) -> Schema:
+        """What inputs and classes mean."""
+        encoding = self.encoding
+        if encoding is not None and encoding.is_identity and encoding.target is None:
+            encoding = None
+        return Schema(
+            shape=self.shape,
+            classes=self.classes,
+            class_names=self.class_names,
+            features=self.features,
+            colour=self.colour,
+            scale=self.scale,
+            text=is_text(self.train_x),
+            standardised=self.statistics is not None,
+            encoding=None if encoding is None else encoding.digest,
+            base=None if self.base is None else self.base.digest,
+        )
+
+
+class Samples(NamedTuple):
+    """What a source has read: (inputs, labels) to train and, if it has them, to test.
+
+    For sources without a test set, `group` names the group of each training sample, and `item`
+    numbers the text that it was cut from: whole items are held out for testing. int32 inputs are
+    token ids if `text`. `classes`: their number, where labels alone do not show it. The rest is as
+    in `Dataset`.
+    """
+
+    train: tuple[Array, Array]
+    test: tuple[Array, Array] | None = None
+    class_names: tuple[str, ...] | None = None
+    scale: float = 1.0
+    group: Sequence[str] | None = None
+    left_out: tuple[str, ...] = ()
+    item: Labels | None = None
+    text: bool = False
+    features: tuple[str, ...] | None = None
+    colour: str | None = None
+    classes: int | None = None
+    base: BaseCard | None = None
+    fields: tuple[Field, ...] = ()
+
+
+def is_text(x: Array) -> bool:
+    """Tell whether inputs of a `Dataset` are token ids."""
+    return bool(x.dtype == np.int32)

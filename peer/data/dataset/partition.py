@@ -1,0 +1,471 @@
+"""Deal a data set to peers, and transform the data of each cluster.
+
+All functions depend on the data set, the plan and a peer's index only: every peer deals for itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset, is_text
+from peer.data.dataset.lazy_rows import as_rows, unread
+from peer.data.dataset.splits import stratified
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.catalog import OWN
+from peer.plan.tables.data import Scale
+
+Array = npt.NDArray[Any]
+Labels = npt.NDArray[np.int64]
+Indices = npt.NDArray[np.int64]
+
+
+@dataclass(frozen=True)
+class PeerData:
+    """One peer's data: inputs [m, *shape], scaled float32 or token ids int32; labels as
+    `peer.plan.tables.data.Targets` says. Where they are numbers, `classes` counts the label
+    columns, and `target` is the scale by which they were standardised. The test set may be empty.
+    Large inputs are `LazyRows`."""
+
+    train_x: Array
+    train_y: Array
+    test_x: Array
+    test_y: Array
+    classes: int
+    shape: tuple[int, ...]
+    class_names: tuple[str, ...] | None = None
+    target: Scale | None = None
+    coded: bool = False
+    """Whether the inputs may be codes, such as token ids, whose size means nothing."""
+
+
+Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
+"""Stored training inputs [m, *shape], labels [m], number of classes -> what an attacker has."""
+
+
+def deal(
+    dataset: Dataset,
+    plan: Plan,
+    index: int,
+    *,
+    own: bool,
+    poison: Poison | None = None,
+    cluster: int | None = None,
+    part: float = 1.0,
+) -> PeerData:
+    """Return the data of peer `index`, transformed as its cluster's.
+
+    `own`: the data set is the peer's own, and it takes all of it. `poison`: an experiment's change
+    of its training samples. `cluster`: another cluster whose data it has. `part`, in (0, 1]: share
+    of its training samples. Only dealt samples are read and converted. Raises UserError when the
+    transform or the partition does not fit the data, or samples are too few for n peers.
+    """
+    if own and plan.partition.kind != "natural":
+        train, test = np.arange(len(dataset.train_y)), np.arange(len(dataset.test_y))
+    else:
+        train, test = Dealer(dataset, plan).share(index)
+    transform = TRANSFORMS[plan.partition.kind]
+    number = plan.cluster_of(index) if cluster is None else cluster
+    kind = Cluster.of(plan, number, dataset.classes)
+    train = thinned(train, part)
+
+    train_x, train_y = transform(dataset.train_x[train], dataset.train_y[train], kind)
+    if poison is not None:
+        train_x, train_y = poison(np.asarray(train_x), train_y, dataset.classes)
+    test_x, test_y = transform(dataset.test_x[test], dataset.test_y[test], kind)
+    return PeerData(
+        to_inputs(train_x, dataset.scale),
+        train_y,
+        to_inputs(test_x, dataset.scale),
+        test_y,
+        dataset.classes,
+        dataset.shape,
+        dataset.class_names,
+        dataset.target,
+        is_coded(dataset),
+    )
+
+
+def is_coded(described: Dataset | ModelCard) -> bool:
+    """Return `PeerData.coded` of a data set, or of a model's."""
+    return bool(described.fields) or (
+        described.base is not None and described.base.lora is not None
+    )
+
+
+def thinned(dealt: Indices, part: float) -> Indices:
+    """Return a part of the dealt samples, at least one. [choice] Evenly spaced, so as balanced."""
+    count = max(1, round(part * len(dealt)))
+    return dealt[np.arange(count) * len(dealt) // count]
+
+
+def to_inputs(x: Array, scale: float) -> Array:
+    """Return inputs as models take them: stored values times `scale`, but token ids as they are.
+
+    `LazyRows` are read now, unless they are to be read batch by batch.
+    """
+    if rows := unread(x):
+        rows = replace(rows, scale=scale)
+        return as_rows(rows.spooled()) if rows.is_streamed else rows.read()
+    if is_text(x):
+        return np.ascontiguousarray(x)
+    return np.multiply(x, np.float32(scale), dtype=np.float32, order="C")
+
+
+def blank_inputs(count: int, shape: tuple[int, ...], *, text: bool) -> Array:
+    """Return `count` inputs [count, *shape] of zeros, as `to_inputs` makes them."""
+    return np.zeros((count, *shape), dtype=np.int32 if text else np.float32)
+
+
+class Dealer:
+    """Says which training and test samples of a data set each peer of a plan gets.
+
+    In a natural partition peer i gets its part of group i mod K, train and test; of sites it gets
+    all of site i. What the peers of a group share, such as the shuffled samples, is computed once.
+    """
+
+    def __init__(self, dataset: Dataset, plan: Plan) -> None:
+        """Raises UserError when the data have not the groups of a natural partition."""
+        self._dataset = dataset
+        self._plan = plan
+        self._train_y, self._test_y = dataset.train_y, dataset.test_y
+        if is_text(dataset.train_x):
+            if plan.partition.skew == "dirichlet":
+                raise UserError("the skew dirichlet needs classes: a text has words")
+            # [choice] Words are dealt as often as they occur: that is what a model of them learns.
+            self._train_y, self._test_y = map(np.zeros_like, (self._train_y, self._test_y))
+        if plan.partition.kind == "natural":
+            _check_groups(dataset, plan)
+        if plan.partition.kind == "sites":
+            _check_sites(dataset, plan)
+        if dataset.train_y.dtype.kind == "f":  # numbers are dealt as one class
+            self._train_y, self._test_y = (
+                np.zeros(len(y), dtype=np.int64) for y in (dataset.train_y, dataset.test_y)
+            )
+        # The papers balance their test sets; a user's test set keeps its class shares.
+        self._balanced = plan.data != OWN and dataset.features is None
+        self._decks: dict[int, tuple[Deal, Deal]] = {}
+
+    def share(self, index: int) -> tuple[Indices, Indices]:
+        """Return the training and the test samples of peer `index`.
+
+        Raises UserError when there are too few.
+        """
+        if self._plan.partition.kind == "sites":
+            return self._samples_of(index)
+        natural = self._plan.partition.kind == "natural"
+        group, rank = self._place(index) if natural else (0, index)
+        if group not in self._decks:
+            self._decks[group] = self._group(group) if natural else self._everyone()
+        train, test = self._decks[group]
+        return train(rank), test(rank)
+
+    def _samples_of(self, group: int) -> tuple[Indices, Indices]:
+        data = self._dataset
+        return np.flatnonzero(data.train_group == group), np.flatnonzero(data.test_group == group)
+
+    def _tests(self, y: Labels, n: int) -> Deal:
+        """Return the deal of test samples of labels `y` [m] to `n` peers."""
+        plan, most = self._plan, self._plan.partition.test_per_peer
+        if not len(y):
+            return lambda _index: np.empty(0, dtype=np.int64)
+        # Earlier releases balanced every test pool, and their studies go on with it.
+        if self._balanced or self._dataset.data_version or plan.partition.skew == "dirichlet":
+            return _deal_tests(y, plan, n)
+        # Where the balanced pool has the right shares, it stays: stored studies were tested on it.
+        pool, counts = pool_indices(y, plan), np.bincount(y)
+        drawn = np.bincount(y[pool], minlength=len(counts))
+        if np.abs(drawn - counts * len(pool) / len(y)).max() >= 1:
+            _, pool = stratified(y, most, generator(plan.seed, Purpose.TEST_SPLIT))
+        return lambda _index: pool
+
+    def _place(self, index: int) -> tuple[int, int]:
+        """Return the group of a peer, and its number among the group's peers."""
+        plan = self._plan
+        group = plan.cluster_of(index)
+        if plan.partition.sizes is None:
+            return group, index // plan.partition.clusters
+        return group, sum(plan.cluster_of(j) == group for j in range(index))
+
+    def _everyone(self) -> tuple[Deal, Deal]:
+        plan = self._plan
+        return deal_training(self._train_y, plan, plan.n), self._tests(self._test_y, plan.n)
+
+    def _group(self, group: int) -> tuple[Deal, Deal]:
+        """Return the deal of one group's samples to its members."""
+        plan = self._plan
+        members = sum(plan.cluster_of(j) == group for j in range(plan.n))
+        train, test = self._samples_of(group)
+        train_of = deal_training(self._train_y[train], plan, members)
+        test_of = self._tests(self._test_y[test], members)
+        return lambda rank: train[train_of(rank)], lambda rank: test[test_of(rank)]
+
+
+def _check_sites(dataset: Dataset, plan: Plan) -> None:
+    found = () if dataset.train_group is None else dataset.groups[: dataset.train_group.max() + 1]
+    if len(found) != plan.n or plan.partition.names not in (None, found):
+        raise UserError(
+            f"the data have {len(found)} sites ({shown(found)}), the plan has {plan.n} "
+            f"({shown([plan.name_of(index) for index in range(plan.n)])})",
+            "each file of a table is a site, or each value of #group=COLUMN",
+        )
+
+
+def _check_groups(dataset: Dataset, plan: Plan) -> None:
+    k, found = plan.partition.clusters, len(dataset.groups)
+    if dataset.train_group is None or dataset.test_group is None:
+        raise UserError(
+            "the partition natural needs data that name their groups: these do not",
+            "csv:FILE#label=COLUMN&group=COLUMN does, and text:FILE.csv",
+        )
+    if found != k:
+        raise UserError(f"the data have {found} groups, but partition.clusters = {k}")
+
+
+Deal = Callable[[int], Indices]
+"""The number of one of the peers that share a set of samples -> those that it gets."""
+
+
+def deal_training(y: Labels, plan: Plan, n: int) -> Deal:
+    """Return the deal of the training samples of labels `y` [m] to `n` peers.
+
+    Raises UserError when they are too few.
+    """
+    if len(y) < n and plan.partition.train_per_peer is None:
+        raise UserError(
+            f"{len(y)} training samples are too few for {n} peers",
+            "set partition.train_per_peer: peers then share samples",
+        )
+    piles = _shuffled_by_class(y, generator(plan.seed, Purpose.PARTITION))
+    return SKEWS[plan.partition.skew](piles, plan, n)
+
+
+def balanced(piles: list[Indices], plan: Plan, n: int) -> Deal:
+    """Equal shares of every class.
+
+    With `train_per_peer`, samples are numbered with the classes in turn, and each peer takes the
+    next train_per_peer: balanced to one sample, and shared by no two peers while a class lasts.
+    Without, every class is dealt like cards, m // n samples a peer, no sample twice: as balanced as
+    the data.
+    """
+    count = plan.partition.train_per_peer
+    if count is not None:
+        return lambda index: _numbered_through(piles, index * count, count)
+    everything = np.concatenate(piles)
+    return lambda index: everything[index::n][: len(everything) // n]
+
+
+def dirichlet(piles: list[Indices], plan: Plan, n: int) -> Deal:
+    """Label skew: a share of the usual size, its classes in proportions q_i ~ Dir(concentration).
+
+    T.-M. H. Hsu, H. Qi, M. Brown, "Measuring the effects of non-identical data distribution for
+    federated visual classification", 2019. Peers take the samples of a class one after the other,
+    so that no two share one while the class lasts.
+    """
+    size = plan.partition.train_per_peer or sum(map(len, piles)) // n
+    counts = np.array([apportion(q, size) for q in _proportions(plan, n, len(piles))])
+    starts = counts.cumsum(axis=0) - counts
+    return lambda index: _from_piles(piles, starts[index], counts[index])
+
+
+def quantity(piles: list[Indices], plan: Plan, n: int) -> Deal:
+    """Quantity skew: class-balanced shares of sizes ~ Dir(concentration).
+
+    [choice] Each has one sample of each class at least; together they are as large as equal ones.
+    """
+    size = plan.partition.train_per_peer or sum(map(len, piles)) // n
+    least = min(len(piles), size)
+    proportions = generator(plan.seed, Purpose.SKEW).dirichlet(
+        np.full(n, plan.partition.concentration)
+    )
+    sizes = least + apportion(proportions, (size - least) * n)
+    starts = sizes.cumsum() - sizes
+    return lambda index: _numbered_through(piles, int(starts[index]), int(sizes[index]))
+
+
+Skew = Callable[[list[Indices], Plan, int], Deal]
+"""Shuffled indices of each class, the plan, and how many peers share them -> their deal."""
+
+SKEWS: dict[str, Skew] = {"none": balanced, "dirichlet": dirichlet, "quantity": quantity}
+"""How shares differ, by the skew's name in a plan."""
+
+
+def _proportions(plan: Plan, n: int, size: int) -> npt.NDArray[np.float64]:
+    """Return Dirichlet draws [n, size], the same at every peer."""
+    rng = generator(plan.seed, Purpose.SKEW)
+    return rng.dirichlet(np.full(size, plan.partition.concentration), size=n)
+
+
+def apportion(proportions: npt.NDArray[np.float64], total: int) -> Indices:
+    """Return whole numbers in these proportions (which sum to 1) that sum to `total`.
+
+    By largest remainders; ties go to the first.
+    """
+    exact = proportions * total
+    counts = np.floor(exact).astype(np.int64)
+    missing = total - int(counts.sum())
+    counts[np.argsort(counts - exact, kind="stable")[:missing]] += 1
+    return counts
+
+
+def _numbered_through(piles: list[Indices], start: int, count: int) -> Indices:
+    """Return samples start to start + count - 1, numbered through class after class in turn."""
+    turns, classes = np.divmod(np.arange(start, start + count), len(piles))
+    chosen = np.empty(count, dtype=np.int64)
+    for c, pile in enumerate(piles):
+        own = classes == c
+        chosen[own] = _nth(pile, turns[own])
+    return chosen
+
+
+def _from_piles(piles: list[Indices], starts: Indices, counts: Indices) -> Indices:
+    """Return counts[c] samples of each pile c from its place starts[c] on."""
+    parts = (
+        _nth(pile, np.arange(start, start + count))
+        for pile, start, count in zip(piles, starts, counts, strict=True)
+    )
+    return np.concatenate(list(parts))
+
+
+def _nth(pile: Indices, place: Any) -> Any:
+    """[choice] A class that is used up starts again from its first sample."""
+    return pile[place % len(pile)]
+
+
+def _deal_tests(y: Labels, plan: Plan, n: int) -> Deal:
+    """Return the deal of test samples of labels `y` [m] to `n` peers.
+
+    [choice] With label skew, test_per_peer samples in the peer's own proportions; else the pool,
+    the same for all.
+    """
+    if plan.partition.skew != "dirichlet":
+        pool = pool_indices(y, plan)
+        return lambda _index: pool
+    piles = _shuffled_by_class(y, generator(plan.seed, Purpose.TEST_SPLIT))
+    size = min(plan.partition.test_per_peer, len(y))
+    counts = [apportion(q, size) for q in _proportions(plan, n, len(piles))]
+    first = np.zeros(len(piles), dtype=np.int64)
+    return lambda index: _from_piles(piles, first, counts[index])
+
+
+def pool_indices(y: Labels, plan: Plan) -> Indices:
+    """Return the test pool: `test_per_peer` class-balanced samples of labels `y` [m], or all.
+
+    [choice] One draw for all clusters, so that clusters differ by their transform alone. A class
+    with too few samples is filled up from the others.
+    """
+    piles = _shuffled_by_class(y, generator(plan.seed, Purpose.TEST_SPLIT))
+    ranks = np.concatenate([np.arange(len(pile)) for pile in piles])
+    in_turn = np.concatenate(piles)[np.argsort(ranks, kind="stable")]
+    return in_turn[: plan.partition.test_per_peer]
+
+
+def _shuffled_by_class(y: Labels, rng: np.random.Generator) -> list[Indices]:
+    """Return the shuffled indices of each class that occurs in `y` [m]."""
+    order = rng.permutation(len(y))
+    return [order[y[order] == c] for c in np.unique(y)]
+
+
+@dataclass(frozen=True)
+class Cluster:
+    """Cluster `number` of K = `count`, of data with `classes` classes; `seed` is the plan's."""
+
+    number: int
+    count: int
+    classes: int
+    seed: int
+
+    @classmethod
+    def of(cls, plan: Plan, number: int, classes: int) -> Cluster:
+        """Return cluster `number` of a plan."""
+        return cls(number, plan.partition.clusters, classes, plan.seed)
+
+
+Transform = Callable[[Array, Labels, Cluster], tuple[Array, Labels]]
+"""Stored inputs [m, *shape] and labels [m] -> those that the cluster has instead."""
+
+
+def keep(x: Array, y: Labels, _cluster: Cluster) -> tuple[Array, Labels]:
+    """Leave the samples as they are: clusters differ, if at all, by whose samples they hold."""
+    return x, y
+
+
+def rotate(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels]:
+    """Rotate images [m, c, s, s] by number * 360 / K degrees (PANM, Section V).
+
+    [choice] Counter-clockwise.
+
+    Raises UserError when the inputs are not square images.
+    """
+    turns = 4 // cluster.count * cluster.number
+    rows = unread(x)
+    if not (rows and rows.source.pictures) and (x.ndim != 4 or x.shape[2] != x.shape[3]):
+        raise UserError(f"the partition rotation needs square images, not shape {x.shape[1:]}")
+    if rows:
+        return as_rows(replace(rows, turns=turns)), y
+    return np.rot90(x, k=turns, axes=(2, 3)), y
+
+
+SWAPS: dict[int, tuple[tuple[int, int], ...]] = {
+    1: (),
+    2: ((0, 1), (6, 7)),
+    4: ((0, 1), (2, 3), (4, 5), (6, 7)),
+}
+"""The pair of labels that each cluster exchanges, by K (PANM, Section V)."""
+
+
+def swap_labels(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels]:
+    """Exchange the cluster's pair of labels.
+
+    [choice] Of fewer than the paper's 8 classes, cluster c exchanges 2 c and 2 c + 1. Raises
+    UserError when there are fewer than 2 K.
+    """
+    pairs = SWAPS[cluster.count]
+    if not pairs:
+        return x, y
+    if cluster.classes < (least := 2 * cluster.count):
+        raise UserError(
+            f"the partition label-swap needs {least} classes or more, not {cluster.classes}"
+        )
+    a, b = (pairs if cluster.classes >= 8 else SWAPS[4])[cluster.number]
+    renamed = np.arange(cluster.classes)
+    renamed[[a, b]] = b, a
+    return x, renamed[y]
+
+
+def permute_labels(x: Array, y: Labels, cluster: Cluster) -> tuple[Array, Labels]:
+    """Rename the labels by the cluster's own random permutation of all classes.
+
+    As in CFL, Section VI. Permutations are drawn one by one: two may agree, or one change nothing.
+    """
+
+    def drawn(number: int) -> Labels:
+        return generator(cluster.seed, Purpose.LABELS, index=number).permutation(cluster.classes)
+
+    own = drawn(cluster.number)
+    if cluster.classes < 8 and any((drawn(other) == own).all() for other in range(cluster.number)):
+        warn_once(
+            f"with seed {cluster.seed}, two clusters draw the same permutation of the "
+            "labels, and are one; take another seed, or label-swap"
+        )
+    return x, own[y]
+
+
+TRANSFORMS: dict[str, Transform] = {
+    "none": keep,
+    "natural": keep,
+    "sites": keep,
+    "rotation": rotate,
+    "label-swap": swap_labels,
+    "label-permutation": permute_labels,
+}
+"""How clusters differ, by the partition's name in a plan."""

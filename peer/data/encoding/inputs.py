@@ -1,0 +1,202 @@
+"""Applies an encoding, in two steps.
+
+`cells_of` gives a number for every cell. `Layout.apply` makes a model's inputs of these numbers. It
+runs on numpy and on torch, so that an exported model holds the same definition.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.base.logs import warn_once
+from peer.base.names import printable, shown
+from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct
+from peer.data.encoding.merging import category_key
+from peer.data.tables.table import Column, Table
+from peer.data.tables.threads import map_blocks
+from peer.errors import UserError
+from peer.plan.tables.data import ColumnEncoding, Encoding
+
+Matrix = npt.NDArray[np.float32]
+
+PERIODS = {"date": (365.2425, 7.0), "date-time": (365.2425, 7.0, 1.0)}
+"""Days of the cycles of which a date gives sine and cosine: year, week, day."""
+UNSEEN = -1
+"""The number of a category that the encoding does not list."""
+MAX_VALUES = 1 << 30
+"""Rows times inputs of an encoded table: 4 GiB."""
+_BLOCK = 1 << 18
+_LARGEST = float(np.finfo(np.float32).max)
+
+
+def width_of(column: ColumnEncoding) -> int:
+    """Return the number of inputs that a column becomes."""
+    own = len(column.categories) or 1 + 2 * len(PERIODS.get(column.kind, ()))
+    return own + column.indicator
+
+
+def as_they_are(names: Sequence[str]) -> Encoding:
+    """Return the encoding that takes columns of numbers unchanged."""
+    return Encoding(columns=tuple(ColumnEncoding(name=name) for name in names))
+
+
+def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
+    """Return some rows [m] as numbers [m, columns of the encoding]; a missing cell is NaN.
+
+    Yes and no are 1 and 0, a date counts days since 1970, and a category is its place in the
+    encoding's list, or `UNSEEN`. Raises UserError for a column that the table lacks or that holds
+    something else, and past `MAX_VALUES`.
+    """
+    if len(rows) * (width := sum(map(width_of, encoding.columns))) > MAX_VALUES:
+        raise UserError(
+            f"{table.source}: {len(rows):,} rows of {width:,} inputs exceed {MAX_VALUES:,} values",
+            "give a part of the rows, or leave out columns with many categories",
+        )
+    sources = []
+    for wanted in encoding.columns:
+        column = table.find(wanted.name)
+        if column is None and wanted.optional:
+            warn_once(
+                f"{table.source} has no column {printable(wanted.name)!r}: it counts as missing"
+            )
+            column = Column(wanted.name, "number", np.full(len(table), math.nan))
+        if column is None:
+            names = shown([column.name for column in encoding.columns])
+            raise UserError(
+                f"{table.source}: no column {printable(wanted.name)!r}",
+                f"the model takes the columns {names}; {table.source} has {shown(table.header)}",
+            )
+        direct = column.kind == wanted.kind
+        sources.append((column.values if direct else _numbers(table, column, rows, wanted), direct))
+    x = np.empty((len(rows), len(sources)), dtype=np.float32)
+    # In blocks, because writing a whole column of a large matrix misses the cache at every row.
+    step = max(256, _BLOCK // max(1, len(sources)))
+
+    def fill(start: int) -> None:
+        part = slice(start, start + step)
+        chosen = rows[part]
+        block = [values[chosen if direct else part] for values, direct in sources]
+        x[part] = np.array(block, dtype=np.float32).T
+
+    map_blocks(fill, range(0, len(rows), step), len(rows))
+    return x
+
+
+def _numbers(table: Table, column: Column, rows: Rows, wanted: ColumnEncoding) -> npt.NDArray[Any]:
+    if wanted.kind == "category":
+        listed = {category_key(name): place for place, name in enumerate(wanted.categories)}
+        folded = {name.casefold(): place for name, place in listed.items()}
+        cells, places = distinct(column, rows)
+        codes = [
+            math.nan
+            if name is None
+            else listed.get(category_key(name), folded.get(name.casefold(), UNSEEN))
+            for name in map(category_name, cells)
+        ]
+        numbers = np.array(codes, dtype=np.float32)[places]
+        # Sites that share a file spell alike, and a small one often has rare categories only.
+        if 2 * len(rows) > len(table) and UNSEEN in codes and not (numbers >= 0).any():
+            name = printable(column.name)
+            warn_once(f"{table.source}: the encoding lists none of the categories in {name!r}")
+        return numbers
+    values, strays = as_numbers(column, rows)
+    if (column.kind == "date") != (wanted.kind in PERIODS):
+        strays = np.union1d(strays, rows[~np.isnan(values)])
+        values = np.full(len(rows), math.nan)
+    if len(strays):
+        cell = "a date" if column.kind == "date" else repr(distinct(column, strays[:1])[0][0])
+        what = {"number": "a number", "yes-no": "yes or no"}.get(wanted.kind, "a date")
+        name = printable(column.name)
+        found = f"{table.where(strays[0])}: {printable(cell)} in column {name!r} is not {what}"
+        if wanted.kind != "yes-no" and np.isnan(as_numbers(column, np.arange(len(table)))[0]).all():
+            raise UserError(found, f"correct the column, or train with #categorical={name}")
+        warn_once(f"{found}; such cells count as missing")
+    return values
+
+
+def check_complete(x: Matrix, table: Table, rows: Rows, encoding: Encoding, hint: str) -> None:
+    """Raise UserError for a missing cell in x [m, columns], which `cells_of` gave."""
+    if (missing := np.isnan(x)).any():
+        row, place = divmod(int(missing.argmax()), x.shape[1])
+        name = printable(encoding.columns[place].name)
+        raise UserError(f"{table.where(rows[row])}: no number in column {name!r}", hint)
+
+
+class Layout(NamedTuple):
+    """An encoding as arrays. Inputs are the scaled `numbers`, the waves of `dates`, one for each of
+    the `categories`, and the `indicators`, in this order; these four hold places of columns."""
+
+    numbers: Any
+    fill: Any
+    centre: Any
+    scale: Any
+    clip: Any
+    dates: Any
+    period: Any
+    phase: Any
+    categories: Any
+    code: Any
+    indicators: Any
+
+    @classmethod
+    def of(cls, encoding: Encoding) -> Layout:
+        """Return the layout of an encoding, in numpy arrays."""
+        columns = list(enumerate(encoding.columns))
+        clip = encoding.clip or _LARGEST
+        numbers = [
+            (at, c.centre if c.fill is None else c.fill, c.centre, max(c.scale, 1e-37), clip)
+            for at, c in columns
+            if not c.categories
+        ]
+        dates = [
+            (at, period, phase)
+            for at, c in columns
+            for period in PERIODS.get(c.kind, ())
+            for phase in (0.0, 0.25)
+        ]
+        categories = [(at, code) for at, c in columns for code in range(len(c.categories))]
+        indicators = [(at,) for at, c in columns if c.indicator]
+        arrays = []
+        for part, width in ((numbers, 5), (dates, 3), (categories, 2), (indicators, 1)):
+            at, *rest = np.array(part, dtype=np.float64).reshape(-1, width).T
+            arrays += [
+                at.astype(np.int64),
+                *(r.clip(-_LARGEST, _LARGEST).astype("f4") for r in rest),
+            ]
+        return cls(*arrays)
+
+    def apply(self, x: Any, xp: Any, floats: Callable[[Any], Any]) -> Any:
+        """Return the inputs [m, width] of cells x [m, columns]. `xp` is numpy or torch, and
+        `floats` turns its booleans into float32."""
+        parts = []
+        if len(self.numbers):
+            own = x[:, self.numbers]
+            scaled = (xp.where(xp.isnan(own), self.fill, own) - self.centre) / self.scale
+            parts.append(xp.minimum(xp.maximum(scaled, -self.clip), self.clip))
+        if len(self.dates):
+            turns = x[:, self.dates] / self.period
+            wave = xp.sin(2 * math.pi * (turns - xp.floor(turns) + self.phase))
+            parts.append(xp.where(xp.isnan(wave), xp.zeros_like(wave), wave))
+        if len(self.categories):
+            parts.append(floats(x[:, self.categories] == self.code))
+        if len(self.indicators):
+            parts.append(floats(xp.isnan(x[:, self.indicators])))
+        return xp.concatenate(parts, 1)
+
+
+def inputs_of(x: Matrix, encoding: Encoding) -> Matrix:
+    """Return the inputs [m, width] of cells x [m, columns]. It may overwrite x."""
+    if encoding.is_identity and not np.isnan(x.min(initial=0)):
+        return x
+    layout, width = Layout.of(encoding), sum(map(width_of, encoding.columns))
+    inputs = x if width == x.shape[1] else np.empty((len(x), width), dtype=np.float32)
+    step = max(1, _BLOCK // width)
+    with np.errstate(over="ignore"):
+        for start in range(0, len(x), step):
+            inputs[start : start + step] = layout.apply(x[start : start + step], np, np.float32)
+    return inputs

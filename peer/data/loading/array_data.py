@@ -1,0 +1,230 @@
+"""Arrays, images and texts: checked, split, and scaled where a peer or the task asks for it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cached_property
+
+import numpy as np
+
+from peer.data.dataset.classes import MAX_CLASSES, one_class
+from peer.data.dataset.dataset import Array, Dataset, Labels, Samples, is_text
+from peer.data.dataset.lazy_rows import as_rows, unread
+from peer.data.dataset.schema import Statistics
+from peer.data.dataset.splits import DEFAULT_TEST, shard_indices, split, split_items, take
+from peer.data.encoding.summarising import moments_of
+from peer.data.encoding.summary import ColumnSummary, Summary
+from peer.data.loading.local_data import (
+    LocalData,
+    Reading,
+    scaled_target,
+    standardised,
+    statistics_of,
+)
+from peer.data.sources.spec import fraction, shard
+from peer.errors import UserError
+from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
+
+
+class ArrayData(LocalData):
+    """Samples without names of columns. An encoding has their scale, and that of the label."""
+
+    def __init__(self, samples: Samples, reading: Reading) -> None:
+        """Raises UserError for samples that cannot be used."""
+        super().__init__(reading)
+        name, seed, request = self.name, self.plan.seed, reading.request
+        if samples.text and self.plan.class_names is not None:
+            raise UserError(
+                f"{name}: the classes of text are the words of its vocabulary",
+                "leave class_names out of the plan; #vocabulary=FILE gives peers the same words",
+            )
+        if samples.text and self.standardise:
+            raise UserError(
+                f"{name} is text: there is nothing to standardise", "leave out standardise="
+            )
+        if self.targets != "classes" and (samples.text or samples.class_names is not None):
+            raise UserError(f"{name} has classes, but the task takes numbers", "see docs/tasks.md")
+        if self.standardise and (samples.base or samples.fields):
+            raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
+        share = fraction(request.options.get("test"))
+        data = _parted(samples, name, seed, share, request.classes.count, targets=self.targets)
+        if (part := shard(request.options.get("shard"))) is not None:
+            data = _sharded(data, shard_indices(len(data.train_y), part, seed, name))
+        if self.standardise or all(map(_is_small, (data.train_x, data.test_x))):
+            data = data.in_memory()
+        elif not reading.dealt and data.base is None:  # its pixels identify an image
+            data = replace(data, train_x=_spooled(data.train_x), test_x=_spooled(data.test_x))
+        self._data = data
+
+    @cached_property
+    def summaries(self) -> list[Summary]:
+        """One summary, or none. Dealt inputs need none: every peer has all of them."""
+        x, columns, target = self._data.train_x, [], None
+        if self.standardise and not self.reading.dealt:
+            x = (
+                np.moveaxis(x, 1, 0).reshape(x.shape[1], -1)
+                if x.ndim == 4
+                else x.reshape(len(x), -1).T
+            )
+            if len(x) > MAX_COLUMNS:
+                raise UserError(
+                    f"{self.name}: over {MAX_COLUMNS:,} features cannot be standardised",
+                    "scale them beforehand",
+                )
+            found = enumerate(moments_of(x), 1)
+            columns = [ColumnSummary(str(at), "number", moments=own) for at, own in found]
+        if self.targets == "number":
+            (target,) = moments_of(self._data.train_y.T)
+        elif not columns:
+            return []
+        return [Summary(columns=tuple(columns), target=target, standardise=self.standardise)]
+
+    def _encoded(self, encoding: Encoding) -> Dataset:
+        data = replace(self._labelled(encoding), encoding=encoding)
+        if encoding.columns:
+            return standardised(data, statistics_of(encoding))
+        if not self.standardise:
+            return data
+        if not self.reading.dealt:
+            raise UserError(
+                f"{self.name}: the federation's encoding has no scale for the inputs",
+                "give all peers #standardise=yes, or none",
+            )
+        card = self.reading.card
+        return standardised(data, (card and card.statistics) or Statistics.of(data.train_x))
+
+    def _unencoded(self, hint: str) -> Dataset:  # noqa: ARG002 - arrays are complete numbers
+        return self._labelled(None)
+
+    def _labelled(self, encoding: Encoding | None) -> Dataset:
+        data = self._data
+        if self.targets == "classes":
+            return data
+        train_y, test_y = (
+            scaled_target(y, self.targets, encoding, self.name) for y in (data.train_y, data.test_y)
+        )
+        return replace(data, train_y=train_y, test_y=test_y)
+
+
+def _is_small(x: Array) -> bool:
+    """Tell whether inputs are best read at once. A base computes only what is dealt."""
+    return not (rows := unread(x)) or not (rows.is_streamed or rows.source.pictures)
+
+
+def _spooled(x: Array) -> Array:
+    return as_rows(rows.spooled()) if (rows := unread(x)) else x
+
+
+def _parted(
+    samples: Samples,
+    name: str,
+    seed: int,
+    share: float | None,
+    classes: int | None,
+    *,
+    targets: Targets,
+) -> Dataset:
+    """Return the samples with a test set: their own, or `share` of them that are held out."""
+    train = _checked(*samples.train, f"{name}, training data", targets, text=samples.text)
+    groups: tuple[str, ...] = ()
+    train_group = test_group = None
+    if samples.test is None:
+        names, group = np.unique(samples.group or [""] * len(train[1]), return_inverse=True)
+        share = share or DEFAULT_TEST
+        if samples.item is None:
+            strata = train[1] if targets == "classes" else np.zeros_like(group)
+            kept, held = split(strata, group, share, seed, name)
+        else:
+            kept, held = split_items(samples.item, group, share, seed, name)
+        train, test = take(train, kept), take(train, held)
+        if samples.group is not None:
+            groups, train_group, test_group = tuple(names.tolist()), group[kept], group[held]
+    elif share is not None:
+        raise UserError(f"{name} has a test set of its own", "leave out test=")
+    else:
+        test = _checked(*samples.test, f"{name}, test data", targets, text=samples.text)
+    shape = train[0].shape[1:]
+    if test[0].shape[1:] != shape:
+        raise UserError(f"{name}: training inputs are {shape}, test inputs {test[0].shape[1:]}")
+    if targets == "classes":
+        largest = max(int(train[1].max()), int(test[1].max()))
+        count = _class_count(largest, samples.class_names, classes or samples.classes, name)
+    elif (count := train[1].shape[1]) != test[1].shape[1]:
+        raise UserError(f"{name}: {count} labels in training, {test[1].shape[1]} in the test data")
+    if is_text(train[0]) and not all(_among(x, count) for x in (train[0], test[0])):
+        raise UserError(f"{name}: token ids must be from 0 to {count - 1}")
+    return Dataset(
+        *train,
+        *test,
+        classes=count,
+        shape=shape,
+        class_names=samples.class_names,
+        scale=samples.scale,
+        groups=groups,
+        train_group=train_group,
+        test_group=test_group,
+        left_out=samples.left_out,
+        features=samples.features,
+        colour=samples.colour,
+        drawn=samples.test is None,
+        base=samples.base,
+        fields=samples.fields,
+    )
+
+
+def _sharded(dataset: Dataset, chosen: Labels) -> Dataset:
+    x, y = take((dataset.train_x, dataset.train_y), chosen)
+    group = None if dataset.train_group is None else dataset.train_group[chosen]
+    return replace(dataset, train_x=x, train_y=y, train_group=group)
+
+
+def _among(x: Array, count: int) -> bool:
+    return int(x.min()) >= 0 and int(x.max()) < count
+
+
+def _checked(
+    x: Array, y: Array, what: str, targets: Targets, *, text: bool = False
+) -> tuple[Array, Array]:
+    """Return inputs as bytes, float32 or (token ids of a text) int32, and labels as int64 [m], or
+    float64 [m, labels] where they are numbers.
+
+    Raises UserError that says what is wrong with them.
+    """
+    if x.size == 0 or x.ndim < 2:
+        raise UserError(f"{what}: inputs of shape {x.shape} hold no samples with features")
+    several = y.ndim == 2 and (targets == "numbers" or (targets == "number" and y.shape[1] == 1))
+    if y.shape[: 1 if several else None] != (len(x),):
+        raise UserError(f"{what}: {len(x)} inputs, but labels of shape {y.shape}")
+    if x.dtype.kind not in "biuf":
+        raise UserError(f"{what}: inputs are of type {x.dtype}, not numbers")
+    if x.dtype != np.uint8 and not (unread(x) or (text and is_text(x))):
+        with np.errstate(over="ignore"):
+            x = np.asarray(x, dtype=np.float32)
+        finite = np.isfinite(x).all(axis=tuple(range(1, x.ndim)))
+        if not finite.all():
+            raise UserError(f"{what}: input {int(np.argmin(finite))} (from 0) is not finite")
+    if targets != "classes":
+        if y.dtype.kind not in "biuf" or not (np.abs(y) <= np.finfo(np.float32).max).all():
+            raise UserError(f"{what}: labels must be finite numbers")
+        return x, y.reshape(len(x), -1).astype(np.float64)
+    if y.dtype.kind not in "iu" or int(y.min()) < 0 or int(y.max()) >= MAX_CLASSES:
+        raise UserError(f"{what}: labels must be whole numbers from 0 to {MAX_CLASSES - 1}")
+    return x, y.astype(np.int64)
+
+
+def _class_count(
+    largest: int, class_names: tuple[str, ...] | None, classes: int | None, name: str
+) -> int:
+    """Return the number of classes, given the largest label that occurs."""
+    if class_names is not None and classes is not None and len(class_names) != classes:
+        # Which name has which number depends on all the names: a gap cannot be guessed.
+        raise UserError(
+            f"{name} names {len(class_names)} classes, but the plan has {classes}",
+            "list all class names in the plan: class_names = [...]",
+        )
+    count = classes or (len(class_names) if class_names is not None else largest + 1)
+    if largest >= count:
+        raise UserError(f"{name}: label {largest} is not among 0 to {count - 1}")
+    if count < 2:
+        raise one_class(name)
+    return count

@@ -1,0 +1,141 @@
+"""`load_dataset` turns a short text, a *spec*, into a `Dataset`.
+
+A spec is a source's name, an argument after a colon where it takes one, and options after `#`:
+
+    digits | fashion-mnist[:FOLDER] | mnist[:FOLDER] | cifar10[:FOLDER]
+    npz:FILE[#standardise=yes] | module:function[#standardise=yes]
+    [table:]FILES#label=COLUMN[&group=COLUMN&omit=COLUMNS&...], also as csv:, xlsx: and so on
+    images:FOLDER[#size=N&colour=grey|rgb]
+    text:FILE[#words=V&window=L&vocabulary=FILE&topic=N]
+    ...#shard=i/n&test=FRACTION&version=1
+
+`shard` keeps the i-th (from 0) of n shares of the training data; `test` is the share held out for
+testing where the data have no test set of their own (0.2 if not given). `standardise` centres
+and scales every feature, by one encoding for the whole federation. FILES are paths
+and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`. `version=1` reads
+the data as release f270cb2 did; it and `version=2` (5db6c07) deal class-balanced test samples.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from peer.base.logs import warn_once
+from peer.data.dataset.card import ModelCard, Reads
+from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.dataset import Dataset, Samples
+from peer.data.dataset.lazy_rows import unread
+from peer.data.loading.array_data import ArrayData
+from peer.data.loading.input_size import check_image_size
+from peer.data.loading.local_data import LocalData, Reading
+from peer.data.loading.tabular.item_data import ItemData
+from peer.data.loading.tabular.table_data import TableData
+from peer.data.pretrained.base import Base, check_same_base, uses_base
+from peer.data.pretrained.items import ArrayImages
+from peer.data.sources.registry import parse_spec
+from peer.data.sources.spec import flag, fraction, shard
+from peer.data.sources.tables import Tables
+from peer.data.sources.version_1 import former_reader
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL
+from peer.plan.tables.data import Encoding, Targets
+
+__all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
+
+
+def read_data(
+    spec: str,
+    plan: Plan,
+    targets: Targets = "classes",
+    *,
+    dealt: bool = False,
+    index: int | None = None,
+    card: ModelCard | None = None,
+    model: str | None = None,
+    device: str = "cpu",
+) -> LocalData:
+    """Read the data that `spec` names, for a task that takes `targets`; see `Reading` for the rest.
+
+    `model` is what --model says; a pretrained one computes its features on `device`. Raises
+    UserError, in one line, for whatever cannot be used.
+    """
+    names = plan.class_names
+    read, request = parse_spec(spec, ClassPlan(len(names) if names else plan.classes, names))
+    options = request.options
+    # A mistake in an option is told before a large file is read.
+    fraction(options.get("test"))
+    shard(options.get("shard"))
+    flag(options, "standardise")
+    planned = None if plan.encoding == Encoding() else plan.encoding
+    encoding = planned if card is None else card.encoding
+    request = replace(
+        request, roles=plan.table, targets=targets, encoding=encoding, seed=plan.seed,
+        model=plan.model, pretrained=uses_base(plan, model),
+        labelled=plan.task.kind != LANGUAGE_MODEL,
+    )  # fmt: skip
+    if card is not None and card.data_version is not None:
+        request = replace(request, options={**options, "version": str(card.data_version)})
+    if "version" in request.options:
+        read = former_reader(read, request)
+    found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
+    if request.pretrained:
+        return _for_base(found, reading, model, device)
+    if not isinstance(found, Samples):
+        return TableData(found, reading)
+    if (x := unread(found.train[0])) and x.ndim == 4:
+        check_image_size(request.text, x.shape[1:], len(x), plan)
+    return ArrayData(found, reading)
+
+
+def _for_base(
+    found: Samples | Tables, reading: Reading, model: str | None, device: str
+) -> LocalData:
+    """Return the texts or images that were read as the inputs of a pretrained model."""
+
+    def base_for(reads: Reads) -> Base:
+        base = Base.of_plan(reading.plan, model, reads, device)
+        if reading.card is not None and reading.card.base is not None:
+            check_same_base(reading.card.base, base.card)
+        return base
+
+    name = reading.request.text
+    if not isinstance(found, Samples):
+        return ItemData(found, reading, base_for("images" if found.images else "text"))
+    if not reading.request.labelled:
+        raise UserError(f"{name}: a language model takes text, not arrays", "give --data text:FILE")
+    parts = [(ArrayImages(x, found.scale, name), y) for x, y in filter(None, found[:2])]
+    if (first := unread(found.train[0])) and first.source.draws:
+        warn_once(f"{name}: a pretrained model sees one fixed draw of each sample's random changes")
+    base = base_for("images")
+    train, *test = ((base.inputs(images), y) for images, y in parts)
+    found = found._replace(train=train, test=test[0] if test else None)
+    return ArrayData(found._replace(scale=1.0, colour=None, base=base.card), reading)
+
+
+def data_key(
+    spec: str, plan: Plan, targets: Targets, model: str | None = None
+) -> tuple[object, ...]:
+    """Return all that dealt data depend on: equal keys give equal data sets."""
+    partition = plan.partition
+    base = (plan.model, model, plan.pretrained, plan.adapter, plan.task.kind)
+    return (
+        spec, targets, plan.seed, plan.classes, plan.class_names, plan.table, plan.encoding,
+        plan.describes_data, plan.model == CUSTOM, plan.privacy.enabled,
+        partition.kind == "sites", partition.kind == "natural", partition.names,
+        base if uses_base(plan, model) else None,
+    )  # fmt: skip
+
+
+def load_dataset(
+    spec: str, *, seed: int, classes: int | None = None, class_names: tuple[str, ...] | None = None
+) -> Dataset:
+    """Return the data set that `spec` names (see the module's text), encoded by itself.
+
+    `seed` decides splits and shards. `classes` is the federation's number of classes, where these
+    data may lack some, and `class_names` their names, where the plan lists them. Raises UserError,
+    in one line, for whatever cannot be used.
+    """
+    given = {"seed": seed, "classes": classes, "class_names": class_names}
+    plan = Plan(n=2, model=CUSTOM).model_copy(update=given)
+    return read_data(spec, plan, dealt=True).dataset(quiet=True).in_memory()

@@ -1,0 +1,136 @@
+"""Data that were read, and the one rule for which encoding they get."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.schema import Statistics
+from peer.data.encoding.merging import merge
+from peer.data.encoding.summary import LEAST_ROWS, Summary
+from peer.data.loading.advice import advise
+from peer.data.sources.spec import Request, flag
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.tables.data import Encoding, Targets
+
+_IN_THE_PLAN = "give the plan an [encoding]: peer inspect --toml makes one of a public table"
+
+
+@dataclass(frozen=True)
+class Reading:
+    """For whom the data of `spec` are read: for all peers if `dealt`, else for peer `index`, whose
+    stored model has the `card`."""
+
+    spec: str
+    request: Request
+    plan: Plan
+    dealt: bool = False
+    index: int | None = None
+    card: ModelCard | None = None
+
+
+class LocalData(ABC):
+    """Data before their encoding: that of the stored model, else the plan's, else the one that the
+    peers agree on. Under privacy nothing is summarised."""
+
+    def __init__(self, reading: Reading) -> None:
+        """Raises UserError for a scale that the plan's privacy forbids."""
+        self.reading, self.plan = reading, reading.plan
+        self.name, self.targets = reading.request.text, reading.request.targets
+        options = reading.request.options
+        self.standardise = flag(options, "standardise") if "standardise" in options else None
+        self._fixed = reading.request.encoding
+        self._open = self._fixed is None and reading.card is None and not self.plan.privacy.enabled
+        if self.plan.privacy.enabled and self.standardise and not self.plan.encoding.columns:
+            raise UserError(
+                "privacy: mean and deviation of the training samples would be told without noise",
+                f"leave out #standardise, or {_IN_THE_PLAN}",
+            )
+
+    @property
+    @abstractmethod
+    def summaries(self) -> list[Summary]:
+        """The summary of each site; none of data that need no encoding."""
+
+    @abstractmethod
+    def _encoded(self, encoding: Encoding) -> Dataset:
+        """Return the data set by an encoding."""
+
+    @abstractmethod
+    def _unencoded(self, hint: str) -> Dataset:
+        """Return the data set of complete numbers as they are; `hint` is for other data."""
+
+    def summary(self) -> Summary | None:
+        """Return what this peer tells the others, None where there is nothing to agree on."""
+        if not self._open or self.reading.dealt:
+            return None
+        return next(iter(self.summaries), None)
+
+    def dataset(self, encoding: Encoding | None = None, *, quiet: bool = False) -> Dataset:
+        """Return the data set; `encoding` is the agreed one, by default that of these data alone.
+
+        Unless `quiet`, warns of scales and classes that will harm. Raises UserError when the data
+        do not fit.
+        """
+        encoding = self._fixed or encoding
+        if encoding is None and self._open and self.summaries:
+            encoding = merge(dict(enumerate(self.summaries)), self.plan)
+        if encoding is not None:
+            dataset = self._encoded(encoding)
+        elif self.reading.card is not None:
+            dataset = self._by_itself("give the data of before, or another --state")
+        else:
+            dataset = self._by_itself(f"under [privacy] no summary is made; {_IN_THE_PLAN}")
+        if version := self.reading.request.options.get("version"):
+            dataset = replace(dataset, data_version=int(version))
+        if not quiet:
+            advise(dataset, self.reading.spec, self.plan, dealt=self.reading.dealt)
+        return dataset
+
+    def dataset_as_before(self) -> Dataset:
+        """Return the data set as peers read it that know no encodings. Raises UserError."""
+        return self._by_itself("the others take complete numbers only: upgrade panmesh there")
+
+    def _by_itself(self, hint: str) -> Dataset:
+        dataset = self._unencoded(hint)
+        statistics = None if self.reading.card is None else self.reading.card.statistics
+        if not self.standardise:
+            return dataset
+        return standardised(dataset, statistics or Statistics.of(dataset.train_x))
+
+
+def statistics_of(encoding: Encoding) -> Statistics:
+    """Return the centres and scales of an encoding of numbers."""
+    columns = encoding.columns
+    return Statistics(tuple(c.centre for c in columns), tuple(c.scale for c in columns))
+
+
+def standardised(dataset: Dataset, statistics: Statistics) -> Dataset:
+    """Return the data set with standardised inputs. Raises UserError for another width."""
+    width = dataset.shape[0] if len(dataset.shape) == 3 else int(np.prod(dataset.shape))
+    if width != len(statistics.mean):
+        raise UserError(
+            f"the model's scale is of {len(statistics.mean)} features, the data have {width}",
+            "the inputs of all peers must have the same shape, and all or none #standardise=yes",
+        )
+    train_x, test_x = map(statistics.apply, (dataset.train_x, dataset.test_x))
+    return replace(dataset, train_x=train_x, test_x=test_x, scale=1.0, statistics=statistics)
+
+
+def scaled_target(y: Array, targets: Targets, encoding: Encoding | None, name: str) -> Array:
+    """Return numeric labels y [m, labels] as a task takes them. Raises UserError."""
+    if targets == "numbers":
+        return y.astype(np.float32)
+    if encoding is None or encoding.target is None:
+        raise UserError(
+            f"{name}: the label has no scale: summaries need {LEAST_ROWS} training rows at a site, "
+            "and a plan without [privacy] or [encoding]",
+            "give the plan an [encoding] with target = { centre = ..., scale = ... }",
+        )
+    scaled: Array = (y[:, 0] - encoding.target.centre) / encoding.target.scale
+    return scaled.clip(-1e30, 1e30).astype(np.float32)

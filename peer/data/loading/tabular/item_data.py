@@ -1,0 +1,125 @@
+"""The texts in tables, or the images in folders, as the inputs of a pretrained model.
+
+Labels, sites, splits and the agreement on classes are those of any table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.data.dataset.dataset import Array, Dataset
+from peer.data.encoding.summary import ColumnSummary, Summary
+from peer.data.loading.local_data import Reading
+from peer.data.loading.tabular.labels import Classes, RowLabels, read_labels
+from peer.data.loading.tabular.sites import Site
+from peer.data.loading.tabular.table_data import TableData
+from peer.data.loading.tabular.texts import text_columns, texts_of
+from peer.data.pretrained.adapter_inputs import predicted_tokens
+from peer.data.pretrained.base import Base
+from peer.data.sources.tables import Tables
+from peer.data.tables.table import Column, Table
+from peer.errors import UserError
+from peer.plan.catalog import LANGUAGE_MODEL
+from peer.plan.tables.data import Encoding
+
+
+class ItemData(TableData):
+    """Tables whose rows each have an item: a text, or the path of an image. A summary tells the
+    classes or the label's scale, and nothing of the items."""
+
+    def __init__(self, read: Tables, reading: Reading, base: Base) -> None:
+        """Raises UserError for texts, labels, sites or a split that cannot be used."""
+        self._base, self._predicts_tokens = base, reading.plan.task.kind == LANGUAGE_MODEL
+        self._columns: tuple[str, ...] = ()
+        self._items: list[Any] = []
+        self._places: dict[int, tuple[Table, int]] = {}
+        """Each table, by its `id`, and where its items begin."""
+        super().__init__(read, reading)
+        if self.standardise:
+            raise UserError("a pretrained model scales its inputs itself", "leave out standardise=")
+
+    def _row_labels(self, table: Table) -> RowLabels:
+        stored = self.reading.card and self.reading.card.base
+        columns = text_columns(table, self.roles, stored.columns if stored else ())
+        self._columns = self._columns or columns
+        texts = texts_of(table, columns)
+        self._places[id(table)] = table, len(self._items)
+        self._items += map(Path, texts) if self.read.images else texts
+        if self._predicts_tokens:
+            rows = len(table)
+            labels = RowLabels(np.zeros((rows, 1)), np.ones(rows, bool), np.zeros(rows, np.int64))
+        else:
+            labels = read_labels(table, self.roles, self.targets, self.plan, named=self.read.images)
+        empty = np.array([not text for text in texts], dtype=bool)
+        if empty.all():
+            raise UserError(f"{table.source} has no text", "name its column: #text=COLUMN")
+        if len(lost := np.flatnonzero(empty & labels.present)):
+            warn_once(f"{table.where(lost[0])}: no text; left out {len(lost):,} such rows")
+        return labels._replace(present=labels.present & ~empty)
+
+    def _features(
+        self, table: Table, labels: RowLabels  # noqa: ARG002
+    ) -> tuple[tuple[Column, ...], frozenset[str]]:  # fmt: skip
+        return (), frozenset()
+
+    def row_names(self, site: Site, rows: Array) -> Sequence[object]:
+        """See `TableData`; an image is called by its path."""
+        if not self.read.images:
+            return super().row_names(site, rows)
+        return [self._items[at] for at in self._places[id(site.table)][1] + rows]
+
+    @cached_property
+    def summaries(self) -> list[Summary]:
+        """The summary of each site. The peers of a language model have nothing to agree on."""
+        sites = () if self._predicts_tokens else self.sites
+        return [self._summary(site) for site in sites if len(site.train)]
+
+    def _described(self, site: Site) -> tuple[tuple[ColumnSummary, ...], bool]:  # noqa: ARG002
+        return (), False
+
+    def _encoded(self, encoding: Encoding) -> Dataset:
+        if encoding.columns:
+            raise UserError(
+                f"{self.name}: the federation's encoding is of a table's columns",
+                "give all peers the same pretrained model, and the plan no [encoding] of columns",
+            )
+        return self._dataset(encoding, self._classes(encoding.classes))
+
+    def _unencoded(self, hint: str) -> Dataset:  # noqa: ARG002 - items need no encoding
+        labels = sorted({name for site in self.sites for name in self._labels(site, 1)})
+        return replace(self._dataset(Encoding(), self._classes(labels)), encoding=None)
+
+    def _inputs(
+        self, site: Site, rows: Array, encoding: Encoding, *, complete: bool  # noqa: ARG002
+    ) -> Array:  # fmt: skip
+        """Return the places [m, 1] of the rows' items; `_dataset` has the base read them."""
+        places: Array = self._places[id(site.table)][1] + rows[:, None]
+        return places
+
+    def _dataset(
+        self, encoding: Encoding, classes: Classes | None, *, complete: bool = False
+    ) -> Dataset:
+        data = super()._dataset(encoding, classes, complete=complete)
+        x = self._base.inputs(self._items, language_model=self._predicts_tokens)
+        columns = () if self.read.images else self._columns
+        data = replace(
+            data, train_x=x[data.train_x[:, 0]], test_x=x[data.test_x[:, 0]], shape=x.shape[1:],
+            features=None, base=replace(self._base.card, columns=columns),
+            left_out=tuple(name for name in data.left_out if name not in columns),
+        )  # fmt: skip
+        if not self._predicts_tokens:
+            return data
+        train_y, test_y = map(predicted_tokens, (data.train_x, data.test_x))
+        if (train_y == x.shape[1] - 1).mean() > 0.5:
+            warn_once(
+                f"{self.name}: most texts are cut after {x.shape[1]} tokens, and the rest is not "
+                "learned; raise pretrained.max_tokens, or split them"
+            )
+        return replace(data, train_y=train_y, test_y=test_y, classes=1)

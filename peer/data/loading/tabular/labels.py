@@ -1,0 +1,226 @@
+"""The labels of a table's rows, and the number that the federation gives each class."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Sequence
+from itertools import compress
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import natural, printable, shown
+from peer.data.dataset.classes import MAX_CLASSES, REGRESSION, ClassPlan, is_sparse, numbered
+from peer.data.dataset.dataset import Array
+from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
+from peer.data.encoding.merging import category_key
+from peer.data.sources.tables import column_of
+from peer.data.tables.cells import canonical, is_missing, is_numeric, whole
+from peer.data.tables.table import Table
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
+
+MANY_CLASSES = 20
+"""[choice] More different numbers than these are most likely a quantity."""
+_COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?[0-9]*\.?[0-9]+)")
+_OPERATORS = {
+    ">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le, "!=": operator.ne,
+}  # fmt: skip
+
+
+class RowLabels(NamedTuple):
+    """The labels of a table: `values` are places [m] in `names`, or numbers [m, labels].
+
+    `present` [m] marks the rows that have a label. `strata` [m] are what a split keeps the shares
+    of.
+    """
+
+    values: Array
+    present: Array
+    strata: Array
+    names: tuple[str, ...] = ()
+
+
+def read_labels(
+    table: Table, roles: TablePlan, targets: Targets, plan: Plan, *, named: bool = False
+) -> RowLabels:
+    """Return the labels of a table, and warn of rows without one. If they are `named` by folders,
+    no word stands for a missing one. Raises UserError."""
+    labels = _classes(table, roles, plan, named) if targets == "classes" else _numbers(table, roles)
+    if len(absent := np.flatnonzero(~labels.present)):
+        count = "1 row" if len(absent) == 1 else f"{len(absent):,} rows"
+        warn_once(f"{table.where(absent[0])}: no label; left out {count} without one")
+    return labels
+
+
+def _numbers(table: Table, roles: TablePlan) -> RowLabels:
+    if roles.positive:
+        raise UserError("positive makes two classes, but the task takes numbers", "leave it out")
+    parts = []
+    for column in (column_of(table, name) for name in roles.labels):
+        values, words = as_numbers(column, np.arange(len(table)))
+        if column.kind == "date":
+            raise UserError(f"{table.source}: the label {printable(column.name)!r} holds dates")
+        if len(words):
+            cell = printable(column.levels[column.values[words[0]]])
+            raise UserError(
+                f"{table.where(words[0])}: the label {cell!r} is not a number",
+                "correct it; names are labels of the task classification",
+            )
+        parts.append(values)
+    y = np.stack(parts, axis=1)
+    return RowLabels(y, ~np.isnan(y).any(axis=1), np.zeros(len(y), dtype=np.int64))
+
+
+def _classes(table: Table, roles: TablePlan, plan: Plan, named: bool) -> RowLabels:
+    cells, places = distinct(column_of(table, roles.labels[0]), np.arange(len(table)))
+    listed = set(map(canonical, (*(plan.class_names or ()), *roles.positive)))
+    listed |= set(cells if named else ())
+    if not any(map(is_numeric, cells)):
+        # [choice] A frequent "none" among names is a class, as in none, mild, severe.
+        counted = zip(cells, np.bincount(places), strict=True)
+        listed |= {c for c, count in counted if c.lower() == "none" and count >= len(table) / 10}
+    if "+" in cells:
+        listed.add("-")
+    spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]
+    # Numbers alone are places in the plan's list, even if it begins with "yes".
+    if plan.describes_data and not all(map(is_numeric, filter(None, spelled))):
+        frequent = [
+            name for at in np.argsort(-np.bincount(places), kind="stable") if (name := spelled[at])
+        ]
+        alike = one_spelling(frequent, tuple(map(canonical, plan.class_names or ())))
+        spelled = [name and alike[name] for name in spelled]
+    names = tuple(sorted({name for name in spelled if name is not None}))
+    number = {name: place for place, name in enumerate(names)}
+    values = np.array([-1 if name is None else number[name] for name in spelled], int)[places]
+
+    def where(place: int) -> str:
+        return table.where(int(np.argmax(values == place)))
+
+    if roles.positive:
+        order = positives(names, roles.positive)
+    else:
+        # A plan with [table] or [task] takes a few numbers of any kind as names of classes.
+        few = plan.describes_data and plan.classes is None and len(names) <= MANY_CLASSES
+        own = names if few or any(map(is_missing, names)) else None
+        order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names or own))
+        if plan.class_names is None and plan.classes is None:
+            _check_names(table.source, names)
+    return RowLabels(values, values >= 0, np.append(order, 0)[values], names)
+
+
+def one_spelling(
+    names: Sequence[str], listed: Sequence[str] = (), what: str = "label"
+) -> dict[str, str]:
+    """Return each name in the spelling that is listed, or else that comes first. Spellings differ
+    in letter case; where all labels say yes or no, also as Y, yes, true and 1."""
+    key = truth_of if what == "label" and is_yes_no((*names, *listed)) else category_key
+    first = {key(name): name for name in reversed((*listed, *names))}
+    exact = set(listed)
+    alike = {name: name if name in exact else first[key(name)] for name in names}
+    for name, other in alike.items():
+        if name != other:
+            warn_once(f"the {what} {printable(name)!r} counts as {printable(other)!r}")
+    return alike
+
+
+def _check_names(source: str, names: Sequence[str]) -> None:
+    if len(names) > MAX_CLASSES or max(map(len, names), default=0) > MAX_NAME:
+        raise UserError(f"{source}: the labels are free text, not classes", "name another column")
+    if len(names) > MANY_CLASSES and all(map(is_numeric, names)):
+        warn_once(f"{source}: the {len(names)} different numbers become classes; {REGRESSION}")
+
+
+def _warn_of_case(names: Sequence[str]) -> None:
+    seen: dict[str, str] = {}
+    for name in names:
+        if len(name) > 1 and (other := seen.setdefault(name.casefold(), name)) != name:
+            warn_once(
+                f"the classes {shown([other, name])} differ only in letter case: spell them alike"
+            )
+
+
+def is_comparison(positive: Sequence[str]) -> bool:
+    """Tell whether `positive` compares numbers, and does not only list labels."""
+    return any(map(_COMPARISON.fullmatch, positive))
+
+
+def positives(names: Sequence[str], positive: Sequence[str]) -> Array:
+    """Return 1 for each positive label, else 0. Yes and no count in any spelling."""
+    if is_yes_no((*names, *positive)):
+        names, positive = list(map(truth_of, names)), list(map(truth_of, positive))
+    return np.array([_is_positive(name, positive) for name in names], dtype=np.int64)
+
+
+def _is_positive(name: str, positive: Sequence[str]) -> bool:
+    """Tell whether a label is one of `positive`, or a number that fulfils a comparison in it."""
+    for rule in positive:
+        if canonical(rule).casefold() == name.casefold():
+            return True
+        found = _COMPARISON.fullmatch(rule)
+        if found and is_numeric(name) and _OPERATORS[found[1]](float(name), float(found[2])):
+            return True
+    return False
+
+
+class Classes(NamedTuple):
+    """The federation's classes: their `size`, and their names unless labels are class numbers."""
+
+    size: int
+    names: tuple[str, ...] | None
+    positive: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> Classes:
+        """Return the classes of the plan, else those of all sites' `labels`. Raises UserError."""
+        if plan.describes_data and plan.class_names is None:
+            labels = list(dict.fromkeys(one_spelling(labels).values()))
+        if positive:
+            return cls(2, _two_names(labels, positive, plan), positive)
+        if plan.class_names is not None:
+            return cls(len(plan.class_names), plan.class_names)
+        _warn_of_case(labels)
+        numbers = {value for name in labels if (value := whole(name)) is not None and value >= 0}
+        if len(numbers) == len(labels):
+            if plan.classes is not None:
+                return cls(plan.classes, None)
+            if not plan.describes_data and not is_sparse(numbers):
+                return cls(max(numbers, default=0) + 1, None)
+            labels = sorted(labels, key=natural)
+        if plan.classes not in (None, len(labels)):
+            raise UserError(
+                f"the data name {len(labels)} classes, but the plan has {plan.classes}",
+                "list all class names in the plan: class_names = [...]",
+            )
+        return cls(len(labels), tuple(labels))
+
+    def numbers(self, labels: Sequence[str]) -> Array:
+        """Return the class number of each label; -1 where it is no class of the federation."""
+        if self.positive:
+            return positives(labels, self.positive)
+        listed = {canonical(name): place for place, name in enumerate(self.names or ())}
+        alike = one_spelling(labels, tuple(listed))
+        return np.array([listed.get(alike[n], -1) if listed else self._place(n) for n in labels])
+
+    def _place(self, label: str) -> int:
+        value = whole(label)
+        return value if value is not None and 0 <= value < self.size else -1
+
+
+def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> tuple[str, ...]:
+    """Return the names of the negative and the positive class: two labels keep theirs."""
+    hits = list(compress(labels, positives(labels, positive)))
+    if labels and len(hits) in (0, len(labels)):
+        raise UserError(
+            f"{'every' if hits else 'no'} label is positive ({shown(positive)})",
+            f"the labels are {shown(labels)}",
+        )
+    names = plan.class_names or (labels if len(labels) == 2 else ("0", "1"))
+    if len(names) != 2:
+        raise UserError(f"positive makes two classes, but class_names has {len(names)}")
+    if set(names) == set(labels):
+        return tuple(sorted(names, key=hits.__contains__))
+    return tuple(names)

@@ -1,0 +1,141 @@
+"""A base on this device: which one it is, and the inputs that it makes of texts and images."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import cached_property, lru_cache
+from pathlib import Path
+
+from peer.data.dataset.card import BaseCard, Reads
+from peer.data.dataset.lazy_rows import Array, RowSource, lazy
+from peer.data.pretrained import files
+from peer.data.pretrained.adapter_inputs import Pixels, Tokens
+from peer.data.pretrained.features import Encoder, Features
+from peer.data.pretrained.items import Items
+from peer.data.pretrained.library import Preprocessor, Tokeniser
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, HUB
+
+_tokeniser = lru_cache(maxsize=1)(Tokeniser)
+"""All peers of a process share one."""
+
+
+@dataclass(frozen=True)
+class Base:
+    """The base of a `card`, whose files are in `folder`; it computes features on `device`, and
+    `caches` them."""
+
+    card: BaseCard
+    folder: Path
+    device: str = "cpu"
+    caches: bool = True
+
+    @classmethod
+    def of_plan(cls, plan: Plan, model: str | None, reads: Reads, device: str = "cpu") -> Base:
+        """Return the base that the plan or --model names, for data of a kind.
+
+        A name in --model is the owner's consent to a download. Raises UserError.
+        """
+        name = plan.model.removeprefix(HUB) if plan.model.startswith(HUB) else None
+        unread = BaseCard(name, None, "", reads, plan.pretrained, plan.adapter)
+        return cls._found(unread, model, device)
+
+    @classmethod
+    def of_card(cls, card: BaseCard, model: str | None = None, device: str = "cpu") -> Base:
+        """Return the base that a model was trained with; --model may say where it is now.
+
+        Raises UserError when that is not here, or has changed.
+        """
+        if model is not None and not files.names_base(model):
+            raise UserError(f"--model {model} is no pretrained model", f"write {HUB}FOLDER")
+        base = cls._found(card, model, device)
+        check_same_base(card, base.card)
+        return replace(base, caches=False)  # predictions must not fill the disk
+
+    @classmethod
+    def _found(cls, card: BaseCard, model: str | None, device: str) -> Base:
+        files.require_extra()
+        folder = None if card.folder is None else Path(card.folder)
+        if model is not None:
+            folder = files.given_folder(model)
+            card = card if folder else replace(card, name=model.removeprefix(HUB))
+        if folder is not None and folder.is_dir():
+            card, title = replace(card, folder=str(folder)), f"{HUB}{folder}"
+        elif card.name is None:
+            raise UserError(
+                f"the pretrained model was in {folder}, which is not there",
+                f"say where it is: --model {HUB}FOLDER",
+            )
+        else:
+            card, title = replace(card, folder=None), card.title
+            revision, agreed = card.options.revision, model is not None
+            folder = files.hub_folder(str(card.name), revision, card.reads, download=agreed)
+        return cls(replace(card, digest=files.digest_of(folder, card.reads, title)), folder, device)
+
+    def inputs(self, items: Items, *, language_model: bool = False) -> Array:
+        """Return the model's inputs [m, *shape] of texts or images, as `LazyRows`: features, or for
+        an adapter tokens or pixels. Raises UserError."""
+        source: RowSource
+        if self.card.lora is None:
+            source = Features(self._encoder, items)
+        elif self.card.reads == "text":
+            source = Tokens(self.tokeniser, items, whole=language_model)
+        else:
+            source = Pixels(self.preprocessor, items)
+        return lazy(source, len(items))
+
+    @cached_property
+    def tokeniser(self) -> Tokeniser:
+        """The tokeniser of a base that reads text."""
+        return _tokeniser(self.card, self.folder)
+
+    @cached_property
+    def preprocessor(self) -> Preprocessor:
+        """The preprocessing of a base that reads images."""
+        return Preprocessor(self.card, self.folder)
+
+    @cached_property
+    def _encoder(self) -> Encoder:
+        return Encoder(self.card, self.folder, self.device, caches=self.caches)
+
+
+def uses_base(plan: Plan, model: str | None) -> bool:
+    """Tell whether the plan, or --model, names a pretrained model."""
+    return plan.model.startswith(HUB) or files.names_base(model)
+
+
+def check_base(plan: Plan, model: str | None) -> None:
+    """Raise UserError unless --model fits a plan of which `uses_base` holds."""
+    if model is None or model == plan.model:
+        return
+    if files.names_base(model):
+        if plan.model == CUSTOM or (plan.model.startswith(HUB) and files.given_folder(model)):
+            return
+        if not plan.model.startswith(HUB):
+            wanted = CUSTOM if files.given_folder(model) else model
+            raise UserError(
+                f"the plan's model is {plan.model}, not {model}",
+                f'write model = "{wanted}" into the plan, or leave out --model',
+            )
+    raise UserError(
+        f"the plan's model is {plan.model}, not {model}",
+        f"give --model {plan.model}, or a copy of it: --model {HUB}FOLDER",
+    )
+
+
+def check_same_base(stored: BaseCard, found: BaseCard) -> None:
+    """Raise UserError when a model was trained on another base than the one that was `found`."""
+    if stored.digest != found.digest:
+        raise UserError(
+            f"the model was trained on {stored.title} with the digest {stored.digest}; the files "
+            f"of {HUB}{found.folder or found.name} have {found.digest}",
+            f"name a copy of the same files: --model {HUB}FOLDER",
+        )
+
+
+def planned_model(model: str | None) -> str | None:
+    """Return the plan's `model` that --model hf:... stands for; None of any other --model."""
+    if model is None or not files.names_base(model):
+        return None
+    return CUSTOM if files.given_folder(model) else model

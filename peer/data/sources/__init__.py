@@ -1,0 +1,1 @@
+"""The sources that --data can name, and the registry of them."""

@@ -1,0 +1,110 @@
+"""What a person's function returns as data: arrays, data frames, or a torch Dataset."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from peer.base.user_code import import_callable, user_code_errors
+from peer.data.dataset.classes import renumbered
+from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
+from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
+from peer.data.sources.spec import Request
+from peer.data.sources.tables import DIALECT, ROLES, Tables, read_frames
+from peer.data.tables.reading import is_frame
+from peer.errors import UserError
+
+
+def read_import(request: Request) -> Samples | Tables:
+    """Read what a person's function returns: a Dataset, arrays or data frames. Raises UserError."""
+    path = request.argument
+    function = import_callable(path, "data")
+    with user_code_errors(f"data: {path} failed"):
+        result = function()
+    return from_result(result, request)
+
+
+def from_result(result: Any, request: Request) -> Samples | Tables:
+    """Return the data in what the request's function has returned. Raises UserError."""
+    path = request.argument
+    given = result if isinstance(result, tuple | list) and len(result) == 2 else [result]
+    if all(map(_is_torch_data, given)):
+        from peer.data.sources.torch_data import read_torch
+
+        return read_torch(given, request)
+    if is_frame(result) and not isinstance(result, dict):
+        return read_frames(request, [result])
+    if isinstance(result, tuple) and len(result) in (2, 4) and all(map(_is_named, result[::2])):
+        return _from_frames(result, request)
+    if options := [key for key in request.options if key in (*ROLES, *DIALECT)]:
+        raise UserError(f"data: {path} returns no data frame, and takes no option {options[0]!r}")
+    if isinstance(result, Dataset):
+        parts = (result.train_x, result.train_y, result.test_x, result.test_y)
+        train_x, train_y, test_x, test_y = _as_arrays(parts, path)
+        train, test = (train_x, train_y), (test_x, test_y)
+        text = is_text(train_x) and is_text(test_x)
+        return Samples(
+            *renumbered((train, test), result.class_names, request.classes, path),
+            scale=result.scale, text=text, features=result.features, colour=result.colour,
+            classes=result.classes,
+        )  # fmt: skip
+    if not isinstance(result, tuple) or len(result) not in (2, 4):
+        raise UserError(
+            f"data: {path} returned {type(result).__name__}",
+            "return a Dataset, a DataLoader, (x, y) or (x_train, y_train, x_test, y_test)",
+        )
+    return from_arrays(_as_arrays(result, path), path, request)
+
+
+def _is_torch_data(given: Any) -> bool:
+    """Tell whether it is a DataLoader, or has samples by number as a Dataset does, and is no
+    array."""
+    module = sys.modules.get("torch.utils.data")
+    if module is not None and isinstance(given, module.Dataset | module.DataLoader):
+        return True
+    plain = isinstance(given, Sequence | Mapping) or is_frame(given)
+    plain = plain or hasattr(given, "__array__") or hasattr(given, "toarray")
+    return hasattr(given, "__getitem__") and hasattr(given, "__len__") and not plain
+
+
+def _is_named(x: Any) -> bool:
+    """Tell whether inputs are a data frame with names. One of bytes holds pixels."""
+    if not is_frame(x) or isinstance(x, dict):
+        return False
+    kinds = {str(kind) for kind in getattr(x, "dtypes", ())}
+    numbered = all(isinstance(name, int) for name in x.columns)
+    plain = all(kind.startswith(("int", "float")) for kind in kinds)
+    return kinds != {"uint8"} and not (numbered and plain and np.isfinite(np.asarray(x)).all())
+
+
+def _from_frames(parts: tuple[Any, ...], request: Request) -> Tables:
+    """Return the table of (frame, y) or (training frame, y, test frame, y)."""
+    with user_code_errors(f"data: {request.argument}: the labels are no array"):
+        labels = [as_array(y) for y in parts[1::2]]
+    if request.targets == "classes":
+        labels, _ = from_one_hot(labels)
+    return read_frames(request, parts[::2], [y * 1 if y.dtype == bool else y for y in labels])
+
+
+def _as_arrays(parts: Sequence[Any], path: str) -> tuple[Array, ...]:
+    """Return what a person's function gives as arrays: (x, y) or (x_train, y_train, ...).
+
+    [choice] A tensor is read whatever it is for: from any device, and without its gradient. Raises
+    UserError for what has no single shape.
+    """
+    names = ("x", "y") if len(parts) == 2 else ("x_train", "y_train", "x_test", "y_test")
+    arrays = []
+    for name, part in zip(names, parts, strict=True):
+        hint = (
+            "all samples must have one shape: pad or cut them"
+            if isinstance(part, list | tuple)
+            else "return numpy arrays, tensors or lists of numbers"
+        )
+        with user_code_errors(f"data: {path}: {name} is no array", hint):
+            arrays.append(as_array(part))
+        if np.ma.is_masked(part):
+            raise UserError(f"data: {path}: {name} has masked values", "fill them, or leave out")
+    return tuple(arrays)

@@ -1,0 +1,236 @@
+"""Tables as a source of samples: which files or data frames, and which column has which role."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
+from functools import reduce
+from typing import Any, NamedTuple
+
+import numpy as np
+from pydantic import ValidationError
+
+from peer.base.logs import warn_once
+from peer.base.names import name_key, printable, shown
+from peer.data.encoding.columns import as_numbers, distinct
+from peer.data.sources.spec import LISTS, Request, fraction, split_list
+from peer.data.tables.cells import clean
+from peer.data.tables.reading import from_frame, named_files, read_table
+from peer.data.tables.table import Column, Dialect, Table
+from peer.errors import UserError
+from peer.plan.plan import describe
+from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
+
+ROLES = tuple(key for key in TablePlan.model_fields if key != "test")
+DIALECT = tuple(field.name for field in fields(Dialect))
+"""The options of a table's spec."""
+_LABEL, _SIDE = "(label)", "(side)"
+"""Columns that are added to a data frame whose labels and test rows come apart from it."""
+
+
+class Tables(NamedTuple):
+    """What a source of tables has read. `frames`: they were data frames, whose order of columns
+    is the user's. `images`: their text is the path of an image."""
+
+    tables: tuple[Table, ...]
+    roles: TablePlan
+    frames: bool = False
+    images: bool = False
+
+
+def read_tables(request: Request, *, quiet: bool = False) -> Tables:
+    """Read the files of a spec, in any format of `read_table`.
+
+    Unless `quiet`, warns of what was skipped. Raises UserError.
+    """
+    roles = _roles(request)
+    expect = (*roles.labels, *roles.text, *filter(None, (roles.group, roles.split_column)))
+    tables = [
+        read_table(path, expect=expect, **_reading(request, roles))
+        for path in named_files(request.parts)
+    ]
+    if quiet:
+        tables = [replace(table, notes=()) for table in tables]
+    return Tables(_checked(tables, request, roles), roles)
+
+
+def read_frames(request: Request, frames: Sequence[Any], labels: Sequence[Any] = ()) -> Tables:
+    """Read a data frame, or one to train and one to test. `labels` are an array [m] or [m, labels]
+    for each, unless a column holds them. Raises UserError."""
+    roles = _roles(request)
+    tables = [from_frame(frame, request.text, **_reading(request, roles)) for frame in frames]
+    for place, y in enumerate(labels):
+        table, count = tables[place], len(frames[place])
+        if y.ndim not in (1, 2) or len(y) != count or not y.size:
+            raise UserError(f"{request.text}: {count} inputs, but labels of shape {y.shape}")
+        parts = y.reshape(count, -1).T
+        names = tuple(f"(label {at + 1})" if len(parts) > 1 else _LABEL for at in range(len(parts)))
+        added = {name: part.tolist() for name, part in zip(names, parts, strict=True)}
+        added[_SIDE] = [("train", "test")[place]] * count
+        own = from_frame(added, request.text, text=names if request.targets == "classes" else ())
+        # Empty rows of the frame were skipped.
+        columns = own.take(np.flatnonzero(np.isin(own.places, table.places))).columns
+        columns = columns if len(frames) == 2 else columns[:-1]
+        header = (*table.header, *(column.name for column in columns))
+        tables[place] = replace(table, columns=(*table.columns, *columns), header=header)
+        side = _SIDE if len(frames) == 2 else roles.split_column
+        roles = roles.model_copy(update={"label": names, "split_column": side})
+    return Tables((joined(_checked(tables, request, roles)),), roles, frames=True)
+
+
+def _roles(request: Request) -> TablePlan:
+    """Return the plan's roles of columns, with those of the spec in their place."""
+    given: dict[str, Any] = {}
+    for key, value in request.options.items():
+        if key in ROLES:
+            given[key] = tuple(map(clean, split_list(value))) if key in LISTS else clean(value)
+    if "label" in given and request.targets == "numbers":
+        given["label"] = tuple(given["label"].split("|"))
+    if "test" in request.options:
+        given["test"] = fraction(request.options["test"])
+    try:
+        return TablePlan.model_validate(request.roles.model_dump() | given)
+    except ValidationError as error:
+        raise UserError(f"{request.text}: {describe(error)}") from None
+
+
+def own_roles(request: Request, **columns: Any) -> TablePlan:
+    """Return the roles in a table that panmesh has made of other files, with the request's
+    split."""
+    test = fraction(request.options.get("test"))
+    if columns.get("split_column") is None:
+        test = test or request.roles.test
+    elif test is not None:
+        raise UserError(f"{request.text} has a test set of its own", "leave out test=")
+    return TablePlan(test=test, train_rows=request.roles.train_rows, **columns)
+
+
+def categorical(encoding: Encoding | None) -> list[str]:
+    """Return the columns that an encoding takes as text, whatever they look like."""
+    return [column.name for column in encoding.columns if column.categories] if encoding else []
+
+
+def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
+    """Return the arguments of the readers."""
+    labels = roles.labels if request.targets == "classes" else ()
+    text = (*labels, *roles.text, *roles.categorical)
+    text += tuple(filter(None, (roles.group, roles.split_column)))
+    needed = set(map(name_key, (*roles.labels, *roles.split_by_time, *text)))
+    return {
+        "dialect": Dialect(**{key: request.options.get(key) for key in DIALECT}),
+        "text": (*text, *categorical(request.encoding)),
+        "skip": [name for name in roles.omit if name_key(name) not in needed],
+    }
+
+
+def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tuple[Table, ...]:
+    """Return the tables. Raises UserError for a column with a role that is not there."""
+    if both := set(roles.omit) & set(roles.labels):
+        raise UserError(f"the column {printable(both.pop())!r} is omitted, and used")
+    if len(roles.labels) > 1 and request.targets != "numbers":
+        raise UserError(f"{request.text}: this task takes one label", "see docs/tasks.md")
+    if roles.text and not request.pretrained:
+        raise UserError(
+            f"{request.text}: only a pretrained model reads text", "see docs/pretrained.md"
+        )
+    # A device's own file need not have the column that the plan's sites were found by.
+    group = roles.group if "group" in request.options else None
+    for table in tables:
+        for note in table.notes:
+            warn_once(note)
+        if request.labelled and not roles.labels:
+            raise UserError(
+                f"{table.source}: which column is the label?", f"add #label=COLUMN; {_has(table)}"
+            )
+        if max(map(len, table.header)) > MAX_NAME:
+            raise UserError(f"{table.source}: a column's name has over {MAX_NAME} characters")
+        for name in filter(None, (*roles.labels, group, roles.split_column, *roles.split_by_time)):
+            column_of(table, name)
+    for role in ("omit", "keep", "categorical"):
+        if names := getattr(roles, role):
+            there = {name_key(name) for table in tables for name in table.header}
+            for name in (name for name in names if name_key(name) not in there):
+                if role in request.options:
+                    column_of(tables[0], name)
+                warn_once(f"{tables[0].source} has no column {printable(name)!r} (table.{role})")
+    return tuple(tables)
+
+
+def column_of(table: Table, name: str) -> Column:
+    """Return a column by its name. Raises UserError where there is none."""
+    if (column := table.find(name)) is None:
+        raise UserError(f"{table.source} has no column {printable(name)!r}", _has(table))
+    return column
+
+
+def _has(table: Table) -> str:
+    if table.dialect.header == "no":
+        return f"it has no header, so its columns are 1 to {len(table.header)} (else #header=yes)"
+    return f"its columns are {shown(table.header)}"
+
+
+@dataclass(frozen=True)
+class JoinedTable(Table):
+    """The rows of several tables. `owners` [m] is the place of each row's file in `sources`."""
+
+    sources: tuple[str, ...] = ()
+    owners: Any = None
+
+    def where(self, row: int) -> str:
+        """Return where a row, from 0, was read, for people."""
+        return f"{self.sources[self.owners[row]]}, {self.unit} {self.places[row]}"
+
+
+def joined(tables: Sequence[Table]) -> Table:
+    """Return the rows of all tables in one. Raises UserError unless they have the same columns."""
+    first, *others = tables
+    if not others:
+        return first
+    for one, other in (pair for table in others for pair in ((first, table), (table, first))):
+        for column in one.columns:
+            if column.name not in one.index and other.find(column.name) is None:
+                raise UserError(
+                    f"{other.source} has no column {printable(column.name)!r}, {one.source} has",
+                    "files that are read together have the same columns",
+                )
+    return JoinedTable(
+        f"{first.source} and {len(others)} more",
+        tuple(dict.fromkeys(name for table in tables for name in table.header)),
+        tuple(
+            _joined_column([column_of(table, column.name) for table in tables])
+            for column in first.columns
+            if column.name not in first.index
+        ),
+        np.concatenate([table.places for table in tables]),
+        first.unit,
+        reduce(frozenset.union, (table.index for table in tables)),
+        first.dialect,
+        sources=tuple(table.source for table in tables),
+        owners=np.repeat(np.arange(len(tables)), [len(table) for table in tables]),
+    )
+
+
+def _joined_column(parts: Sequence[Column]) -> Column:
+    name = parts[0].name
+    kinds = {p.kind for p in parts if p.kind == "text" or not np.isnan(p.values).all()}
+    if "date" in kinds and len(kinds) > 1:
+        raise UserError(
+            f"the column {printable(name)!r} holds dates in some files only",
+            f"correct it, or leave it out: #omit={printable(name)}",
+        )
+    if "text" not in kinds:
+        return Column(name, min(kinds, default="number"), np.concatenate([p.values for p in parts]))
+    if "number" in kinds:
+        values, words = zip(*(as_numbers(p, np.arange(len(p.values))) for p in parts), strict=True)
+        if (count := sum(map(len, words))) <= sum(map(len, values)) // 10:
+            if count:
+                warn_once(
+                    f"{count} words among the numbers of {printable(name)!r} count as missing"
+                )
+            return Column(name, "number", np.concatenate(values))
+    levels: dict[str, int] = {}
+    codes = []
+    for part in parts:
+        cells, places = distinct(part, np.arange(len(part.values)))
+        codes.append(np.array([levels.setdefault(c, len(levels)) for c in cells], "i4")[places])
+    return Column(name, "text", np.concatenate(codes), tuple(levels))

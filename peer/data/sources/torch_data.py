@@ -1,0 +1,284 @@
+"""A user's torch Dataset or DataLoader as samples that are read batch by batch.
+
+One pass at the start finds the labels, and any sample that cannot be used. The plan decides on the
+size and the order of batches, so a DataLoader only gives its samples and its `collate_fn`.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import islice
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from torch.utils import data as torch_data
+
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.base.progress import counted
+from peer.base.rng import GLOBAL_RNG, Purpose, generators_kept, integer_seed
+from peer.base.user_code import user_code_errors
+from peer.data.dataset.dataset import Samples
+from peer.data.dataset.fields import Field, packed, packed_shape
+from peer.data.dataset.lazy_rows import Array, Indices, RowSource, Spool, lazy, turned
+from peer.data.sources.arrays import as_array, channels_first, labelled
+from peer.data.sources.spec import Request, split_list
+from peer.errors import UserError
+from peer.plan.catalog import CUSTOM
+
+LABELS = ("label", "labels", "y", "target", "targets")
+"""The keys under which a dict has its label, unless #label names one."""
+MOST_SAMPLES = 5_000_000
+"""An IterableDataset may have no end."""
+_PROBED = 32
+"""Samples that are read twice, to find out whether reading draws random numbers."""
+
+
+class _Sample(NamedTuple):
+    inputs: dict[str, Array]
+    label: Array
+
+
+def read_torch(parts: Sequence[Any], request: Request) -> Samples:
+    """Return the samples of [training data] or [training data, test data]. Raises UserError."""
+    readers = [_Reader(part, request) for part in parts]
+    fields = readers[0].fields
+    for reader in readers[1:]:
+        fields = _widest(fields, reader.fields, pads=reader.pads)
+    inputs = [reader.rows(fields) for reader in readers]
+    samples = labelled(inputs, [reader.labels for reader in readers], request.argument, request)
+    plain = len(fields) == 1 and fields[0].dtype == "float32" and fields[0].name == "0"
+    if request.model == CUSTOM and not request.pretrained:
+        return samples if plain else samples._replace(fields=fields)
+    if len(fields) > 1:
+        raise UserError(
+            f"data: {request.argument}: a sample has the inputs {shown([f.name for f in fields])}, "
+            f"and the model {request.model} takes one",
+            "leave out the others with #omit=KEY|KEY, or give a model of your own",
+        )
+    return samples
+
+
+class _Reader(RowSource):
+    """The samples of one Dataset or DataLoader; `labels` [m, ...] and `fields` are of all."""
+
+    def __init__(self, given: Any, request: Request) -> None:
+        self._request, self._name = request, f"data: {request.argument}"
+        self._get, count = _access(given)
+        self._spool: Spool | None = None
+        self.fields: tuple[Field, ...] = ()
+        self._bytes, self.pads = False, count is not None
+        with self._errors():
+            self.draws = count is not None and self._finds_draws(count)
+            if count is None:
+                with self._seeded(0, 0):
+                    self._scan(islice(_items(given), MOST_SAMPLES + 1), None)
+            else:
+                self._scan((self._item(row, 0) for row in range(count)), count)
+
+    def _errors(self) -> Any:
+        return user_code_errors(f"{self._name}: cannot read a sample")
+
+    def _scan(self, items: Iterator[Any], count: int | None) -> None:
+        labels: list[Array] = []
+        for item in counted(items, count, f"reading {self._request.argument}"):
+            what = f"{self._name}: sample {len(labels)} (from 0)"
+            inputs, label = self._parted(item, what)
+            is_bytes = [x.dtype for x in inputs.values()] == [np.uint8]
+            if labels and is_bytes != self._bytes:
+                raise UserError(f"{what}: some inputs are bytes, and some not", "give one type")
+            self._bytes = is_bytes
+            own = tuple(_field(name, x) for name, x in inputs.items())
+            self.fields = _widest(self.fields or own, own, pads=self.pads)
+            row = self._row(inputs, what)
+            if not np.isfinite(row).all():
+                raise UserError(f"{what} is not finite")
+            if count is None:  # it cannot be read again in another order
+                self._spool = self._spool or Spool(row.shape, row.dtype)
+                self._spool.append(row)
+            if labels and label.shape != labels[0].shape:
+                raise UserError(f"{what} has a label of shape {label.shape}, not {labels[0].shape}")
+            labels.append(label)
+        if not 0 < len(labels) <= MOST_SAMPLES:
+            raise UserError(f"{self._name} must have from 1 to {MOST_SAMPLES:,} samples")
+        self.labels = np.stack(labels)
+
+    def rows(self, fields: tuple[Field, ...]) -> Array:
+        """Return the inputs [m, *shape], packed as these fields."""
+        if self._spool is not None:
+            return lazy(self._spool, self._spool.count)
+        self.fields, self.shape = fields, packed_shape(fields)
+        self.dtype = np.dtype(np.uint8 if self._bytes else np.float32)
+        return lazy(self, len(self.labels))
+
+    def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:
+        """See `RowSource`."""
+        for row in rows.tolist():
+            what = f"{self._name}: sample {row} (from 0)"
+            with self._errors():
+                inputs, label = self._parted(self._item(row, draw), what)
+            if not np.array_equal(label, self.labels[row]):
+                raise UserError(
+                    f"{what} has another label than before",
+                    "a Dataset may change the input of a sample at random, but not its label",
+                )
+            yield turned(self._row(inputs, what), turns)
+
+    def _row(self, inputs: Mapping[str, Array], what: str) -> Array:
+        row = packed(inputs, self.fields, what)
+        return row.astype(np.uint8) if self._bytes else row
+
+    def _item(self, row: int, draw: int) -> Any:
+        # One thread at a time: a Dataset may seek in an open file.
+        with self._seeded(row, draw) if self.draws else GLOBAL_RNG:
+            return self._get(row)
+
+    def keys(self, rows: Indices) -> Iterator[bytes] | None:
+        """See `RowSource`. All samples get the same draw, so a key does not depend on its row."""
+
+        def key(row: int) -> bytes:
+            with self._errors(), self._seeded(0, 0):
+                inputs = self._parted(self._get(row), self._name).inputs
+            return b"".join(x.tobytes() for x in inputs.values())
+
+        return (
+            map(key, counted(rows.tolist(), len(rows), "comparing samples")) if self.draws else None
+        )
+
+    @contextmanager
+    def _seeded(self, row: int, draw: int) -> Iterator[None]:
+        """Seed the global generators for one reading of a sample, and restore them after it."""
+        seed = integer_seed(self._request.seed, Purpose.AUGMENTATION, index=row, t=draw)
+        with GLOBAL_RNG, torch.random.fork_rng(devices=[]), generators_kept():
+            torch.default_generator.manual_seed(seed)
+            np.random.seed(seed)
+            random.seed(seed)
+            yield
+
+    def _finds_draws(self, count: int) -> bool:
+        """Tell whether reading uses a global generator, or gives other inputs the second time."""
+
+        def state() -> object:
+            return torch.get_rng_state().tolist(), np.random.random(), random.random()
+
+        def read() -> list[list[bytes]]:
+            samples = (self._parted(self._get(row), f"{self._name}: a sample") for row in rows)
+            return [[x.tobytes() for x in sample.inputs.values()] for sample in samples]
+
+        rows = range(0, count, max(1, count // _PROBED))
+        with self._seeded(0, 0):
+            untouched = state()
+        with self._seeded(0, 0):
+            first = read()
+            return state() != untouched or read() != first
+
+    def _parted(self, item: Any, what: str) -> _Sample:
+        """Return the inputs and the label of an item: (input, ..., label), or a dict."""
+        options = self._request.options
+        if isinstance(item, Mapping):
+            inputs = {str(name): value for name, value in item.items()}
+            keys = [options["label"]] if "label" in options else [k for k in LABELS if k in inputs]
+            if len(keys) != 1 or keys[0] not in inputs:
+                raise UserError(
+                    f"{what}: which key is the label?", f"add #label=KEY; it has {shown([*inputs])}"
+                )
+            label = inputs.pop(keys[0])
+        elif isinstance(item, tuple | list) and len(item) >= 2:
+            *given, label = item
+            is_dict = len(given) == 1 and isinstance(given[0], Mapping)
+            inputs = {str(k): x for k, x in (given[0].items() if is_dict else enumerate(given))}
+        else:
+            raise UserError(f"{what} is {type(item).__name__}", "give (input, label), or a dict")
+        omitted = split_list(options.get("omit", ""))
+        arrays = {name: as_array(x) for name, x in inputs.items() if name not in omitted}
+        numbers = {name: x for name, x in arrays.items() if x.dtype.kind in "biuf"}
+        if not numbers:
+            raise UserError(
+                f"{what} has no input of numbers",
+                "for texts, return a data frame of text and label",
+            )
+        if others := [name for name in arrays if name not in numbers]:
+            warn_once(f"{self._name}: left out {shown(others)}, which are no numbers")
+        for name, x in numbers.items():
+            if x.dtype == np.uint8 and x.ndim > 1 and len(numbers) == 1:  # an image, as of Pillow
+                numbers[name] = channels_first(x[None])[0]
+        return _Sample(numbers, as_array(label))
+
+
+def _field(name: str, x: Array) -> Field:
+    """Bytes are pixels, which a model takes as floats."""
+    if x.dtype == bool:
+        return Field(name, x.shape, "bool")
+    return Field(name, x.shape, "int64" if x.dtype.kind == "i" else "float32")
+
+
+def _widest(
+    fields: tuple[Field, ...], others: tuple[Field, ...], *, pads: bool
+) -> tuple[Field, ...]:
+    """Return fields that hold the values of both; if it `pads`, also the longer masked sequence."""
+    found = {other.name: other for other in others}
+
+    def widest(own: Field) -> Field:
+        other = found.get(own.name, own)
+        shape = max(own.shape, other.shape) if pads and "attention_mask" in found else own.shape
+        return Field(own.name, shape, own.dtype if own.dtype == other.dtype else "float32")
+
+    return tuple(map(widest, fields))
+
+
+def _access(given: Any) -> tuple[Callable[[int], Any], int | None]:
+    """Return what reads sample i, and the number of samples: None if they only come in turn."""
+    loader = given if isinstance(given, torch_data.DataLoader) else None
+    dataset: Any = given if loader is None else loader.dataset
+    if isinstance(dataset, torch_data.IterableDataset) or (
+        loader is not None and loader.batch_sampler is None
+    ):
+        return dataset.__getitem__, None
+    with user_code_errors("data: the Dataset has no length"):
+        rows = range(len(dataset)) if loader is None else _sampled(loader)
+    if loader is None or loader.collate_fn is torch_data.default_collate:
+        return lambda row: dataset[rows[row]], len(rows)
+    return lambda row: _taken(loader.collate_fn([dataset[rows[row]]]), 0), len(rows)
+
+
+def _sampled(loader: Any) -> Sequence[int]:
+    """Return the samples of a loader: its sampler may split the Dataset, or only order it."""
+    sampler = getattr(loader.batch_sampler, "sampler", None)
+    if isinstance(sampler, torch_data.WeightedRandomSampler):
+        warn_once("the weights of the DataLoader's sampler are not used; see task.class_weights")
+        return np.flatnonzero(sampler.weights.numpy(force=True) > 0).tolist()
+    if isinstance(sampler, torch_data.SequentialSampler | torch_data.RandomSampler):
+        return range(len(sampler.data_source))
+    # Not its batches, where it has a sampler: drop_last would leave out others at every start.
+    batches = loader.batch_sampler if sampler is None else [sampler]
+    return sorted({int(row) for batch in batches for row in batch})
+
+
+def _items(given: Any) -> Iterator[Any]:
+    """Yield the samples of an IterableDataset, or those in the batches of a loader."""
+    if not isinstance(given, torch_data.DataLoader):
+        yield from given
+        return
+    for batch in given:
+        last = batch
+        while isinstance(last, Mapping) or _has_parts(last):
+            last = [*last.values()][-1] if isinstance(last, Mapping) else last[-1]
+        if np.ndim(last) == 0:  # batch_size=None, and the Dataset makes no batches either
+            yield batch
+        else:
+            yield from (_taken(batch, row) for row in range(len(last)))
+
+
+def _has_parts(batch: Any) -> bool:
+    """Tell a tuple of inputs and labels from a list with one name or number for each sample."""
+    return isinstance(batch, tuple | list) and not all(map(np.isscalar, batch))
+
+
+def _taken(batch: Any, row: int) -> Any:
+    """Return one sample of a batch."""
+    if isinstance(batch, Mapping):
+        return {name: _taken(part, row) for name, part in batch.items()}
+    return [_taken(part, row) for part in batch] if _has_parts(batch) else batch[row]

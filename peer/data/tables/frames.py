@@ -1,0 +1,170 @@
+"""Tables whose columns have types: Parquet files and data frames."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.base.names import printable
+from peer.data.tables.cells import clean, written
+from peer.data.tables.columns import typed
+from peer.data.tables.layout import INDEX, is_blank, named
+from peer.data.tables.options import Options, check_bytes, check_shape, unreadable
+from peer.data.tables.table import Column, Table
+from peer.errors import UserError
+
+
+def is_frame(value: object) -> bool:
+    """Tell whether a value is a table of pandas, polars or pyarrow, or a dict of columns."""
+    if isinstance(value, Mapping):
+        return bool(value) and all(
+            isinstance(column, Iterable)
+            and hasattr(column, "__len__")
+            and not isinstance(column, str | bytes | Mapping)
+            and getattr(column, "ndim", 1) == 1
+            for column in value.values()
+        )
+    return hasattr(type(value), "columns") and hasattr(value, "shape")
+
+
+def read_frame(frame: Any, options: Options) -> Table:
+    """Return the table of a data frame, with all of its rows. Raises UserError."""
+    source = options.source
+    if not is_frame(frame):
+        raise UserError(f"{source} is no data frame", "give a data frame or a dict of columns")
+    if hasattr(type(frame), "to_arrow") and not hasattr(frame, "iloc"):
+        frame = frame.to_arrow()
+    pairs = list(
+        frame.items()
+        if hasattr(frame, "items")
+        else zip(frame.schema.names, frame.columns, strict=True)
+    )
+    lengths = {len(values) for _, values in pairs}
+    if len(lengths) != 1:
+        cause = "columns of different lengths" if lengths else "no columns"
+        raise UserError(f"{source} has {cause}", "every column has a value for every row")
+    check_shape(source, max(lengths), len(pairs))
+    names = named([clean(str(name)) for name, _ in pairs], source)
+    options = options.among(names)
+    header, columns = [], []
+    for name, (_, values) in zip(names, pairs, strict=True):
+        if name not in options.skip:
+            column = _column(name, values, options)
+            if name.startswith("Unnamed: ") and (
+                is_blank(column.levels) if column.kind == "text" else np.isnan(column.values).all()
+            ):
+                continue
+            columns.append(column)
+        header.append(name)
+    places = np.arange(1, max(lengths) + 1, dtype=np.int64)
+    numbering = frozenset(
+        {*filter(INDEX.fullmatch, header), *_pandas_index(frame)}.intersection(header)
+    )
+    return typed(Table(source, tuple(header), tuple(columns), places, "row", numbering), options)
+
+
+def read_parquet(data: bytes, options: Options) -> Table:
+    """Return the table of a Parquet file. Raises UserError."""
+    import pyarrow as pa
+    from pyarrow.parquet import ParquetFile
+
+    try:
+        file = ParquetFile(pa.BufferReader(data))
+        about = file.metadata
+        check_shape(options.source, about.num_rows, about.num_columns)
+        groups = map(about.row_group, range(about.num_row_groups))
+        check_bytes(options.source, sum(group.total_byte_size for group in groups))
+        # A long text that many rows repeat is stored once, and must stay so.
+        texts = [field.name for field in file.schema_arrow if "string" in str(field.type)[-6:]]
+        file = ParquetFile(pa.BufferReader(data), read_dictionary=texts)
+        return read_frame(file.read(use_threads=False), options)
+    except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
+        raise unreadable(options.source, "Parquet", error) from None
+
+
+def as_numpy(array: Any, dtype: Any = np.float64, null: Any = np.nan) -> npt.NDArray[Any]:
+    """Return the values of a pyarrow array of `dtype`. Its own to_numpy imports pandas."""
+    if not len(array):
+        return np.empty(0, dtype)
+    validity, data = array.buffers()
+    end = array.offset + len(array)
+    values = np.frombuffer(data, dtype, end)[array.offset :]
+    if not array.null_count:
+        return values
+    valid = np.unpackbits(np.frombuffer(validity, np.uint8), count=end, bitorder="little")
+    return np.where(valid[array.offset :], values, null)
+
+
+def _pandas_index(frame: Any) -> list[str]:
+    """Return the columns of a pyarrow table that were the index in pandas."""
+    with suppress(AttributeError, ValueError, TypeError, KeyError):
+        columns = frame.schema.pandas_metadata["index_columns"]
+        if isinstance(columns, list):
+            return [clean(name) for name in columns if isinstance(name, str)]
+    return []
+
+
+def _column(name: str, values: Any, options: Options) -> Column:
+    as_text = name in options.text
+    if hasattr(values, "iloc"):
+        if isinstance(values.dtype, np.dtype) and values.dtype.kind != "O":
+            values = values.to_numpy()
+        elif values.dtype.kind in "iuf" and not as_text:
+            values = values.to_numpy(np.float64, na_value=np.nan)
+        else:
+            values = np.where(values.isna(), None, values.astype(object))
+    elif hasattr(values, "to_pylist"):
+        values = _from_arrow(values, as_text=as_text)
+    elif hasattr(values, "__array__"):
+        values = np.asarray(values)
+    kind = values.dtype.kind if isinstance(values, np.ndarray) else "O"
+    if kind == "m":
+        values, kind = values / np.timedelta64(1, "h"), "f"
+    if kind in "iuf" and not as_text:
+        return Column(name, "number", values.astype(np.float64))
+    if kind == "M":
+        values = values.astype("datetime64[us]")
+        if not as_text and not np.isnat(values).all():
+            return Column(name, "date", (values - np.datetime64(0, "us")) / np.timedelta64(1, "D"))
+    cells = values.tolist() if kind in "Miub" else values
+    for held in set(map(type, cells)):
+        if issubclass(held, Collection) and not issubclass(held, str):
+            raise UserError(
+                f"{options.source}: the column {printable(name)!r} holds {held.__name__}, "
+                "not numbers, dates or text",
+                f"leave the column out: #omit={printable(name)}",
+            )
+    levels: dict[str, int] = {}
+    codes = [levels.setdefault(written(cell), len(levels)) for cell in cells]
+    return Column(name, "text", np.array(codes, np.int32), tuple(levels))
+
+
+def _from_arrow(column: Any, *, as_text: bool) -> Sequence[object] | npt.NDArray[Any]:
+    import pyarrow as pa
+
+    kind, types = column.type, pa.types
+    parts = getattr(column, "chunks", [column])
+
+    def joined(target: Any, dtype: Any, null: Any = np.nan) -> npt.NDArray[Any]:
+        return np.concatenate([as_numpy(p.cast(target, safe=False), dtype, null) for p in parts])
+
+    if not len(column):
+        return []
+    if types.is_dictionary(kind):
+        cells = []
+        for part in parts:
+            levels = [*part.dictionary.to_pylist(), None]
+            codes = as_numpy(part.indices.cast(pa.int64()), np.int64, -1)
+            cells += [levels[code] for code in codes.tolist()]
+        return cells
+    if types.is_floating(kind):
+        return joined(kind, f"float{kind.bit_width}")
+    if types.is_integer(kind) and not as_text:
+        return joined(pa.float64(), np.float64)
+    if types.is_timestamp(kind) or types.is_date(kind):
+        return joined(pa.timestamp("us"), "datetime64[us]", np.datetime64("NaT", "us"))
+    return list(column.to_pylist())

@@ -1,0 +1,118 @@
+"""What a caller asks of a reader, and the limits of every table."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+
+from peer.base.names import name_key, printable
+from peer.data.tables.table import Dialect
+from peer.errors import UserError
+from peer.plan.tables.data import MAX_COLUMNS
+
+MAX_BYTES = 1 << 32
+"""Bytes of a file, unpacked."""
+MAX_LINE = 1 << 24
+"""Bytes of a line."""
+MAX_CELLS = 1 << 30
+MAX_WORKBOOK_BYTES = 1 << 30
+"""Bytes of a workbook, unpacked."""
+MAX_SHEET_CELLS = 30_000_000
+"""Cells of the rectangle around a sheet's values."""
+
+SEPARATORS = {"tab": "\t", "semicolon": ";", "pipe": "|", "comma": ",", "space": " "}
+"""Of two separators that fit a file equally well, the earlier one is rarer inside cells."""
+MARKS = {"point": ".", "comma": ","}
+ORDERS = ("dmy", "mdy", "ymd")
+
+
+@dataclass(frozen=True)
+class Options:
+    """The arguments of `reading.read_table`, validated; `expect` holds `name_key`s."""
+
+    source: str
+    dialect: Dialect
+    fallback: Dialect
+    text: frozenset[str]
+    skip: frozenset[str]
+    expect: frozenset[str] = frozenset()
+
+    def among(self, header: Collection[str]) -> Options:
+        """Return the options with `text` and `skip` as a header spells them. A name that it has
+        exactly means that column alone: a table may have both x and X."""
+
+        def spelled(names: frozenset[str]) -> frozenset[str]:
+            loose = keys(names.difference(header))
+            return frozenset(n for n in header if n in names or (loose and name_key(n) in loose))
+
+        return replace(self, text=spelled(self.text), skip=spelled(self.skip))
+
+    def found(self, **words: str | None) -> Options:
+        """Return the options with more of the dialect known."""
+        return replace(self, dialect=replace(self.dialect, **words))
+
+
+def keys(names: Collection[str]) -> frozenset[str]:
+    """Return what names are compared by."""
+    return frozenset(map(name_key, names))
+
+
+def validated(dialect: Dialect) -> Dialect:
+    """Return a dialect in its standard words. Raises UserError for an unknown word."""
+    header = None if dialect.header is None else dialect.header.lower()
+    if header is not None and header not in ("yes", "no") and not ordinal(header):
+        raise UserError(
+            f"header={printable(header)} is not known", "write yes, no, or the header's line from 1"
+        )
+    if dialect.encoding is not None:
+        try:
+            "a".encode(dialect.encoding)
+        except (LookupError, ValueError):
+            raise UserError(
+                f"encoding={printable(dialect.encoding)} is no encoding",
+                "there are utf-8, utf-16, cp1252 and Python's other codecs",
+            ) from None
+    return replace(
+        dialect,
+        separator=_word("separator", dialect.separator, SEPARATORS, "separator"),
+        decimal=_word("decimal", dialect.decimal, MARKS, "decimal mark"),
+        dates=_word("dates", dialect.dates, {order: order for order in ORDERS}, "order of dates"),
+        header=header,
+    )
+
+
+def ordinal(text: str | None) -> int:
+    """Return the number from 1 of a line, a column or a sheet; 0 if the text is none."""
+    return int(text) if text and text.isdecimal() and len(text) < 10 else 0
+
+
+def _word(option: str, given: str | None, words: dict[str, str], noun: str) -> str | None:
+    if given is None:
+        return None
+    for word, character in words.items():
+        if given.lower().replace("\\t", "\t") in (word, character):
+            return word
+    raise UserError(
+        f"{option}={printable(given)} is no {noun}", f"there are {', '.join(sorted(words))}"
+    )
+
+
+def check_shape(source: str, rows: int, columns: int) -> None:
+    """Raise UserError for too many columns or cells."""
+    if columns > MAX_COLUMNS:
+        raise UserError(f"{source} has more than {MAX_COLUMNS:,} columns", "give a part of it")
+    if rows * columns > MAX_CELLS:
+        raise UserError(f"{source} has more than {MAX_CELLS:,} cells", "give a part of it")
+
+
+def check_bytes(source: str, size: int, *, workbook: bool = False) -> None:
+    """Raise UserError for too many bytes."""
+    limit = MAX_WORKBOOK_BYTES if workbook else MAX_BYTES
+    if size > limit:
+        raise UserError(f"{source} has more than {limit >> 20} MiB unpacked", "give a part of it")
+
+
+def unreadable(source: str, kind: str, error: BaseException) -> UserError:
+    """Return a library's complaint about a file in one line."""
+    why = getattr(error, "strerror", None) or str(error).strip().partition("\n")[0]
+    return UserError(f"cannot read {source!r} as {kind}: {printable(why, 200)}")

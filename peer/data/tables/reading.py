@@ -1,0 +1,203 @@
+"""Reads a file or a data frame into a `Table`. A file's content tells its format."""
+
+from __future__ import annotations
+
+import glob
+import gzip
+import io
+import mmap
+import re
+import zlib
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from peer.base.logs import warn_once
+from peer.data.tables.arff import is_arff, read_arff
+from peer.data.tables.delimited import Content, copied, decoded, read_delimited
+from peer.data.tables.frames import is_frame, read_frame, read_parquet
+from peer.data.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
+from peer.data.tables.table import Dialect, Table
+from peer.data.tables.workbooks import read_workbook
+from peer.errors import UserError
+
+__all__ = ["from_frame", "is_frame", "is_table", "named_files", "read_table"]
+
+SUFFIXES = frozenset(
+    (".csv", ".tsv", ".tab", ".psv", ".txt", ".dat", ".data", ".arff", ".parquet", ".pq", ".xlsx",
+     ".xlsm", ".xls", ".ods")
+)  # fmt: skip
+
+MAPPED = 1 << 25
+"""Bytes from which a file is mapped: a copy would take a tenth of the reading time."""
+
+_UNKNOWN = Dialect()
+_OTHER_KINDS = {
+    rb"BZh\d": ("compressed by bzip2", "unpack it, or use gzip"),
+    rb"\xfd7zX": ("compressed by xz", "unpack it, or use gzip"),
+    rb"\x28\xb5\x2f\xfd": ("compressed by zstd", "unpack it, or use gzip"),
+    rb"\x89PNG|\xff\xd8\xff|GIF8[79]a|II\*\0|MM\0\*|RIFF....WEBP": ("an image", "give a table"),
+    rb"%PDF-": ("a PDF document", "save the table as CSV"),
+    rb"(?i)\s*<(!doctype|html|\?xml|table)\b": ("HTML or XML", "save the table as CSV"),
+    rb'\s*(\[\s*)?\{\s*"[^"]*"\s*:': ("JSON", "save the table as CSV"),
+}
+"""How files begin that are no table, what they are, and what to do."""
+
+
+def read_table(
+    path: Path,
+    dialect: Dialect = _UNKNOWN,
+    *,
+    text: Collection[str] = (),
+    skip: Collection[str] = (),
+    expect: Collection[str] = (),
+    fallback: Dialect = _UNKNOWN,
+) -> Table:
+    """Read delimited text, ARFF, a workbook or Parquet, gzipped or not.
+
+    What `dialect` leaves open is found out; `fallback` settles what the file does not prove.
+    The columns `text` stay text, with numbers spelled as Python reads them. The columns `skip` are
+    only in the header. The names `expect` help to find the header and the sheet. Names match by
+    `name_key`, and absent ones are ignored.
+
+    Raises UserError for a file that is damaged, ambiguous or past a limit of `options`.
+    """
+    options = Options(
+        str(path),
+        validated(dialect),
+        validated(fallback),
+        frozenset(text),
+        frozenset(skip),
+        keys(expect),
+    )
+    try:
+        return _read(path, options)
+    except MemoryError:
+        raise UserError(f"{path} does not fit into memory", "give a part of it") from None
+
+
+def from_frame(
+    frame: object,
+    source: str,
+    dialect: Dialect = _UNKNOWN,
+    *,
+    text: Collection[str] = (),
+    skip: Collection[str] = (),
+    fallback: Dialect = _UNKNOWN,
+) -> Table:
+    """Read what `is_frame` accepts, as `read_table` does; messages call it `source`.
+
+    Every row is kept, and the index of pandas is ignored. Raises UserError.
+    """
+    options = Options(
+        source, validated(dialect), validated(fallback), frozenset(text), frozenset(skip)
+    )
+    return read_frame(frame, options)
+
+
+def read_prose(path: Path) -> str:
+    """Return the text of a file in any encoding that a table may have. Raises UserError."""
+    try:
+        content = _stored(path)
+    except OSError as error:
+        raise unreadable(str(path), "text", error) from None
+    try:
+        data, encoding = decoded(
+            content, Options(str(path), _UNKNOWN, _UNKNOWN, frozenset(), frozenset())
+        )
+    except UserError as error:
+        raise UserError(error.message, "save the file as UTF-8 text") from None
+    if encoding == "cp1252":
+        warn_once(f"{path}: not UTF-8, read as Windows-1252")
+    return copied(data).decode()
+
+
+def is_table(path: Path) -> bool:
+    """Tell whether a file's suffix, before any .gz, is that of a table."""
+    return Path(path.name.lower().removesuffix(".gz")).suffix in SUFFIXES
+
+
+def named_files(parts: Iterable[str]) -> list[Path]:
+    """Return the files that paths and patterns name, each once, those of a pattern sorted.
+
+    [choice] A path that is there is no pattern. Raises UserError for a pattern without files.
+    """
+    paths: dict[Path, Path] = {}
+    for part in parts:
+        if not part:
+            raise UserError("a table needs a file", "write csv:FILE#label=COLUMN")
+        path = Path(part)
+        found = [path]
+        if glob.has_magic(part) and not path.exists():
+            matches = glob.glob(part, recursive=True)  # noqa: PTH207 Path.glob takes no absolute one
+            found = sorted(Path(match) for match in matches if Path(match).is_file())
+            if not found:
+                raise UserError(f"no file matches {part!r}")
+        for each in found:
+            paths.setdefault(each.resolve(), each)
+    return list(paths.values())
+
+
+def _read(path: Path, options: Options) -> Table:
+    data = _content(path)
+    # PAR1 may also be the name of a first column.
+    if path.suffix.lower() == ".parquet" or re.match(rb"PAR1[\0\x15]", data):
+        return read_parquet(copied(data), options)
+    if data[:4].startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+        return read_workbook(copied(data), options)
+    for start, (kind, hint) in _OTHER_KINDS.items():
+        if re.match(start, data[:1000]):
+            raise UserError(f"cannot read {str(path)!r} as a table: it is {kind}", hint)
+    data, encoding = decoded(data, options)
+    known = options.found(encoding=encoding)
+    arff = is_arff(data[: 1 << 20])
+    table = read_arff(copied(data), known) if arff else read_delimited(data, known)
+    if encoding == "cp1252" and not options.dialect.encoding:
+        note = f"{path}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
+        return replace(table, notes=(note, *table.notes))
+    return table
+
+
+def _content(path: Path) -> Content:
+    source = str(path)
+    if path.is_dir():
+        ending = next(
+            (own.suffix for own in (path, *sorted(path.glob("*"))) if is_table(own)), ".csv"
+        )
+        raise UserError(
+            f"cannot read {source!r} as a table: Is a directory",
+            f"{path}/*{ending} names the files in it",
+        )
+    try:
+        data = _stored(path)
+        if data[:2] == b"\x1f\x8b":
+            with gzip.GzipFile(fileobj=io.BytesIO(copied(data))) as file:
+                # Measured first, so that a bomb takes no memory.
+                size = sum(map(len, _blocks(file, source)))
+                file.seek(0)
+                return file.read(size)
+    except (OSError, EOFError, zlib.error) as error:
+        raise unreadable(source, "a table", error) from None
+    return data
+
+
+def _stored(path: Path) -> Content:
+    size = path.stat().st_size
+    check_bytes(str(path), size)
+    with path.open("rb") as file:
+        if size >= MAPPED:
+            with suppress(OSError):  # not every file system can
+                return mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        return file.read() if path.is_file() else b"".join(_blocks(file, str(path)))
+
+
+def _blocks(file: io.BufferedIOBase, source: str) -> Iterable[bytes]:
+    """Yield a stream of unknown size. Raises UserError past a limit."""
+    size = 0
+    while block := file.read(MAX_LINE + 1):
+        size += len(block)
+        check_bytes(source, size)
+        if len(block) > MAX_LINE and b"\n" not in block and b"\r" not in block:
+            raise UserError(f"{source}: more than {MAX_LINE} bytes are no line of a table")
+        yield block

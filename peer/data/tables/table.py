@@ -1,0 +1,86 @@
+"""A table in memory, whatever its format was, and the options for reading one."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any, Literal, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.base.names import name_key
+
+
+@dataclass(frozen=True)
+class Dialect:
+    """How a file is written, in the words of the options. None: it is found out."""
+
+    separator: str | None = None
+    decimal: str | None = None
+    dates: str | None = None
+    encoding: str | None = None
+    header: str | None = None
+    sheet: str | None = None
+
+
+class Column(NamedTuple):
+    """One column.
+
+    `values` [m] of numbers are float64, and those of dates are float64 days since 1970; NaN is a
+    missing cell. Those of text are int32 places in `levels`, the distinct cells, among which are ""
+    and other spellings of a missing value. A column without any value is one of numbers.
+    """
+
+    name: str
+    kind: Literal["number", "date", "text"]
+    values: npt.NDArray[Any]
+    levels: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Table:
+    """The data rows of a file or a data frame, by column.
+
+    `header` names all columns, also those that were skipped. `places` [m] is the line or row
+    (`unit`) of each data row in `source`. `index` names the columns that number the rows, as the
+    file itself says. `dialect` is what was given or proved. `notes` tell the user what was skipped.
+    """
+
+    source: str
+    header: tuple[str, ...]
+    columns: tuple[Column, ...]
+    places: npt.NDArray[np.int64]
+    unit: str = "line"
+    index: frozenset[str] = frozenset()
+    dialect: Dialect = Dialect()
+    notes: tuple[str, ...] = ()
+
+    def __len__(self) -> int:
+        return len(self.places)
+
+    def find(self, name: str) -> Column | None:
+        """Return the column of exactly this name, else the only one with its `name_key`."""
+        return self._by_name[name] if name in self._by_name else self._by_key.get(name_key(name))
+
+    def where(self, row: int) -> str:
+        """Return where a row, from 0, was read, for people."""
+        return f"{self.source}, {self.unit} {self.places[row]}"
+
+    def take(self, rows: npt.NDArray[np.int64]) -> Table:
+        """Return the table of some rows [n]."""
+        columns = tuple(column._replace(values=column.values[rows]) for column in self.columns)
+        return replace(self, columns=columns, places=self.places[rows])
+
+    @cached_property
+    def _by_name(self) -> dict[str, Column | None]:
+        skipped: dict[str, Column | None] = dict.fromkeys(self.header)
+        return skipped | {column.name: column for column in self.columns}
+
+    @cached_property
+    def _by_key(self) -> dict[str, Column | None]:
+        found: dict[str, Column | None] = {}
+        for column in self.columns:
+            key = name_key(column.name)
+            found[key] = None if key in found else column
+        return found

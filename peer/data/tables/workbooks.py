@@ -1,0 +1,164 @@
+"""Sheets of xlsx, xls and ods workbooks, read by calamine."""
+
+from __future__ import annotations
+
+import io
+import re
+import zipfile
+import zlib
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import reduce
+from typing import IO, Any
+from xml.parsers import expat
+
+from peer.base.names import name_key, printable
+from peer.data.tables.cells import written
+from peer.data.tables.layout import Record, filled, find_layout, head_of
+from peer.data.tables.options import MAX_SHEET_CELLS, Options, check_bytes, ordinal, unreadable
+from peer.data.tables.rows import read_rows
+from peer.data.tables.table import Table
+from peer.errors import UserError
+
+_CELL = re.compile(rb"""<(?:\w+:)?c\s[^<>]*?\br=["']([A-Za-z]{1,9})(\d{1,12})["'][^<>]*(?<!/)>""")
+
+
+def read_workbook(data: bytes, options: Options) -> Table:
+    """Return the table of the sheet that is named, or that fits best. Raises UserError."""
+    from python_calamine import CalamineError, CalamineWorkbook
+
+    try:
+        if data.startswith(b"PK"):
+            _check_size(data, options.source)
+        book = CalamineWorkbook.from_filelike(io.BytesIO(data))
+        sheet, others = _choose(book, options)
+    except (
+        CalamineError, zipfile.BadZipFile, zlib.error, expat.ExpatError, ValueError, OSError,
+        EOFError, RuntimeError,
+    ) as error:  # fmt: skip
+        raise unreadable(options.source, "a workbook", error) from None
+    options = options.found(sheet=sheet.name)
+    layout = find_layout(head_of(_records(sheet), options), options, "row")
+    # No sample: a stored number says nothing about the decimal mark of cells of text.
+    table = read_rows(
+        lambda rows: rows.add(_unmerged(sheet, layout.start)), layout, options,
+        capacity=sheet.height, sample=[], unit="row",
+    )  # fmt: skip
+    if not others:
+        return table
+    note = (
+        f"{options.source}: read the sheet {printable(sheet.name)!r}, not "
+        f"{printable(', '.join(others))}; #sheet=NAME reads another"
+    )
+    return replace(table, notes=(note, *table.notes))
+
+
+def _records(sheet: Any) -> Iterator[Record]:
+    if sheet.start is not None:
+        for line, row in enumerate(sheet.iter_rows(), 1):
+            yield line, [written(cell) for cell in row]
+
+
+def _unmerged(sheet: Any, start: int) -> Iterator[Record]:
+    """Yield the records. From row `start` on, a cell that is merged downwards counts in each of
+    its rows: the file holds it in the first alone."""
+    merged: dict[int, dict[int, int]] = {}
+    for (top, left), (bottom, right) in sheet.merged_cell_ranges or ():
+        if left == right and top + 1 >= start and sheet.start[1] <= left <= sheet.end[1]:
+            # Counted from the right, since calamine may leave out empty columns on the left.
+            merged.setdefault(top + 1, {})[left - sheet.end[1] - 1] = bottom + 1
+    spanning: dict[int, tuple[str, int]] = {}
+    for line, row in _records(sheet):
+        spanning |= {j: (row[j], last) for j, last in merged.get(line, {}).items()}
+        for j, (cell, last) in spanning.items() if any(row) else ():
+            if line <= last:
+                row[j] = cell
+        yield line, row
+
+
+def _choose(book: Any, options: Options) -> tuple[Any, list[str]]:
+    """Return a sheet, and the names of the other sheets with cells if none was named."""
+    from python_calamine import SheetTypeEnum, SheetVisibleEnum
+
+    names, given = book.sheet_names, options.dialect.sheet
+    if given is not None:
+        found = [given] if given in names else [n for n in names if name_key(n) == name_key(given)]
+        if not found and not 0 < ordinal(given) <= len(names):
+            raise UserError(
+                f"{options.source} has no sheet {printable(given)!r}",
+                f"its sheets are {printable(', '.join(names), 200)}",
+            )
+        return book.get_sheet_by_name(found[0] if found else names[ordinal(given) - 1]), []
+    best, merits = None, {}
+    for about in book.sheets_metadata:
+        if about.typ != SheetTypeEnum.WorkSheet:
+            continue
+        sheet = book.get_sheet_by_name(about.name)
+        if rows := [row for _, row in head_of(_records(sheet), options)]:
+            merits[about.name] = (
+                about.visible == SheetVisibleEnum.Visible,
+                max(len(options.expect.intersection(map(name_key, row))) for row in rows[:50]),
+                about.name == options.fallback.sheet,
+                # A cover or a legend is smaller than the data; of two real tables the first wins.
+                min(sum(filled(row) - 1 for row in rows), 200),
+            )
+            if best is None or merits[about.name] > merits[best.name]:
+                best = sheet
+    if best is None:
+        raise UserError(f"{options.source}: the file is empty", "no sheet has a table")
+    return best, [name for name in merits if name != best.name]
+
+
+def _check_size(data: bytes, source: str) -> None:
+    """Refuse what calamine cannot hold: it allocates the rectangle around a sheet's values."""
+    with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        names = archive.namelist()
+        if not {"xl/workbook.xml", "content.xml"}.intersection(names):
+            raise UserError(
+                f"cannot read {source!r} as a table: it is a zip file, but not xlsx or ods",
+                "unpack it, or save the table as xlsx or CSV",
+            )
+        check_bytes(source, sum(part.file_size for part in archive.infolist()), workbook=True)
+        for name in names:
+            with archive.open(name) as part:
+                cells = _ods_cells(part) if name == "content.xml" else _xlsx_cells(part)
+            if cells > MAX_SHEET_CELLS:
+                raise UserError(
+                    f"{source} has a sheet that spans more than {MAX_SHEET_CELLS:,} cells",
+                    "delete cells far from the table, or save it as CSV",
+                )
+
+
+def _xlsx_cells(part: IO[bytes]) -> int:
+    height = width = 0
+    text = b""
+    while height * width <= MAX_SHEET_CELLS and (more := part.read(1 << 20)):
+        text = text[-1000:] + more
+        found = _CELL.findall(text)
+        height = max([height, *map(int, {row for _, row in found})])
+        for letters in {letters for letters, _ in found}:
+            width = max(width, reduce(lambda n, letter: 26 * n + letter - 64, letters.upper(), 0))
+    return height * width
+
+
+def _ods_cells(part: IO[bytes]) -> int:
+    """Return the cells of all sheets together: calamine reads them at once."""
+    before = row = column = height = width = 0
+
+    def start(tag: str, attributes: dict[str, str]) -> None:
+        nonlocal before, row, column, height, width
+        if tag == "table:table":
+            before += height * width
+            row = height = width = 0
+        elif tag == "table:table-row":
+            row += int(attributes.get("table:number-rows-repeated", 1))
+            column = 0
+        elif tag.endswith("table-cell"):
+            column += int(attributes.get("table:number-columns-repeated", 1))
+            if any("value" in key for key in attributes):
+                height, width = row, max(width, column)
+
+    parser = expat.ParserCreate()
+    parser.StartElementHandler = start
+    parser.ParseFile(part)
+    return before + height * width

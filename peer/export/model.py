@@ -1,0 +1,464 @@
+"""Use of a peer's model: export to a file, and predictions.
+
+Both need the state directory only: the newest checkpoint has the weights, `model.json` the
+structure. A safetensors export holds both, too. Training data are not needed.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import warnings
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+import numpy as np
+import numpy.typing as npt
+from pydantic import ValidationError
+from safetensors import SafetensorError, safe_open
+from safetensors.numpy import save
+
+from peer.base.files.user_files import unwritable, user_path, write_output
+from peer.base.names import printable
+from peer.base.progress import counted
+from peer.base.user_code import user_code_errors
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.partition import blank_inputs
+from peer.data.pretrained.adapter_inputs import predicted_tokens
+from peer.data.pretrained.base import Base
+from peer.data.tables.table import Dialect
+from peer.errors import UserError, install
+from peer.export.new_rows import Given, read_cells
+from peer.export.prediction import model_inputs, read_inputs
+from peer.learning.blend.finishing import Finishing
+from peer.learning.learner import (
+    Learner,
+    LocalState,
+    WithOutputs,
+    frozen_tensors,
+    local_state,
+    restore,
+    take_tensors,
+)
+from peer.learning.personal import PartlyPersonal
+from peer.learning.task_check import TASK_METRICS
+from peer.learning.training.tasks import Regression, task_of
+from peer.plan.catalog import LANGUAGE_MODEL
+from peer.storage.cards import card_text, read_card
+from peer.storage.checkpoint import Checkpoint, completed, usable_checkpoint
+from peer.storage.frozen import follow_layout
+from peer.storage.run_directory import replica_states
+from peer.storage.state import MODEL_CARD
+
+if TYPE_CHECKING:
+    from peer.learning.modules.lora import Adapted
+
+FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
+_OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
+
+
+class LearnedModel:
+    """The model of a state directory's last finished round, ready for use."""
+
+    def __init__(self, learner: Learner, card: ModelCard, checkpoint: Checkpoint) -> None:
+        self.card = card
+        self.checkpoint = checkpoint
+        self._learner = learner
+
+    @property
+    def arrays(self) -> LocalState:
+        """The model's tensors by name: its weights, and integers if it has any."""
+        named = self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
+        return named | frozen_tensors(self._learner)
+
+    def predict(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the class number [m] of each input, or its value in the label's unit.
+
+        Inputs are a data frame of raw rows, or [m, *shape] as the training's data were: bytes, or
+        numbers that are scaled already. A pretrained model takes texts, or images as paths, images
+        of Pillow or an array. A language model returns how each text goes on.
+
+        Raises UserError when the inputs have another shape or scale, or are not finite numbers.
+        """
+        return self.classes_of(model_inputs(inputs, self.card))
+
+    def inputs(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return what `predict` takes as the model takes it, [m, *shape]: of a frozen base, the
+        features. Raises UserError."""
+        return model_inputs(inputs, self.card)
+
+    def classes_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the class [m] of each input [m, *shape] as the model takes it."""
+        if self.card.task == LANGUAGE_MODEL:
+            import torch
+
+            adapted, texts = self._adapted(), counted(torch.tensor(inputs), len(inputs), "writing")
+            return np.array([*map(adapted.continuation, texts)], dtype=object)
+        return self._learner.predict(self.checkpoint.exported, inputs)
+
+    def labels(self, classes: npt.NDArray[Any]) -> list[str]:
+        """Return predictions as text: the names of classes, else numbers."""
+        return [
+            " ".join(cells) for cells in prediction_cells(classes, self.card.schema.class_names)
+        ]
+
+    def scores(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the task's scores of inputs as in `predict`: probabilities [m, classes], or values
+        [m] in the label's unit, or a language model's perplexity [m, 1]. Raises UserError."""
+        return self.scores_of(model_inputs(inputs, self.card))
+
+    def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the `scores` of inputs [m, *shape] as the model takes them."""
+        outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
+        if self.card.task == LANGUAGE_MODEL:
+            return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
+        encoding = self.card.encoding
+        with user_code_errors("the task's scores failed"):
+            return task_of(self.card.task).scores(outputs, encoding.target if encoding else None)
+
+    def cells(self, rows: Any) -> npt.NDArray[np.float32]:
+        """Return a data frame, or the table at a path, as an exported module takes it: [m, columns
+        of `card.schema.features`]. Raises UserError."""
+        return read_cells(user_path(rows) if isinstance(rows, str) else rows, self.card)
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The names of a table's columns in the order of `cells`; none for other data."""
+        return tuple(self.card.schema.features or ())
+
+    def inputs_text(self) -> str:
+        """Say in a line what an exported module takes, which cannot notice a wrong order."""
+        schema, base = self.card.schema, self.card.base
+        if self.has_adapter:
+            return f"is an adapter: {self._adapted().how_to_load()}"
+        if base is not None:
+            return (
+                f"is a head, and takes the features [rows, {schema.shape[0]}] of {base.title}: "
+                "panmesh.load_model(STATE).inputs(...) makes them"
+            )
+        if not self.columns:
+            shape = ", ".join(map(str, ("rows", *schema.shape)))
+            return f"takes {'token ids' if schema.text else 'scaled inputs'} [{shape}]"
+        names = ", ".join(map(printable, self.columns))
+        return (
+            f"takes float32 [rows, {len(self.columns)}], with the columns in this order, which may "
+            f"not be your table's: {names}"
+        )
+
+    def records(self, inputs: npt.NDArray[Any]) -> Iterator[list[str]]:
+        """Yield a header, then row number, prediction and probabilities (a custom task's scores)
+        of each input [m, *shape] as the model takes it."""
+        card, scores = self.card, self.scores_of(inputs)
+        predicted, names = self.classes_of(inputs), card.schema.class_names
+
+        def headings(word: str, width: int, known: Sequence[str]) -> list[str]:
+            return [f"{word}_{name}" for name in (known if len(known) == width else range(width))]
+
+        header = ["row", "prediction"]
+        if predicted.ndim > 1:
+            header[1:] = headings("prediction", predicted.shape[1], card.labels)
+        if scores.ndim != 2 or np.array_equal(scores, predicted):
+            scores = np.empty((len(inputs), 0))
+        word = "probability" if card.task == "classification" else "score"
+        scored = headings(word, scores.shape[1], names or card.labels)
+        yield header + (["perplexity"] if card.task == LANGUAGE_MODEL else scored)
+        for row, cells in enumerate(prediction_cells(predicted, names)):
+            yield [str(row), *cells, *(f"{score:.7g}" for score in scores[row])]
+
+    def export(self, out: Path, form: str) -> None:
+        """Write the model as safetensors, torch (torch.export) or onnx, or a LoRA adapter as the
+        folder of peft. Raises UserError.
+
+        Each holds the model's card, as JSON: what inputs and classes mean. A module takes inputs
+        that are scaled, but not standardised yet: it does that itself. That of a table takes its
+        `cells`, and that of a regression answers in the label's unit. Beside the card, a module
+        lists its `columns` as JSON: in the extra file columns.json, or ONNX's metadata `columns`.
+        """
+        writers: dict[str, Callable[[Path], None]] = {
+            "safetensors": self._write_safetensors,
+            "torch": self._write_torch,
+            "onnx": self._write_onnx,
+            "peft": lambda folder: self._adapted().save(folder, self._card),
+        }
+        if form not in writers:
+            raise UserError(f"there is no format {form!r}", f"there are {', '.join(writers)}")
+        if not out.parent.is_dir():
+            raise UserError(f"cannot write {out}: there is no folder {out.parent}")
+        writers[form](out)
+
+    def _write_safetensors(self, out: Path) -> None:
+        metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
+        write_output(out, save(self.arrays, metadata=metadata))
+
+    def _write_torch(self, out: Path) -> None:
+        import torch
+
+        module, example, dynamic = self._traceable()
+        file = io.BytesIO()  # of files that it cannot write, torch says so in many ways, too
+        with warnings.catch_warnings():
+            # torch's own doubts about the views that its exporter, or an LSTM, made of the weights.
+            warnings.simplefilter("ignore", UserWarning)
+            try:
+                program = torch.export.export(module, (example,), dynamic_shapes=dynamic)
+            except Exception as error:  # what torch cannot trace, it says in many ways
+                raise UserError(f"torch.export does not take this model: {_line(error)}") from error
+            extra = {"card.json": self._card, "columns.json": json.dumps(self.columns)}
+            torch.export.save(program, file, extra_files=extra)
+        write_output(out, file.getvalue())
+
+    def _write_onnx(self, out: Path) -> None:
+        import torch
+
+        try:
+            import_module("onnxscript")  # torch's exporter needs it
+        except ImportError:
+            raise UserError("ONNX export needs extra packages", install("onnx")) from None
+        module, example, dynamic = self._traceable()
+        try:
+            program = torch.onnx.export(
+                module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False
+            )
+            assert program is not None
+            program.model.metadata_props["card"] = self._card
+            program.model.metadata_props["columns"] = json.dumps(self.columns)
+            program.model.doc_string = f"This model {self.inputs_text()}"
+            program.save(out)
+        except OSError as error:
+            if out.is_file():
+                out.unlink()
+            raise unwritable(out, error) from None
+        except Exception as error:
+            raise UserError(f"ONNX does not take this model: {_line(error)}") from error
+
+    @property
+    def _card(self) -> str:
+        return card_text(self.card)
+
+    @property
+    def has_adapter(self) -> bool:
+        """Whether it is a pretrained model with a LoRA adapter."""
+        return self.card.base is not None and self.card.base.lora is not None
+
+    def _adapted(self) -> Adapted:
+        if not self.has_adapter:
+            raise UserError(
+                "the model is no LoRA adapter, which alone is exported as a folder",
+                f"name a file that ends in {', '.join(FORMATS)}",
+            )
+        return cast("Adapted", self._module())
+
+    def _module(self) -> Any:
+        """Return a torch module with the weights. Raises UserError."""
+        from peer.export.blend_module import final_module
+        from peer.learning.training.torch_learner import TorchLearner
+
+        learner, model = self._learner, self.checkpoint.exported
+        if isinstance(learner, PartlyPersonal):
+            model = learner.joined(model)
+            learner = learner.whole
+        blend = None
+        if isinstance(learner, Finishing):
+            blend = learner.progress.blend
+            learner = learner.whole
+        if not isinstance(learner, TorchLearner):
+            raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
+        return final_module(learner, model, blend, classifies=self.card.task == "classification")
+
+    def _traceable(self) -> tuple[Any, Any, Any]:
+        """Return a torch module with the weights, an example batch, and its free dimension."""
+        import torch
+
+        from peer.export.encoding_module import Encoded, Unscaled
+        from peer.learning.modules.models import Standardised
+
+        if self.has_adapter:
+            raise UserError("an adapter is not exported as a program", "use --format peft")
+        if len(self.card.fields) > 1:
+            raise UserError(
+                "a model with several inputs is not exported as a program",
+                "use --format safetensors, and load_state_dict",
+            )
+        module = self._module()
+        schema, encoding = self.card.schema, self.card.encoding
+        shape = schema.shape
+        if encoding is not None and schema.features is not None:
+            module, shape = Encoded(module, encoding).eval(), (len(encoding.columns),)
+        elif self.card.statistics is not None:
+            module = Standardised(module, self.card.statistics, shape).eval()
+        if encoding and encoding.target and isinstance(task_of(self.card.task), Regression):
+            module = Unscaled(module, encoding.target).eval()
+        example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
+        # torch 2.6 cannot trace the encoding of a table for batches without a bound.
+        return module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},)
+
+
+def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:
+    """Return the metadata of a safetensors export, made in round t of the plan of a digest."""
+    return {"card": card_text(card), "plan": plan, "round": str(t)}
+
+
+def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -> list[list[str]]:
+    """Return predictions [m] or [m, labels] as text; class numbers become their `names`."""
+    rows = (predicted[:, None] if predicted.ndim == 1 else predicted).tolist()
+    if predicted.dtype.kind == "f":
+        return [[f"{value:.8g}" for value in row] for row in rows]
+    if predicted.dtype.kind not in "biu":
+        return [list(map(str, row)) for row in rows]
+    return [[str(int(c)) if names is None else names[c] for c in row] for row in rows]
+
+
+def load_model(
+    state: Path | str, *, task: str | None = None, model: str | None = None
+) -> LearnedModel:
+    """Return the model of a state directory's last finished round, or of a safetensors export.
+
+    Where rounds go on after T, it is the model of the last renewal. An export's custom task is
+    imported only if `task` names it. `model` says where a pretrained base is: hf:FOLDER, or hf:NAME
+    to allow its download. Raises UserError when there is none, StateError when it is damaged.
+    """
+    from peer.learning.build import rebuild
+
+    state = user_path(state)
+    if state.is_file():
+        return _load_export(state, task, model)
+    checkpoint = usable_checkpoint(state)
+    if checkpoint is None:
+        if replicas := replica_states(state):
+            raise UserError(
+                f"{state} holds {len(replicas)} replicas", f"name one: --state {replicas[0]}"
+            )
+        raise UserError(
+            f"no peer has finished a round in {state}",
+            "give its --state directory, or an exported .safetensors file",
+        )
+    try:
+        card = read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)
+    except OSError as error:
+        raise UserError(
+            f"cannot read {state / MODEL_CARD}: {error.strerror}",
+            "it says what the model is: restore it, or start the peer again with its data; "
+            "a learner of your own has none, and its tensors are in models/",
+        ) from None
+    except ValidationError as error:
+        raise UserError(
+            f"{state / MODEL_CARD} does not say what the model is: {_line(error)}"
+        ) from None
+    card = _with_base(card, model)
+    learner = rebuild(card, checkpoint.local)
+    follow_layout(learner, checkpoint)
+    checkpoint = completed(checkpoint, learner)
+    if personal := {entry.name for entry in learner.manifest.entries} & checkpoint.local.keys():
+        learner = PartlyPersonal(learner, personal)
+    try:
+        restore(learner, checkpoint.local)
+        fits = learner.manifest.size == checkpoint.model.size
+    except ValueError:
+        fits = False
+    if not fits:
+        raise UserError(f"the model of {state} has changed: its factory makes another layout now")
+    checkpoint.check_frozen(learner.manifest, state)
+    return LearnedModel(learner, card, checkpoint)
+
+
+def _with_base(card: ModelCard, model: str | None) -> ModelCard:
+    """Return the card with its base where `model` says that it is. Raises UserError."""
+    if card.base is None or model is None:
+        return card
+    return replace(card, base=Base.of_card(card.base, model).card)
+
+
+def _load_export(path: Path, task: str | None, model: str | None) -> LearnedModel:
+    try:
+        with safe_open(path, framework="numpy") as file:
+            metadata = file.metadata() or {}
+            arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        card = read_card(metadata["card"], path)
+        # An export may come from anybody, so it must not choose what is imported.
+        if card.factory is not None or card.task not in (*TASK_METRICS, task):
+            raise UserError(
+                f"{path} names code of its own, which a file may not run",
+                "use the state directory"
+                if card.factory
+                else f"if you trust it: peer predict --task {card.task!r}",
+            )
+        return model_of_tensors(
+            _with_base(card, model), arrays, metadata["plan"], int(metadata["round"])
+        )
+    except (OSError, SafetensorError, KeyError, TypeError, ValueError):
+        hint = "give one, or a state directory"
+        if opener := _OPENERS.get(path.suffix):
+            hint += f"; a {path.suffix} file is a program, which {opener} opens"
+        raise UserError(f"{path} is not a safetensors file of peer export", hint) from None
+
+
+def model_of_tensors(card: ModelCard, tensors: LocalState, plan: str, t: int) -> LearnedModel:
+    """Return the model of its named tensors, made in round t of the plan of a digest.
+
+    Raises ValueError for the tensors of another model, UserError when the card's cannot be built.
+    """
+    from peer.learning.build import rebuild
+
+    learner = rebuild(card, tensors)
+    model = take_tensors(learner, tensors)
+    checkpoint = Checkpoint(plan, 0, t, model, model, {}, {}, local=local_state(learner))
+    return LearnedModel(learner, card, checkpoint)
+
+
+def export_model(state: Path | str, out: Path | str, form: str | None = None) -> str:
+    """Write the model of a state directory to `out`; return the format, by the ending if not given.
+
+    Raises UserError.
+    """
+    return write_export(state, user_path(out), form)[1]
+
+
+def write_export(
+    state: Path | str, out: Path, form: str | None, model: str | None = None
+) -> tuple[LearnedModel, str]:
+    """Do what `export_model` does, with `model` as in `load_model`; return the model and the
+    format. Raises UserError."""
+    if out.suffix:  # a mistake here is told before a large model is loaded
+        format_of(out, form)
+    learned = load_model(state, model=model)
+    chosen = format_of(out, form, adapter=learned.has_adapter)
+    learned.export(out, chosen)
+    return learned, chosen
+
+
+def format_of(out: Path, form: str | None = None, *, adapter: bool = False) -> str:
+    """Return `form`, or else the format that the ending of `out` names; an `adapter` is a folder
+    without one. Raises UserError."""
+    chosen = form or FORMATS.get(out.suffix) or ("peft" if adapter and not out.suffix else None)
+    if chosen is None:
+        raise UserError(
+            f"the ending of {out} names no format", f"use {', '.join(FORMATS)}, or --format"
+        )
+    return chosen
+
+
+def predict_file(
+    state: Path | str,
+    file: Path | str,
+    *,
+    label: str | None = None,
+    omit: Sequence[str] = (),
+    separator: str | None = None,
+    dialect: Dialect | None = None,
+    task: str | None = None,
+) -> list[str]:
+    """Return the predicted class of each sample in a file; what files there are: see
+    `peer.export.prediction.read_inputs`.
+
+    Of a table, `label` and `omit` are columns to leave out, beside those that the training left
+    out; `separator` and `dialect` are found out if not given. Raises UserError.
+    """
+    model = load_model(state, task=task)
+    given = Given(label, omit, separator, dialect or Dialect())
+    return model.labels(model.classes_of(read_inputs(user_path(file), model.card, given)))
+
+
+def _line(error: Exception) -> str:
+    return str(error).strip().partition("\n")[0][:200]

@@ -1,4 +1,0 @@
-"""What is written to and read from disk: atomic, checksummed, secret, or named by a person.
-
-Imports no other room.
-"""

@@ -1,0 +1,222 @@
+"""A device that joins by a ticket: it redeems the ticket once, then follows the member list."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final, Self
+
+from pydantic import ValidationError
+
+from peer.errors import DeniedError, OtherNodeError, PlanChanged, UnreachableError, UserError
+from peer.network.reach import calls
+from peer.network.reach.board import News
+from peer.network.reach.calls import Denial, Verb
+from peer.network.reach.overlay import Listening, Overlay
+from peer.network.reach.relay import RelayLimits
+from peer.network.security.identity import IdentityKey
+from peer.network.security.member_list import revoked_error, ticket_key
+from peer.network.security.membership_file import Card
+from peer.network.security.ticket import Ticket
+from peer.network.transport.emulation import Shaper
+from peer.network.transport.transport import Handler
+from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
+from peer.network.wire.counters import Counters
+from peer.plan import Plan
+from peer.settings import PeerSettings
+from peer.storage.admission import Admission
+from peer.storage.run_directory import holds_rows
+
+if TYPE_CHECKING:
+    from peer.storage.state import StateDirectory
+
+log = logging.getLogger(__name__)
+
+RETRY: Final = 2.0
+FRESH_LIST: Final = 2.0
+"""Seconds for which a starting device waits for news before it goes by its stored member list."""
+_NEW_TICKET: Final = "ask the operator for a new one: bootstrap invite NAME"
+
+
+def refusal_of(error: DeniedError, state: object) -> UserError:
+    """Return what to tell of a refused ticket; `state` is the device's directory."""
+    name = "".join(char for char in error.detail[:100] if char.isprintable())
+    match error.denial:
+        case Denial.USED:
+            return UserError(
+                f"the ticket for {name} was used already: it admits one device",
+                f"start that device with its --state of before, or {_NEW_TICKET}",
+            )
+        case Denial.EXPIRED:
+            return UserError(f"the ticket for {name} has expired", _NEW_TICKET)
+        case Denial.REVOKED:
+            return revoked_error(name)
+        case Denial.TAKEN:
+            return UserError(
+                f"{state} is the state of the device {name}, and the ticket is for another",
+                "give every device its own --state; the ticket stays valid",
+            )
+        case Denial.NO_TICKET:
+            return UserError(
+                "the bootstrap node does not know this ticket: it was altered or replaced",
+                _NEW_TICKET,
+            )
+    return UserError(f"the bootstrap node refuses the ticket: {error.denial}", _NEW_TICKET)
+
+
+async def redeem(ticket: Ticket, addresses: Sequence[HostPort], key: IdentityKey) -> Admission:
+    """Have the bootstrap node list a device's key. Raises UnreachableError, or DeniedError."""
+    signer = ticket_key(ticket.secret)
+    told = await calls.ask(signer, ticket.node, addresses, Verb.REDEEM, str(Card.of(key)))
+    try:
+        node = Card.parse(told[0])
+        if node.peer == ticket.node:
+            places = tuple(map(str, addresses))[:6]
+            return Admission(node=node, addresses=places, name=told[1], ticket=signer.peer)
+    except (IndexError, UserError, ValidationError):
+        pass
+    raise OtherNodeError("the bootstrap node's answer cannot be read")
+
+
+def node_addresses(settings: PeerSettings, known: Sequence[HostPort]) -> list[HostPort]:
+    """Return the bootstrap node's addresses: those of the settings come before the `known` ones."""
+    given = (parse_address(own, default_port=BOOTSTRAP_PORT) for own in settings.bootstrap)
+    return [*dict.fromkeys((*given, *known))][:6]
+
+
+def listen_address(settings: PeerSettings, node: Sequence[HostPort]) -> HostPort:
+    """Return where a device's gateway listens: by default everywhere, unless all is on loopback."""
+    if "listen" in settings.model_fields_set:
+        return parse_address(settings.listen, listening=True)
+    return HostPort(node[0].host if all(is_loopback(own.host) for own in node) else "::", 0)
+
+
+class Invited:
+    """A device's place in a federation with tickets. Call `open`, and keep `run` running."""
+
+    overlay: Overlay
+
+    def __init__(self, admission: Admission, settings: PeerSettings, state: StateDirectory) -> None:
+        self._admission, self._settings, self._state = admission, settings, state
+        self._served: str | None = None
+        self._storing = threading.Lock()
+
+    @classmethod
+    async def join(cls, settings: PeerSettings, state: StateDirectory) -> Self:
+        """Return the stored admission, or redeem the settings' ticket for one.
+
+        Waits for a silent bootstrap node. Raises UserError when the ticket is refused.
+        """
+        admission, ticket = Admission.of(state.path), settings.given_ticket()
+        if ticket is not None and (
+            holds_rows(state.path) if admission is None else admission.node.peer != ticket.node
+        ):
+            raise UserError(
+                f"{state.path} is the state of another federation than the ticket's",
+                "give another --state; the ticket stays valid",
+            )
+        if ticket is not None and (
+            admission is None or admission.ticket != ticket_key(ticket.secret).peer
+        ):
+            addresses = node_addresses(settings, ticket.addresses)
+            admission = await cls._redeemed(ticket, addresses, state)
+            admission.keep(state.path)
+            log.info(
+                "joined as %s; a restart with --state %s needs no ticket",
+                admission.name,
+                state.path,
+            )
+        assert admission is not None
+        addresses = node_addresses(settings, [*map(parse_address, admission.addresses)])
+        update = {"addresses": tuple(map(str, addresses))}
+        return cls(admission.model_copy(update=update), settings, state)
+
+    @staticmethod
+    async def _redeemed(
+        ticket: Ticket, addresses: Sequence[HostPort], state: StateDirectory
+    ) -> Admission:
+        key, told = state.key(), ""
+        while True:
+            try:
+                return await redeem(ticket, addresses, key)
+            except DeniedError as error:
+                if error.denial != Denial.BUSY:
+                    raise refusal_of(error, state.path) from None
+            except OtherNodeError as error:
+                raise UserError(
+                    f"the ticket does not fit its bootstrap node: {error}", _NEW_TICKET
+                ) from None
+            except UnreachableError as error:
+                if told != (told := str(error)):
+                    log.warning("no bootstrap node yet: %s; retrying", error)
+            await asyncio.sleep(RETRY)
+
+    def open(
+        self, life: int, *, handler: Handler, counters: Counters, shaper: Shaper | None
+    ) -> Overlay:
+        """Return this device's overlay, not entered yet; `life` is its incarnation."""
+        settings, admission = self._settings, self._admission
+        advertised = None
+        if settings.advertise not in (None, "auto"):
+            advertised = parse_address(settings.advertise, default_port=0, listening=True)
+        listening = Listening(
+            listen_address(settings, [*map(parse_address, admission.addresses)]),
+            advertised,
+            RelayLimits(rate=1e6 * settings.relay_limit) if settings.relay else None,
+            port_before=admission.port,
+            life=life,
+        )
+        self.overlay = admission.overlay(
+            self._state.key(), listening, handler=handler, counters=counters, shaper=shaper
+        )
+        return self.overlay
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The devices' names by index."""
+        return self.overlay.credentials.members.names()
+
+    async def place(self) -> tuple[Plan, int]:
+        """Return the served plan and this device's index, by the newest member list to be had."""
+        overlay, credentials = self.overlay, self.overlay.credentials
+        await asyncio.wait([asking := asyncio.create_task(overlay.asked())], timeout=FRESH_LIST)
+        asking.cancel()
+        told = ""
+        while (device := credentials.device(credentials.key.peer)) is None:
+            if told != (told := overlay.trouble) and told:
+                log.warning("no bootstrap node yet: %s; retrying", told)
+            await overlay.board.changed(RETRY)
+        credentials.check()
+        if self._settings.index not in (None, device.index):
+            raise UserError(f"the ticket is for index {device.index}", "leave out --index")
+        self._served = credentials.members.plan
+        plan = Plan.from_toml(self._served, source="the bootstrap node's plan")
+        return plan.model_copy(update={"devices": self.names}), device.index
+
+    async def run(self) -> None:
+        """Store the board whenever it changes; never returns. Raises PlanChanged."""
+        board, stored = self.overlay.board, -1
+        try:
+            while self._served in (None, self.overlay.credentials.members.plan):
+                if board.version != stored:
+                    stored = board.version
+                    await asyncio.to_thread(self._store, board.news())
+                    await asyncio.sleep(0.5)
+                else:
+                    await board.changed(60.0)
+        finally:
+            # The list that revokes this device, or has a new plan; or the node's word alone.
+            if board.version != stored or self.overlay.dialer.is_revoked:
+                self._store(board.news())
+        raise PlanChanged
+
+    def _store(self, news: News) -> None:
+        overlay = self.overlay
+        is_revoked = overlay.dialer.is_revoked or not overlay.credentials.is_member(
+            overlay.credentials.key.peer
+        )
+        update = {"board": news, "port": overlay.gateway.port, "is_revoked": is_revoked}
+        with self._storing:
+            self._admission.model_copy(update=update).keep(self._state.path)

@@ -1,0 +1,172 @@
+"""A site's own linear model and trees: fitted by scikit-learn, and kept as plain arrays.
+
+So they are stored without pickle, and one definition predicts with numpy and in a torch export.
+Their scores are probabilities [m, classes], or standardised numbers [m, 1].
+"""
+
+from __future__ import annotations
+
+import warnings
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from peer.base.rng import Purpose, integer_seed
+from peer.data.dataset.dataset import Array
+from peer.data.dataset.partition import PeerData
+from peer.learning.training.scoring import class_weights
+from peer.plan import Plan
+
+LINEAR, TREES = "linear", "trees"
+MOST_ROWS = 20_000
+"""Rows of one tree at most."""
+_MOST_CELLS = 200_000
+"""The same of rows times classes: scikit-learn keeps all class shares at every node."""
+_ABSENT = -1e4
+"""Logit of a class that the site has never seen."""
+
+
+class Linear(NamedTuple):
+    """Logistic or ridge regression: `weight` [inputs, k] and `bias` [k]."""
+
+    weight: Any
+    bias: Any
+
+    def scores(self, x: Any, xp: Any) -> Any:
+        """Return the scores [m, k] of inputs [m, inputs]; `xp` is numpy or torch."""
+        z = x @ self.weight + self.bias
+        if z.shape[1] == 1:
+            return z
+        odds = xp.exp(z - xp.amax(z, 1)[:, None])
+        return odds / odds.sum(1)[:, None]
+
+    def check(self, inputs: int, k: int) -> None:
+        """Raise ValueError unless it is a model of so many inputs and outputs."""
+        if (self.weight.shape, self.bias.shape) != ((inputs, k), (k,)):
+            raise ValueError("a linear model of another shape")
+
+
+class Forest(NamedTuple):
+    """Trees whose nodes are numbered together, from the `roots` [trees] on.
+
+    An input goes to `left` [nodes] if its `feature` is at most the `threshold`, else to `right`. A
+    leaf is its own child, and has row `leaf` of `values` [distinct, k]. `levels` is
+    range(depth): an export can loop over a shape, but not over a value.
+    """
+
+    roots: Any
+    feature: Any
+    threshold: Any
+    left: Any
+    right: Any
+    leaf: Any
+    values: Any
+    levels: Any
+
+    def scores(self, x: Any, xp: Any) -> Any:
+        """Return the scores [m, k] of inputs [m, inputs]; `xp` is numpy or torch."""
+        rows = xp.arange(x.shape[0])[:, None]
+        node = self.roots + 0 * rows
+        for _ in range(self.levels.shape[0]):
+            goes_left = x[rows, self.feature[node]] <= self.threshold[node]
+            node = xp.where(goes_left, self.left[node], self.right[node])
+        return self.values[self.leaf[node]].mean(1)
+
+    def check(self, inputs: int, k: int) -> None:
+        """Raise ValueError unless it is a model of so many inputs and outputs."""
+        nodes = self.threshold.size
+        of_nodes = (self.feature, self.threshold, self.left, self.right, self.leaf)
+        if {part.shape for part in of_nodes} != {(nodes,)} or self.values.shape[1:] != (k,):
+            raise ValueError("trees of another shape")
+        ends = {"roots": nodes, "left": nodes, "right": nodes, "levels": min(nodes, MOST_ROWS)}
+        for name, end in (ends | {"feature": inputs, "leaf": len(self.values)}).items():
+            part = getattr(self, name)
+            plain = part.dtype.kind == "i" and part.ndim == 1 and 0 < part.size <= nodes
+            if not plain or part.min() < 0 or part.max() >= end:
+                raise ValueError(f"trees whose {name} lead nowhere")
+
+
+Estimator = Linear | Forest
+KINDS: dict[str, type[Linear] | type[Forest]] = {LINEAR: Linear, TREES: Forest}
+
+
+def scores_of(estimator: Estimator, x: Array) -> Array:
+    """Return an estimator's scores [m, k] of inputs [m, inputs], in float64."""
+    parts = np.array_split(x, 1 + len(x) // 1000)  # the leaves' values are [m, trees, k]
+    return np.concatenate([estimator.scores(part.astype(np.float64), np) for part in parts])
+
+
+def fit_estimator(kind: str, plan: Plan, index: int, data: PeerData) -> Estimator:
+    """Return the `LINEAR` model or the 100 extra `TREES` of the training rows of peer `index`.
+
+    Ridge regression chooses its penalty by leaving one out. Classes have the plan's weights.
+    """
+    from sklearn import config_context
+    from sklearn.exceptions import ConvergenceWarning
+
+    weights = class_weights(plan, data)
+    by_row = None if weights is None else weights[data.train_y]
+    with warnings.catch_warnings(), config_context(skip_parameter_validation=True):
+        warnings.simplefilter("ignore", ConvergenceWarning)
+        warnings.filterwarnings("ignore", "The number of unique classes")
+        if kind == LINEAR:
+            return _linear(data, by_row)
+        return _forest(data, by_row, integer_seed(plan.seed, Purpose.ESTIMATOR, index=index))
+
+
+def _linear(data: PeerData, by_row: Array | None) -> Linear:
+    from sklearn.linear_model import LogisticRegression, RidgeCV
+
+    x, y = data.train_x, data.train_y
+    if y.dtype.kind == "f":
+        weight, bias = np.zeros((x.shape[1], 1)), np.full(1, y[0], dtype=np.float64)
+        if np.ptp(y):
+            ridge = RidgeCV(np.logspace(-2, 4, 13)).fit(x.astype(np.float64), y)
+            weight[:, 0], bias[0] = ridge.coef_, ridge.intercept_
+        return Linear(weight, bias)
+    weight, bias = np.zeros((x.shape[1], data.classes)), np.full(data.classes, _ABSENT)
+    bias[y] = 0.0
+    if np.ptp(y):
+        model = LogisticRegression(max_iter=300).fit(x, y, sample_weight=by_row)
+        told = model.classes_[-len(model.coef_) :]  # of two classes, the first has the logit 0
+        weight[:, told], bias[told] = model.coef_.T, model.intercept_
+    return Linear(weight, bias)
+
+
+def _forest(data: PeerData, by_row: Array | None, seed: int) -> Forest:
+    from sklearn.ensemble import ExtraTreesClassifier, ExtraTreesRegressor
+
+    classifies = data.train_y.dtype.kind != "f"
+    most = min(MOST_ROWS, _MOST_CELLS // len(np.unique(data.train_y)) if classifies else MOST_ROWS)
+    sampled = {"bootstrap": True, "max_samples": most} if len(data.train_y) > most else {}
+    model = (ExtraTreesClassifier if classifies else ExtraTreesRegressor)(
+        random_state=seed, **sampled
+    ).fit(data.train_x, data.train_y, sample_weight=by_row)
+    trees = [own.tree_ for own in model.estimators_]
+    sizes = [tree.node_count for tree in trees]
+    roots = np.cumsum([0, *sizes[:-1]])
+
+    def joined(name: str) -> Array:
+        return np.concatenate([getattr(tree, name) for tree in trees])
+
+    is_leaf, first = joined("children_left") < 0, np.repeat(roots, sizes)
+    left, right = (
+        np.where(is_leaf, np.arange(len(first)), first + joined(name))
+        for name in ("children_left", "children_right")
+    )
+    # Most leaves are pure, so few rows of values are distinct.
+    at_leaves = np.concatenate([tree.value[tree.children_left < 0, 0] for tree in trees])
+    keys = at_leaves.view(f"V{at_leaves.strides[0]}").ravel()
+    leaf = np.zeros(len(first), dtype=np.int64)
+    _, distinct, leaf[is_leaf] = np.unique(keys, return_index=True, return_inverse=True)
+    values = at_leaves[distinct]
+    if classifies:
+        shares, values = values, np.zeros((len(values), data.classes))
+        values[:, model.classes_] = shares / shares.sum(axis=1, keepdims=True)
+    # Inputs are float32: a threshold that is rounded down parts them as before.
+    exact = joined("threshold")
+    near = exact.astype(np.float32)
+    threshold = np.where(near > exact, np.nextafter(near, np.float32(-np.inf)), near)
+    levels = np.arange(max(1, *(tree.max_depth for tree in trees)))
+    found = Forest(roots, joined("feature").clip(0), threshold, left, right, leaf, values, levels)
+    return Forest(*(part.astype(np.int32) if part.dtype.kind == "i" else part for part in found))

@@ -1,0 +1,91 @@
+"""What a peer keeps towards its blend and its verdict, and how that is stored as tensors."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.learning.blend.alone import last_round, plan_alone
+from peer.learning.blend.blend import Blend, Network, under, within
+from peer.learning.learner import MAKING, LocalState, Manifest, Vector
+from peer.metrics.verdict import Verdict
+from peer.plan import Plan
+from peer.plan.plan import FinalPlan
+
+OWN, TRIAL = "own", "trial"
+"""The networks that a peer trains alone beside the rounds. The own one learns from all samples, as
+the method `local` does. So the trial one, which never sees the validation samples, is measured in
+its place."""
+SHORT_TRIAL = 4
+"""[choice] Beyond tables training is costly, so `auto` divides the trial's rounds by this. That
+underrates the own network; but its matcher already keeps a peer from models that are worse."""
+
+
+class Track(NamedTuple):
+    """A network that is trained alone: by which plan, and until which round."""
+
+    plan: Plan
+    until: int
+
+
+def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
+    """Return the networks that a peer of a plan with a blend or a verdict trains alone."""
+    training = plan.training.model_copy(update={"prior": plan.prior})
+    alone = plan_alone(plan).model_copy(update={"training": training})
+    # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
+    later = 0 if plan.rolls else plan.last - plan.rounds
+    found = {OWN: Track(alone, last_round(plan) + later)}
+    if plan.blends:
+        is_short = plan.traits.blend and not is_table
+        until = -(-min(plan.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
+        found[TRIAL] = Track(alone.model_copy(update={"final": FinalPlan(blend=True)}), until)
+    return found
+
+
+@dataclass
+class Progress:
+    """The `networks` of the `tracks` and their numbers of `rounds` so far, the `summary` of the
+    candidates' errors, and after the last round `blend` and `verdict`."""
+
+    networks: dict[str, Network] = field(default_factory=dict)
+    rounds: dict[str, int] = field(default_factory=dict)
+    summary: Vector | None = None
+    blend: Blend | None = None
+    verdict: Verdict | None = None
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether there is a blend or a verdict, which an evaluation must know of."""
+        return self.blend is not None or self.verdict is not None
+
+    def must_weigh(self, plan: Plan, t: int) -> bool:
+        """Tell whether the candidates must be measured before the training of round t."""
+        if plan.rolls:
+            return plan.blends and plan.periods.ends(t)
+        return plan.blends and self.summary is None and t > plan.validated_until
+
+    def tensors(self, manifest: Manifest, *, networks: bool = True) -> LocalState:
+        """Return the blend's tensors, and under `MAKING` the rest, with or without `networks`."""
+        making = LocalState()
+        for name, network in self.networks.items() if networks else ():
+            making |= under(f"{name}/", network.tensors(manifest))
+            making[f"{name}.rounds"] = np.array([self.rounds[name]])
+        if self.summary is not None:
+            making["summary"] = self.summary
+        if self.verdict is not None:
+            making["verdict"] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
+        return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(manifest))
+
+    def restore(
+        self, state: LocalState, manifest: Manifest, shape: tuple[int, ...], k: int
+    ) -> None:
+        """Take over `tensors`. Raises ValueError as `Blend.of` does."""
+        making = within(MAKING, state)
+        names = [name for name in (OWN, TRIAL) if f"{name}.rounds" in making]
+        self.networks = {name: Network.of(within(f"{name}/", making), manifest) for name in names}
+        self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
+        self.summary, text = making.get("summary"), making.get("verdict")
+        self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
+        self.blend = Blend.of(state, manifest, shape, k)

@@ -1,0 +1,96 @@
+"""Frozen tensors: parameters that training never changes. A process holds each of them once."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from contextlib import suppress
+from weakref import WeakValueDictionary
+
+import torch
+from torch import Tensor, nn
+
+from peer.base.rng import GLOBAL_RNG
+from peer.errors import UserError
+from peer.learning.learner import Entry, LocalState
+from peer.learning.modules.untouched import traceless
+
+_HELD: WeakValueDictionary[tuple[str, torch.device], Tensor] = WeakValueDictionary()
+"""The values of this process's frozen tensors, by digest and device."""
+
+
+class FrozenTensors:
+    """The frozen tensors of a module: float parameters without a gradient that a forward pass in
+    training leaves as they are. [choice] One that it changes counts as a buffer.
+
+    `entries` are their names and shapes; `digest` is 32 hex digits of these and the values, empty
+    without any.
+    """
+
+    def __init__(self, module: nn.Module, blank: Tensor) -> None:
+        """Give them the memory of equal tensors of this process. `blank`: inputs [2, *shape]."""
+        self._module = module
+        with GLOBAL_RNG:  # peers of one process may have been given the same layer
+            self._tensors = _constant(module, blank)
+            digests = [_digest(name, tensor) for name, tensor in self._tensors.items()]
+            self._held = [*map(_hold, self._tensors.values(), digests)]
+        self._versions = {name: tensor._version for name, tensor in self._tensors.items()}
+        self.entries = tuple(
+            Entry(name, tuple(tensor.shape), trainable=False)
+            for name, tensor in self._tensors.items()
+        )
+        self.digest = hashlib.sha256("".join(digests).encode()).hexdigest()[:32] if digests else ""
+
+    def arrays(self) -> LocalState:
+        """Return their values by name; nobody may change them."""
+        return {name: tensor.numpy(force=True) for name, tensor in self._tensors.items()}
+
+    def check(self) -> None:
+        """Raise UserError if one was changed after all: no checkpoint would have its values."""
+        now = dict(self._module.named_parameters()) if self._tensors else {}
+        for name, tensor in self._tensors.items():
+            if now.get(name) is not tensor or tensor._version != self._versions[name]:
+                raise UserError(
+                    f"the model changes its frozen parameter {name} in training",
+                    "make it a buffer: self.register_buffer(name, tensor)",
+                )
+
+
+def _constant(module: nn.Module, blank: Tensor) -> dict[str, Tensor]:
+    """Return the frozen tensors by name. The forward pass that finds them runs on copies."""
+    parameters: dict[str, Tensor] = dict(module.named_parameters())
+    idle = {n: p for n, p in parameters.items() if p.is_floating_point() and not p.requires_grad}
+    held = {tensor.data_ptr() for tensor in _HELD.values()}
+    values = {n: p.data for n, p in parameters.items() if p.data_ptr() not in held}
+    if not idle.keys() & values.keys():
+        return idle
+    try:
+        # Shifted: a moving average of trained weights begins equal to them, and would not move.
+        for name, value in values.items():
+            parameters[name].data = value + 1 if name in idle else value.clone()
+        with traceless(module):
+            with suppress(Exception):  # the trial says what is wrong with the model
+                module.train()(blank.clone())
+            now = dict(module.named_parameters())
+            return {
+                name: tensor
+                for name, tensor in idle.items()
+                if now.get(name) is tensor
+                and (name not in values or torch.equal(tensor, values[name] + 1))
+            }
+    finally:
+        for name, value in values.items():
+            parameters[name].data = value
+
+
+def _digest(name: str, tensor: Tensor) -> str:
+    sha = hashlib.sha256(json.dumps([name, tensor.shape]).encode())
+    sha.update(tensor.contiguous().numpy(force=True).astype("<f4", copy=False).reshape(-1).data)
+    return sha.hexdigest()
+
+
+def _hold(tensor: Tensor, digest: str) -> Tensor:
+    """Let a tensor use the memory of an equal one; return what keeps that memory known."""
+    held = _HELD.setdefault((digest, tensor.device), tensor.data.contiguous())
+    tensor.data = held
+    return held

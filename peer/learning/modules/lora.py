@@ -1,0 +1,217 @@
+"""A base with a LoRA adapter, as a torch module whose only parameters are the adapter's.
+
+E. J. Hu et al., "LoRA: Low-rank adaptation of large language models", 2022. PEFT makes the layers.
+The base is no submodule: so it is in no vector, checkpoint or export, and a process holds it once.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+import re
+import tempfile
+import warnings
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final, Self, cast
+
+import torch
+from torch import Tensor, nn
+
+from peer.base.files.user_files import unwritable, write_output
+from peer.base.rng import GLOBAL_RNG, Purpose, generator
+from peer.base.user_code import user_code_errors
+from peer.data.pretrained import library
+from peer.data.pretrained.base import Base
+from peer.data.pretrained.files import CONFIG, settings_in
+from peer.errors import UserError
+from peer.learning.modules.calling import InParts
+
+TOKENS_AT_ONCE: Final = 512
+IMAGES_AT_ONCE: Final = 8
+"""[choice] Of one forward pass. The logits of 512 tokens are 100 MB with GPT-2's vocabulary."""
+NEW_TOKENS: Final = 32
+"""[choice] Tokens by which a prediction continues a text, at most."""
+ADAPTER_FILES: Final = ("adapter_config.json", "adapter_model.safetensors")
+_HEADS: Final = ("classifier", "score", "pre_classifier")
+_NEW = re.compile(r"(^|\.)(classifier|score|pre_classifier|classification_head|pooler)\.")
+"""Layers that a base may lack, and that are then trained whole."""
+_OF_PEFT = re.compile(r"^base_model\.model\.|\.modules_to_save|\.default(?=\.|$)")
+
+
+class Adapted(InParts):
+    """Inputs of `adapter_inputs` [m, ...] -> logits [m, outputs]; without `outputs`, a causal
+    language model's negative log-likelihood of each text [m, 1], in nats.
+
+    `loader`: the class of transformers that the adapter belongs on. [choice] The base always
+    computes as in evaluation: its dropout is off, and its running statistics stay.
+    """
+
+    def __init__(self, base: Base, outputs: int | None, seed: int) -> None:
+        """Raises UserError for a base that cannot take this adapter."""
+        super().__init__()
+        self._base, self._outputs, self._text = base, outputs, base.card.reads == "text"
+        self.at_once = (
+            max(1, TOKENS_AT_ONCE // base.tokeniser.length) if self._text else IMAGES_AT_ONCE
+        )
+        kind = "SequenceClassification" if self._text else "ImageClassification"
+        self.loader = f"AutoModelFor{'CausalLM' if outputs is None else kind}"
+        # PEFT draws weights that are replaced below.
+        with GLOBAL_RNG, torch.random.fork_rng(devices=[]):
+            self._hidden = (self._wrapped(),)
+        rng = generator(seed, Purpose.INITIAL_WEIGHTS)
+        named = sorted(self._peft.named_parameters())
+        for name, tensor in ((_OF_PEFT.sub("", n), p) for n, p in named if p.requires_grad):
+            # [choice] B is zero, as in the paper; A and the head are uniform, as in torch's Linear.
+            # We draw them: w_0 must not depend on the versions of libraries.
+            bound = 1 / math.sqrt(tensor[0].numel())
+            tensor.data = torch.tensor(
+                rng.uniform(-bound, bound, tensor.shape), dtype=torch.float32
+            )
+            if tensor.ndim == 1 or re.search(r"lora_B|lora_embedding_A", name):
+                tensor.data.zero_()
+            _register(self, name, tensor)
+
+    @property
+    def _peft(self) -> Any:
+        return self._hidden[0]
+
+    def _wrapped(self) -> Any:
+        """Return PEFT's model around a copy of the base that shares all its weights."""
+        card, folder, outputs = self._base.card, self._base.folder, self._outputs
+        assert card.lora is not None
+        config = {} if outputs is None else {"num_labels": outputs}
+        kinds = map(str, settings_in(folder, CONFIG).get("architectures") or ())
+        if outputs is None and not any(k.endswith(("ForCausalLM", "LMHeadModel")) for k in kinds):
+            raise UserError(
+                f"{card.title} is no causal language model",
+                "take one that predicts the next token, such as hf:distilbert/distilgpt2",
+            )
+        shared, lacking = library.load_model(card, folder, self.loader, **config)
+        if needed := {name for name in lacking if not _NEW.search(name)}:
+            raise library.lacks_weights(card, needed)
+        with library.loading(card.title):
+            import peft
+
+            tensors = (*shared.parameters(), *shared.buffers())
+            model = copy.deepcopy(shared, {id(tensor): tensor for tensor in tensors})
+        if self._text and model.config.pad_token_id is None:
+            model.config.pad_token_id = self._base.tokeniser.pad
+        new = {name[: found.end() - 1] for name in lacking if (found := _NEW.search(name))}
+        heads = sorted(new | {name for name in _HEADS if outputs and hasattr(model, name)})
+        hint = "lora.targets are ends of the names of its layers, as print(model) shows them"
+        with warnings.catch_warnings(), user_code_errors(f"{card.title} takes no adapter", hint):
+            warnings.simplefilter("ignore")  # of settings that PEFT corrects by itself
+            settings = peft.LoraConfig(
+                r=int(card.lora.rank or 0),
+                lora_alpha=card.lora.alpha,
+                target_modules=[*card.lora.targets] or _usual_targets(model, heads),
+                modules_to_save=heads or None,
+                task_type="CAUSAL_LM" if outputs is None else None,
+            )
+            wrapped = peft.get_peft_model(model, settings).eval()
+        settings.base_model_name_or_path = card.name or card.folder
+        settings.revision = card.options.revision
+        return wrapped
+
+    def _apply(self, fn: Callable[[Tensor], Tensor], recurse: bool = True) -> Self:
+        """Let `to` move the base, too."""
+        self._peft._apply(fn, recurse)
+        return self
+
+    def forward(self, x: Tensor) -> Tensor:
+        """Return the outputs [m, k]."""
+        model = self._peft.get_base_model()
+        if not self._text:
+            options = library.image_options(model, self._base.card)
+            return cast(Tensor, model(pixel_values=x, **options).logits)
+        present = x > 0
+        present[:, 0] = True  # the blank inputs of a trial have no token
+        length = int(present.sum(dim=1).max())
+        present = present[:, :length]
+        ids = torch.where(x[:, :length] > 0, x[:, :length].long() - 1, model.config.pad_token_id)
+        if self._outputs is not None:
+            return cast(Tensor, model(input_ids=ids, attention_mask=present.long()).logits)
+        logits = model(input_ids=ids, attention_mask=present.long(), use_cache=False).logits
+        following = ids.masked_fill(~present, -100).roll(-1, dims=1)
+        following[:, -1] = -100
+        each = nn.functional.cross_entropy(
+            logits.flatten(0, 1), following.flatten(), reduction="none"
+        )
+        return each.view_as(ids).sum(dim=1, keepdim=True)
+
+    def continuation(self, x: Tensor) -> str:
+        """Return how a language model goes on after the text x [length], token by likeliest
+        token."""
+        model, tokeniser = self._peft.get_base_model(), self._base.tokeniser
+        ids = (x[x > 0].long() - 1).tolist()
+        if len(ids) > 1 and ids[-1] == tokeniser.end:
+            ids.pop()
+        places = getattr(model.config, "max_position_embeddings", None) or len(ids) + NEW_TOKENS
+        new = min(NEW_TOKENS, places - 1)
+        prompt = torch.tensor([ids[max(0, len(ids) + new - places) :]], device=model.device)
+        with library.loading(self._base.card.title, "cannot write with") as transformers:
+            greedy = transformers.GenerationConfig(
+                max_new_tokens=new, do_sample=False, eos_token_id=tokeniser.end,
+                pad_token_id=tokeniser.pad,
+            )  # fmt: skip
+            made = model.generate(prompt, greedy, attention_mask=torch.ones_like(prompt))
+        return tokeniser.text(made[0, prompt.shape[1] :].tolist())
+
+    def how_to_load(self) -> str:
+        """Return the expression that loads an exported adapter, without panmesh; then a line for
+        each thing that its inputs need."""
+        card = self._base.card
+        more = f", revision={card.options.revision!r}" if card.options.revision else ""
+        if self._outputs is not None:
+            more += f", num_labels={self._outputs}, ignore_mismatched_sizes=True"
+        base = f"{self.loader}.from_pretrained({card.name or card.folder!r}{more})"
+        lines = [f"PeftModel.from_pretrained({base}, FOLDER)"]
+        if not self._text and card.options.image_size:
+            options = library.image_options(self._peft.get_base_model(), card)
+            lines.append(f"give its image processor the arguments {self._base.preprocessor.sizes}")
+            lines += [f"give the model the arguments {options}"] * bool(options)
+        return "\n".join(lines)
+
+    def save(self, out: Path, card: str) -> None:
+        """Write the adapter as a folder that PEFT loads, with the model's `card` as card.json.
+
+        Raises UserError, also for a folder with other content.
+        """
+        if out.exists() and not (out / ADAPTER_FILES[0]).exists() and (
+            out.is_file() or any(out.iterdir())
+        ):  # fmt: skip
+            raise UserError(f"{out} exists and is no adapter", "name a new folder")
+        try:
+            out.mkdir(exist_ok=True)
+            with tempfile.TemporaryDirectory() as made, library.loading(self._base.card.title):
+                # Left to itself, PEFT asks the hub whether the embeddings have changed.
+                self._peft.save_pretrained(made, save_embedding_layers=False)
+                files = {name: Path(made, name).read_bytes() for name in ADAPTER_FILES}
+        except OSError as error:
+            raise unwritable(out, error) from None
+        for name, content in (files | {"card.json": card.encode()}).items():
+            write_output(out / name, content)
+
+
+def _usual_targets(model: Any, heads: list[str]) -> list[str] | None:
+    """Return the layers to adapt. [choice] None where PEFT knows the model, else all linear ones,
+    else all convolutions."""
+    from peft.utils.constants import TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING
+
+    if model.config.model_type in TRANSFORMERS_MODELS_TO_LORA_TARGET_MODULES_MAPPING:
+        return None
+    others = tuple(f"{name}." for name in (*heads, "lm_head"))
+    layers = [(n, part) for n, part in model.named_modules() if not f"{n}.".startswith(others)]
+    linear = [name for name, part in layers if isinstance(part, nn.Linear)]
+    return linear or [n for n, part in layers if isinstance(part, nn.Conv2d) and part.groups == 1]
+
+
+def _register(module: nn.Module, name: str, tensor: nn.Parameter) -> None:
+    """Make `tensor` the module's parameter of a dotted name."""
+    *layers, last = name.split(".")
+    for layer in layers:
+        if not hasattr(module, layer):
+            module.add_module(layer, nn.Module())
+        module = module.get_submodule(layer)
+    module.register_parameter(last, tensor)

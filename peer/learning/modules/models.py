@@ -1,0 +1,82 @@
+"""Builds a plan's torch model from the seed: a built-in one, or one named by import path."""
+
+from __future__ import annotations
+
+import random
+
+import numpy as np
+import torch
+from torch import nn
+
+from peer.base.rng import GLOBAL_RNG, Purpose, generators_kept, integer_seed
+from peer.base.user_code import import_callable, user_code_errors
+from peer.compute.architectures import MODELS, Factory, Shape
+from peer.data.dataset.schema import Statistics
+from peer.errors import UserError
+
+
+class Standardised(nn.Module):
+    """Inputs [m, *shape] as they are stored -> the logits of a module that takes them standardised.
+
+    For a model that is exported: whoever uses it need not know the training's statistics.
+    """
+
+    def __init__(self, module: nn.Module, statistics: Statistics, shape: Shape) -> None:
+        super().__init__()
+        self.module = module
+        self.mean: torch.Tensor
+        self.deviation: torch.Tensor
+        per = (-1, 1, 1) if len(shape) == 3 else shape
+        mean, deviation = (
+            torch.tensor(part, dtype=torch.float32).reshape(per)
+            for part in (statistics.mean, statistics.deviation)
+        )
+        self.register_buffer("mean", mean)
+        self.register_buffer("deviation", deviation)
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        """Return the logits [m, classes]."""
+        logits: torch.Tensor = self.module((x - self.mean) / self.deviation)
+        return logits
+
+
+def build_model(
+    name: str, shape: Shape, classes: int, seed: int, *, factory: str | None = None
+) -> nn.Module:
+    """Return the model of a plan with w_0 of `seed`, the same at every peer.
+
+    It is the built-in `name`, or what a person's own `factory`, an import path, makes. Raises
+    UserError when there is no such model, or inputs of `shape` do not fit it.
+    """
+    if factory is not None:
+        return instantiate(load_factory(factory), shape, classes, seed)
+    if name not in MODELS:
+        raise UserError(f"there is no built-in model {name!r}", f"built in are {', '.join(MODELS)}")
+    return instantiate(MODELS[name], shape, classes, seed)
+
+
+def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.Module:
+    """Call `factory` with the generators seeded for the initial weights; their state is kept.
+
+    [choice] Those of numpy and Python, too: factories that draw from them make the same model
+    everywhere.
+    Raises UserError when the factory fails or does not return a module.
+    """
+    with GLOBAL_RNG, torch.random.fork_rng(devices=[]):
+        number = integer_seed(seed, Purpose.INITIAL_WEIGHTS)
+        torch.manual_seed(number)
+        with generators_kept(), user_code_errors("the model factory failed"):
+            np.random.seed(number)
+            random.seed(number)
+            module = factory(shape, classes)
+    if not isinstance(module, nn.Module):
+        raise UserError(f"the model factory returned {type(module).__name__}, not an nn.Module")
+    return module
+
+
+def load_factory(path: str) -> Factory:
+    """Return the factory `module:function` that a person names on this machine.
+
+    Raises UserError when it cannot be had.
+    """
+    return import_callable(path, "model")

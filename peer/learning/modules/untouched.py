@@ -1,0 +1,108 @@
+"""Run a module for a trial and leave no trace of it: neither in the module nor in any generator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.nn.parameter import is_lazy
+
+from peer.base.rng import generators_kept
+
+
+@contextmanager
+def untouched(module: nn.Module) -> Iterator[None]:
+    """Put back, at the end, what a module's parts hold beside the values of its parameters and
+    buffers, and the state of Python's and numpy's generators.
+
+    Attributes are put back one level deep: numbers, tensors, and what lists, sets and dictionaries
+    contain. The values of parameters and buffers are the caller's affair.
+    """
+    undo = [_keep(part) for part in module.modules()]
+    with generators_kept():
+        try:
+            yield
+        finally:
+            for put_back in undo:
+                put_back()
+
+
+@contextmanager
+def traceless(module: nn.Module) -> Iterator[None]:
+    """Like `untouched`, and put back the buffers and torch's generator, too. Hold `GLOBAL_RNG`."""
+    put_back = kept_buffers(module)
+    try:
+        with torch.random.fork_rng(devices=[]), untouched(module):
+            yield
+    finally:
+        put_back()
+
+
+def kept_buffers(module: nn.Module) -> Callable[[], bool]:
+    """Return what puts a module's buffers back as they are now, and tells if any had changed."""
+    kept = [
+        (part._buffers, key, buffer, buffer.clone())
+        for part in module.modules()
+        for key, buffer in part._buffers.items()
+        if buffer is not None and not is_lazy(buffer)
+    ]
+
+    def put_back() -> bool:
+        changed = False
+        for registry, key, buffer, values in kept:
+            if key in registry and registry[key] is buffer and torch.equal(buffer, values):
+                continue
+            changed = True
+            registry[key] = buffer
+            with torch.no_grad():
+                buffer.copy_(values)
+        return changed
+
+    return put_back
+
+
+def _keep(part: nn.Module) -> Callable[[], None]:
+    """Return what puts the attributes of one part back."""
+    attributes = dict(vars(part))
+    contents = {key: _copy(value) for key, value in attributes.items()}
+
+    def put_back() -> None:
+        vars(part).clear()
+        vars(part).update(attributes)
+        for key, value in attributes.items():
+            _refill(value, contents[key])
+
+    return put_back
+
+
+def _copy(value: Any) -> Any:
+    """Return a copy of what a mutable attribute holds, None for others."""
+    if isinstance(value, Tensor):
+        # What hangs on a graph is computed anew by every forward pass.
+        plain = not value.requires_grad and not value.is_meta and value.layout == torch.strided
+        return value.clone() if plain else None
+    if isinstance(value, dict | list | set | np.ndarray):
+        return value.copy()
+    return None
+
+
+def _refill(value: Any, content: Any) -> None:
+    """Put a copy's content back where it was copied from."""
+    if content is None:
+        return
+    match value:
+        case Tensor():
+            if not torch.equal(value, content):
+                with torch.no_grad():
+                    value.copy_(content)
+        case list():
+            value[:] = content
+        case np.ndarray():
+            value[...] = content
+        case dict() | set():
+            value.clear()
+            value.update(content)

@@ -1,0 +1,103 @@
+"""Checks that a plan fits its task. It imports neither torch nor numpy."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from peer.errors import UserError
+from peer.metrics.rows import METRICS
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, ESTIMATORS, HUB, LANGUAGE_MODEL
+from peer.plan.tables.pretrained import LoraPlan
+
+TASK_METRICS = {
+    "classification": ("accuracy", "balanced_accuracy", "auc", "f1"),
+    "regression": ("rmse", "mae", "r2"),
+    LANGUAGE_MODEL: ("perplexity",),
+}
+"""The built-in tasks, and the names of their metrics."""
+
+
+def check_task(plan: Plan, task: str | None) -> None:
+    """Raise UserError unless `task`, what --task says, fits the plan, and the plan its own task."""
+    kind = plan.task.kind
+    if task is None and kind == CUSTOM:
+        raise UserError("the plan's task is custom", "name it: --task module:name")
+    if task is not None and (named := task_kind(task)) != kind:
+        raise UserError(
+            f"the plan's task is {kind}, not {named}",
+            f"{'give --task module:name' if kind == CUSTOM else 'leave out --task'}, "
+            f'or set task.kind = "{named}" in the plan',
+        )
+    check_learning(plan)
+
+
+def task_kind(task: str) -> str:
+    """Return the task.kind that goes with what --task says. Raises UserError for no task."""
+    if task in TASK_METRICS:
+        return task
+    module, _, name = task.partition(":")
+    if not module or not name.isidentifier():
+        raise UserError(
+            f"there is no task {task!r}", f"use {', '.join(TASK_METRICS)} or module:name"
+        )
+    return CUSTOM
+
+
+def check_metric(plan: Plan, names: Iterable[str]) -> None:
+    """Raise UserError unless the headline metric is among the task's `names`, or registered."""
+    known = dict.fromkeys((*names, *METRICS, "loss"))
+    if plan.task.metric is not None and plan.task.metric not in known:
+        raise UserError(
+            f"task.metric: the {plan.task.kind} task has no metric {plan.task.metric!r}",
+            f"there are {', '.join(known)}; --import MODULE adds metrics of your own",
+        )
+
+
+def check_without_classes(plan: Plan) -> None:
+    """Raise UserError for a key that needs classes, in a plan whose labels are numbers."""
+    partition = plan.partition
+    keys = {
+        "task.class_weights": plan.task.class_weights is not None,
+        f'partition.kind = "{partition.kind}"': partition.kind.startswith("label-"),
+        'partition.skew = "dirichlet"': partition.skew == "dirichlet",
+        'model = "lstm"': plan.model == "lstm",
+        "classes": plan.classes is not None,
+        "class_names": plan.class_names is not None,
+    }
+    for key, given in keys.items():
+        if given:
+            raise UserError(
+                f"{key} is for classes, and the {plan.task.kind} task has none", "leave it out"
+            )
+
+
+def check_without_base(plan: Plan) -> None:
+    """Raise UserError for a key that needs a pretrained model, where there is none."""
+    keys = {
+        f'task.kind = "{LANGUAGE_MODEL}"': plan.task.kind == LANGUAGE_MODEL,
+        "[lora]": plan.lora != LoraPlan(),
+        "table.text": bool(plan.table.text),
+    }
+    if key := next((key for key, given in keys.items() if given), None):
+        raise UserError(f"{key} needs a pretrained model", f'name one: model = "{HUB}OWNER/NAME"')
+
+
+def check_learning(plan: Plan) -> None:
+    """Raise UserError where task, optimiser, model and privacy do not go together."""
+    if plan.task.kind != CUSTOM:
+        check_metric(plan, TASK_METRICS[plan.task.kind])
+    elif plan.model in ESTIMATORS:
+        raise UserError(f"model: {plan.model} cannot train by a custom loss", "take mlp or custom")
+    if plan.task.kind in ("regression", LANGUAGE_MODEL):
+        check_without_classes(plan)
+    if plan.model == "sklearn-sgd" and plan.training.optimiser != "sgd":
+        raise UserError(
+            f"training.optimiser: sklearn-sgd has no {plan.training.optimiser}",
+            "take sgd, or the model mlp or sklearn-mlp",
+        )
+    if plan.privacy.enabled and plan.task.class_weights == "balanced":
+        raise UserError(
+            "privacy: balanced class weights depend on all samples, which epsilon does not count",
+            "give task.class_weights a weight by class name",
+        )

@@ -1,0 +1,54 @@
+"""The verdict: whether the federation paid at one peer, against its best model alone.
+
+`peer.learning.blend.comparison` computes it. This module imports neither torch nor numpy.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+MAX_SCORE = 1e100
+"""Largest size of a score: sums and squares of many stay finite."""
+Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
+PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
+Outcome = Literal["gain", "loss", "unclear", "too few rows"]
+"""unclear: the interval includes 0."""
+OWN_PARTS = frozenset({"network", "linear", "trees"})
+"""The parts of a blend that a peer has trained alone."""
+
+
+class Verdict(BaseModel):
+    """Two scores of the plan's headline metric on a peer's test rows, which no choice has seen.
+
+    Scores are None where these rows do not define them. `interval` is the 95 % confidence interval
+    of `difference`, None where the rows are too few for one.
+    """
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    rows: int = Field(ge=0, le=2**40, description="number of test rows")
+    federated: Score | None = Field(description="score of the exported model")
+    alone: Score | None = Field(description="score of the best model alone")
+    alone_model: PartName = Field(description="its kind: network, linear or trees")
+    interval: tuple[Score, Score] | None = None
+    maximise: bool = Field(default=True, description="whether a larger score is better")
+    parts: dict[PartName, Annotated[float, Field(ge=0, le=1)]] = Field(
+        default_factory=dict, max_length=16, description="weights of the blend; empty without one"
+    )
+
+    @property
+    def difference(self) -> float | None:
+        """federated - alone, in the metric's unit: of an error, a negative one is a gain."""
+        return None if self.federated is None or self.alone is None else self.federated - self.alone
+
+    @property
+    def outcome(self) -> Outcome:
+        """What the interval allows to say."""
+        if self.interval is None or self.difference is None:
+            return "too few rows"
+        low, high = self.interval
+        if low <= 0 <= high:
+            return "unclear"
+        return "gain" if (low > 0) == self.maximise else "loss"

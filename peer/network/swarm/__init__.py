@@ -1,0 +1,1 @@
+"""Who is present: membership and failure detection (SWIM), and the search for other peers."""

@@ -1,0 +1,72 @@
+"""What a bootstrap node reports of each device to operators. Imports neither torch nor numpy."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Final
+
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
+
+from peer.base.files.checksummed import Checksummed
+from peer.metrics.verdict import MAX_SCORE, Verdict
+from peer.network.wire.messages import PeerId
+from peer.plan.plan import MAX_PEERS
+
+DEVICES: Final = "devices.json"
+"""The `SavedDevices` in a bootstrap node's state."""
+
+Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
+Round = Annotated[int, Field(ge=0, le=10**9)]
+
+
+class DeviceState(StrEnum):
+    """A device's state at the bootstrap node.
+
+    invited: its ticket is unused, and expired: too old by now. joining: it has a place, but has
+    not announced a model yet. dead: silent without having left.
+    """
+
+    INVITED = "invited"
+    EXPIRED = "expired"
+    JOINING = "joining"
+    ALIVE = "alive"
+    DEAD = "dead"
+    LEFT = "left"
+    FINISHED = "finished"
+    REVOKED = "revoked"
+
+
+class DeviceReport(BaseModel):
+    """One device. `name` is empty in a federation without tickets.
+
+    `since`: Unix seconds from which the state holds; of a dead device, when it was last heard.
+    `heard`: when the node last heard it. `round`: its last finished one. `score`: the plan's
+    headline metric there. `path`: direct if it can be dialled, relayed if not, empty if that is not
+    known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
+    """
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    index: Index
+    name: Annotated[str, Field(max_length=100)] = ""
+    state: DeviceState
+    since: Annotated[float, Field(ge=0, le=1e11)] | None = None
+    heard: Annotated[float, Field(ge=0, le=1e11)] | None = None
+    round: Round = 0
+    score: Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)] | None = None
+    path: Annotated[str, Field(pattern="^(direct|relayed)?$")] = ""
+    verdict: Verdict | None = None
+    verdict_round: Round = 0
+    partners: tuple[Index, ...] = ()
+
+
+REPORTS = TypeAdapter(list[DeviceReport])
+"""The content of the reply to `ShowDevices`, as JSON."""
+
+
+class SavedDevices(Checksummed):
+    """The reports on disk, without names; the ids of their `peers`, and when each was `heard`."""
+
+    peers: dict[Index, PeerId]
+    heard: dict[Index, float]
+    devices: tuple[DeviceReport, ...]

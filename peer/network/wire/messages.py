@@ -1,0 +1,759 @@
+"""The messages of panmesh and the one decoder that every byte from outside passes.
+
+A message on the wire is a multipart ZeroMQ message `[header, chunk, chunk, ...]`. The header is a
+MessagePack map of at most `MAX_HEADER` bytes that is validated into one of the classes below:
+unknown fields, wrong types and numbers out of range are errors. Chunks are raw bytes (sketches,
+models) that this module never looks into; `peer.network.wire.vectors` decodes them.
+
+Every request carries an `id` that its reply repeats. Every message, replies and refusals too, names
+its sender by its peer id ("" from a node that is no peer), and carries the digest of the sender's
+plan ("" from one that has no plan yet). Who asks a peer takes an answer from nobody else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from enum import StrEnum
+from typing import Annotated, Any, Final, Literal
+
+import msgpack
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    SerializerFunctionWrapHandler,
+    TypeAdapter,
+    ValidationError,
+    model_serializer,
+)
+
+from peer.errors import ProtocolError, UserError, VersionError
+from peer.metrics.verdict import MAX_SCORE, Verdict
+from peer.plan import Plan
+from peer.plan.plan import MAX_PEERS
+
+PROTOCOL: Final = 2
+"""Version of everything on this page; a message of another version is an error."""
+
+MAX_HEADER = 64 * 1024
+"""Bytes of a header, checked before it is decoded (8 MB of empty maps would become 554 MB)."""
+
+MAX_PLAN = 32 * 1024
+"""Bytes of a plan's TOML text at most."""
+
+MAX_UPDATES = 128
+"""Records that one message carries at most; see `fitting`."""
+
+MAX_DESCRIPTION = 8 * 1024 * 1024
+"""Bytes of the description of a schema: a vocabulary may have 100,000 words."""
+
+MAX_SHARED = 16 * 1024 * 1024
+"""Bytes of a table's summary or of an encoding: 20,000 columns take about 2 MB."""
+
+CHUNK = 1024 * 1024
+"""Bytes of a chunk at most, so that no single frame is large."""
+
+DISPLACED = "another peer took its place"
+"""How a bootstrap node's refusal begins when it has given an absent peer's index away."""
+
+Buffer = bytes | bytearray | memoryview
+PeerId = Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")]
+Digest = Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")]
+HOST_PORT: Final = r"([A-Za-z0-9._-]{1,253}|\[[0-9a-f:.]{2,45}\]):[0-9]{1,5}"
+Address = Annotated[str, Field(pattern=rf"^tcp://([0-9a-f]{{64}}@)?{HOST_PORT}$")]
+Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
+Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)]
+Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
+Round = Annotated[int, Field(ge=0, le=10**9)]
+SummaryValues = Annotated[
+    tuple[Annotated[float, Field(ge=-1e30, le=1e30)], ...], Field(max_length=37, strict=False)
+]
+"""A summary of `peer.learning.blend.weights`, of six candidates at most."""
+
+
+class Reason(StrEnum):
+    """Why a request was refused."""
+
+    VERSION = "version"
+    NOT_ADMITTED = "not-admitted"
+    PLAN_MISMATCH = "plan-mismatch"
+    MODEL_MISMATCH = "model-mismatch"
+    SCHEMA_MISMATCH = "schema-mismatch"
+    PERMUTATION_MISMATCH = "permutation-mismatch"
+    BEHIND = "behind"
+    INDEX_CLASH = "index-clash"
+    INDEX_HELD = "index-held"
+    FULL = "full"
+    BUSY = "busy"
+    NOT_YET = "not-yet"
+    GONE = "gone"
+    BAD_REQUEST = "bad-request"
+    UNREACHABLE = "unreachable"
+
+
+class _Part(BaseModel):
+    model_config = ConfigDict(extra="forbid", frozen=True, strict=True, protected_namespaces=())
+
+
+class PeerRecord(_Part):
+    """Who a peer is and where it listens; a higher incarnation replaces a lower one.
+
+    `model` is the digest of its model's layout and w_0, `schema_digest` that of what its inputs and
+    classes mean ("" where that is not known); `first_round` the round from which it takes part (1
+    for those present at the start). `proof` is the peer's public key and its signature of
+    all else, in a federation with keys; "" otherwise.
+    """
+
+    peer: PeerId
+    index: Index
+    control: Address
+    data: Address
+    incarnation: Annotated[int, Field(ge=0, lt=2**53)]
+    first_round: Round
+    model: Digest
+    schema_digest: Digest = ""
+    proof: Proof = ""
+
+
+class State(StrEnum):
+    """What membership believes of a peer."""
+
+    ALIVE = "alive"
+    SUSPECT = "suspect"
+    DEAD = "dead"
+    LEFT = "left"
+
+
+class Status(_Part):
+    """How far a peer is: the round of its newest snapshot, its last finished round, and whether it
+    is done. For observers: `accuracy` of its model on its own test set, and `precision` of its bag,
+    where true clusters are known; None if it does not tell. `score` is the plan's headline metric
+    on that test set, unless that metric is accuracy."""
+
+    published: Round = 0
+    finished: Round = 0
+    done: bool = False
+    accuracy: Annotated[float, Field(ge=0, le=1)] | None = None
+    precision: Annotated[float, Field(ge=0, le=1)] | None = None
+    score: Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)] | None = None
+
+    @model_serializer(mode="wrap")
+    def _without_empty_score(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        # Release 5db6c07 refuses the key, even with a null.
+        fields: dict[str, Any] = serialise(self)
+        if self.score is None:
+            fields.pop("score", None)
+        return fields
+
+    @property
+    def reached(self) -> int:
+        """The latest round that is published or finished; 0 before the first."""
+        return max(self.published, self.finished)
+
+
+class Update(_Part):
+    """A piece of gossip: what the sender believes of one peer."""
+
+    record: PeerRecord
+    state: Annotated[State, Field(strict=False)]
+    status: Status
+
+
+Updates = Annotated[tuple[Update, ...], Field(max_length=MAX_UPDATES, strict=False)]
+Unanswered = Annotated[tuple[Address, ...], Field(max_length=2, strict=False)]
+
+
+class Work(StrEnum):
+    """What a central coordinator can ask of a peer.
+
+    draw: say which initial model of a draw is the best on your data. choose: the same for the
+    models of a version. train: train one of them, and keep the result until it is fetched. close:
+    the round is over, take over your model.
+    """
+
+    DRAW = "draw"
+    CHOOSE = "choose"
+    TRAIN = "train"
+    CLOSE = "close"
+
+
+ModelNumber = Annotated[int, Field(ge=0, lt=2 * MAX_PEERS)]
+"""Number of a coordinator's model: of a node of the tree (cfl), of one of c models (ifca), or 0."""
+
+
+class Task(_Part):
+    """What a peer must do in `round`, with the models of the coordinator after round `version`:
+    with number `model`, or with all of them if it is None.
+
+    Untrained models are not sent: all peers can compute the initial models of the `draw`.
+    """
+
+    work: Annotated[Work, Field(strict=False)]
+    round: Round
+    version: Round
+    model: ModelNumber | None = None
+    draw: Annotated[int, Field(ge=0, le=10_000)] = 0
+
+
+class Stage(StrEnum):
+    """Where a node is in the agreement on the encoding.
+
+    no-table: it has nothing to agree on. waiting: it has a summary. fixed: it has the encoding.
+    as-before: it reads tables without a shared encoding, as earlier releases do.
+    """
+
+    NO_TABLE = "no-table"
+    WAITING = "waiting"
+    FIXED = "fixed"
+    AS_BEFORE = "as-before"
+
+
+class Standing(_Part):
+    """A node's part in the agreement on the encoding.
+
+    `summary`: digest of its summary. `leader`: id of the peer that it follows. `encoding`: digest
+    of the encoding that it proposes, accepts or has fixed. `joined`: whether it has its model and
+    is in the swarm. `binding`: whether it is there with a schema, or has trained.
+    """
+
+    stage: Annotated[Stage, Field(strict=False)] = Stage.NO_TABLE
+    summary: Digest = ""
+    leader: Digest = ""
+    encoding: Digest = ""
+    joined: bool = False
+    binding: bool = False
+
+
+class _Message(_Part):
+    v: Literal[2] = PROTOCOL
+    id: Annotated[int, Field(ge=0, lt=2**32)] = 0
+    sender: Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")] = ""
+    plan: Digest = ""
+
+
+class Enrol(_Message):
+    """To the bootstrap node: give me the plan and an index (the one I had, if I say it)."""
+
+    kind: Literal["enrol"] = "enrol"
+    index: Index | None = None
+
+
+class Enrolled(_Message):
+    """The plan as TOML and the index that is now the sender's."""
+
+    kind: Literal["enrolled"] = "enrolled"
+    index: Index
+    toml: Annotated[str, Field(max_length=MAX_PLAN)]
+
+
+class Announce(_Message):
+    """To the bootstrap node, now and then: I am here, so far."""
+
+    kind: Literal["announce"] = "announce"
+    update: Update
+
+
+class Members(_Message):
+    """Ask for those the receiver knows."""
+
+    kind: Literal["members"] = "members"
+
+
+class Known(_Message):
+    """The peers that the sender knows: all, or a random draw of as many as fit.
+
+    `unanswered`: the receiver's own addresses at which the sender finds nobody.
+    """
+
+    kind: Literal["known"] = "known"
+    updates: Updates
+    unanswered: Unanswered = ()
+
+
+class Ping(_Message):
+    """Ask for a sign of life; `updates`: gossip, the sender's first (none of a bootstrap node)."""
+
+    kind: Literal["ping"] = "ping"
+    updates: Updates
+
+
+class Pong(_Message):
+    """Reply to `Ping`; `updates`: gossip, the sender's own first; `unanswered` as in `Known`."""
+
+    kind: Literal["pong"] = "pong"
+    updates: Updates
+    unanswered: Unanswered = ()
+
+
+class PingRequest(_Message):
+    """Ping `target` for me; answered by its Pong, or refused as unreachable."""
+
+    kind: Literal["ping-request"] = "ping-request"
+    target: Address
+
+
+class Leave(_Message):
+    """I am going on purpose: do not suspect me."""
+
+    kind: Literal["leave"] = "leave"
+    update: Update
+
+
+class Probe(_Message):
+    """Send the sketches of g and h of your snapshot of `round`.
+
+    `staleness` None takes the newest snapshot; s one of rounds `round - s` to `round` or newer; the
+    answer may wait up to `wait` seconds for it to be published.
+    """
+
+    kind: Literal["probe"] = "probe"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class Sketches(_Message):
+    """Reply to `Probe`: one chunk, the float32 sketches of g and of h, one after the other."""
+
+    kind: Literal["sketches"] = "sketches"
+    round: Round
+    buckets: Annotated[int, Field(ge=1, le=65_536)]
+
+
+class Lookup(_Message):
+    """Send your directory entry of `round`, and those of `others` that you have; see `Probe`."""
+
+    kind: Literal["lookup"] = "lookup"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+    others: Indices = ()
+
+
+class Entries(_Message):
+    """Reply to `Lookup`: chunks that hold the short sketch of each of the `owners`, all of `round`.
+
+    The first owner is the sender. `proofs`: each owner's public key and signature, "" without keys.
+    """
+
+    kind: Literal["entries"] = "entries"
+    round: Round
+    owners: Indices
+    proofs: Annotated[tuple[Proof, ...], Field(max_length=MAX_UPDATES, strict=False)]
+
+
+class Pull(_Message):
+    """Send your snapshot of `round`: the model, and the local update g with it if asked for."""
+
+    kind: Literal["pull"] = "pull"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+    gradient: bool = False
+
+
+class Model(_Message):
+    """Reply to `Pull`: chunks that hold the model's `model_bytes`, then g's `gradient_bytes`.
+
+    `samples` is the sender's number of training samples, for averages weighted by it.
+    """
+
+    kind: Literal["model"] = "model"
+    round: Round
+    model_bytes: Annotated[int, Field(ge=1, le=2**40)]
+    gradient_bytes: Annotated[int, Field(ge=0, le=2**40)] = 0
+    samples: Annotated[int, Field(ge=1, le=2**40)]
+
+
+class Consult(_Message):
+    """Send the summary of your blend's candidates, as your snapshot of `round` has it; see `Probe`.
+
+    Only plans with a blend have it, and earlier releases refuse those.
+    """
+
+    kind: Literal["consult"] = "consult"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class Summary(_Message):
+    """Reply to `Consult`; `summary` is empty if the sender gives none."""
+
+    kind: Literal["summary"] = "summary"
+    summary: SummaryValues = ()
+
+
+class Await(_Message):
+    """Answer when you have finished `round` (or after `wait` seconds, however far you are)."""
+
+    kind: Literal["await"] = "await"
+    round: Round
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class Reached(_Message):
+    """Reply to `Await`: how far the sender is."""
+
+    kind: Literal["reached"] = "reached"
+    status: Status
+
+
+class _WithSummary(_Message):
+    summary: SummaryValues = ()
+
+    @model_serializer(mode="wrap")
+    def _without_empty_summary(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        # Release 5db6c07 refuses the key.
+        fields: dict[str, Any] = serialise(self)
+        if not self.summary:
+            fields.pop("summary", None)
+        return fields
+
+
+class Report(_WithSummary):
+    """Tell the coordinator what was done, and ask for the next task.
+
+    `size` and `trainable`: numbers of values of the sender's model; `samples`: of its training
+    samples; `fingerprint`: of its permutation, "" without one. `done`: the last finished task;
+    `choice`: the model that it chose; `failed`: there is nothing to fetch. The answer may wait up
+    to `wait` seconds for a task. `summary`: that of the candidates of its blend, once it has one.
+    """
+
+    kind: Literal["report"] = "report"
+    update: Update
+    size: Annotated[int, Field(ge=1, le=2**40)]
+    trainable: Annotated[int, Field(ge=1, le=2**40)]
+    samples: Annotated[int, Field(ge=1, le=2**40)]
+    fingerprint: Annotated[str, Field(pattern=r"^([0-9a-f]{16})?$")] = ""
+    done: Task | None = None
+    choice: ModelNumber | None = None
+    failed: bool = False
+    wait: Annotated[float, Field(ge=0, le=60)] = 0.0
+
+
+class Assignment(_WithSummary):
+    """Reply to `Report`: the receiver's task, None while there is none. `data_port`: where the
+    coordinator serves its models, on the same host.
+
+    A task to close a round has one chunk: for each of the n peers the number of its model, then for
+    each the number of the model that it trained in this round (int32, little-endian, -1: none).
+    That of the last round comes with the peers' pooled `summary`, if they have given any.
+    """
+
+    kind: Literal["assignment"] = "assignment"
+    data_port: Annotated[int, Field(ge=1, le=65_535)]
+    task: Task | None = None
+
+
+class Fetch(_Message):
+    """To the coordinator: send your model `number` of version `round`. From the coordinator: send
+    your result of `round` for model `number`."""
+
+    kind: Literal["fetch"] = "fetch"
+    round: Round
+    number: ModelNumber
+
+
+class Parcel(_Message):
+    """Reply to `Fetch`: chunks that hold the `size` bytes of one vector; none of a model that is
+    still the initial one."""
+
+    kind: Literal["parcel"] = "parcel"
+    round: Round
+    number: ModelNumber
+    size: Annotated[int, Field(ge=0, le=2**40)]
+
+
+class Describe(_Message):
+    """Ask a peer or a bootstrap node for its schema, the meaning of inputs and classes. Peers that
+    are refused for another schema get an answer, too."""
+
+    kind: Literal["describe"] = "describe"
+
+
+class Description(_Message):
+    """Reply to `Describe`: chunks that hold the canonical JSON of the schema of peer `index`."""
+
+    kind: Literal["description"] = "description"
+    index: Index
+    size: Annotated[int, Field(ge=1, le=MAX_DESCRIPTION)]
+
+
+class Meet(_Message):
+    """Exchange standings; `update` is the sender's, without a model (None from a coordinator).
+
+    Earlier releases do not know this kind: see `peer.joining.agreement.requests.GREETING`.
+    """
+
+    kind: Literal["meet"] = "meet"
+    update: Update | None = None
+    standing: Standing = Standing()
+
+
+class Met(_Message):
+    """Reply to `Meet`; `updates`: peers that the sender knows, a peer's own first. `present`: how
+    many it knows."""
+
+    kind: Literal["met"] = "met"
+    standing: Standing
+    updates: Updates
+    present: Annotated[int, Field(ge=0, le=MAX_PEERS)]
+
+
+class Share(_Message):
+    """Send the summary or the encoding that your standing names by `digest`."""
+
+    kind: Literal["share"] = "share"
+    digest: Digest
+
+
+class Shared(_Message):
+    """Reply to `Share`, `Sync`, `ShowDevices` and `FetchStart`: chunks that hold the content."""
+
+    kind: Literal["shared"] = "shared"
+
+
+class ShowPlan(_Message):
+    """An observer asks a bootstrap node for the plan, and takes no index."""
+
+    kind: Literal["show-plan"] = "show-plan"
+
+
+class ShownPlan(_Message):
+    """Reply to `ShowPlan`: the plan as TOML."""
+
+    kind: Literal["shown-plan"] = "shown-plan"
+    toml: Annotated[str, Field(max_length=MAX_PLAN)]
+
+
+class ShowDevices(_Message):
+    """An observer asks a bootstrap node for its `peer.network.wire.devices.DeviceReport` of every
+    device.
+
+    Like the three kinds below, it is only sent to nodes that know `Meet`.
+    """
+
+    kind: Literal["show-devices"] = "show-devices"
+
+
+class Conclusion(_Message):
+    """To the bootstrap node: my verdict after `round`, and whom I learned with."""
+
+    kind: Literal["conclusion"] = "conclusion"
+    round: Round
+    verdict: Verdict
+    partners: Indices = ()
+
+
+class Sync(_Message):
+    """Take my signed `routes`, and send what is newer than the member list of `serial` and the
+    `position` of your `epoch`; wait up to `wait` seconds for it. See `peer.network.reach.board`."""
+
+    kind: Literal["sync"] = "sync"
+    serial: Annotated[int, Field(ge=0, lt=2**63)]
+    epoch: Digest = ""
+    position: Annotated[int, Field(ge=0, lt=2**63)] = 0
+    routes: Annotated[str, Field(max_length=8192)] = ""
+    wait: Annotated[float, Field(ge=0, le=60)] = 0.0
+
+
+class FetchStart(_Message):
+    """To the bootstrap node: send up to `MAX_SHARED` bytes of the model that replaces w_0."""
+
+    kind: Literal["fetch-start"] = "fetch-start"
+    offset: Annotated[int, Field(ge=0, le=2**40)]
+
+
+class Observe(_Message):
+    """An observer asks a peer for the rows of its rounds after round `after`."""
+
+    kind: Literal["observe"] = "observe"
+    after: Round
+
+
+class Observed(_Message):
+    """Reply to `Observe`: one chunk, lines as `peer.storage.journal` has them; none if empty.
+
+    `left_out`: whom the sender leaves out of exchanges, because of offences.
+    """
+
+    kind: Literal["observed"] = "observed"
+    index: Index
+    size: Annotated[int, Field(ge=0, le=CHUNK)]
+    left_out: Indices = ()
+
+
+class Done(_Message):
+    """Reply to `Leave` and `Conclusion`: noted."""
+
+    kind: Literal["done"] = "done"
+
+
+class Refused(_Message):
+    """The request is not answered, and why; `detail` is printable ASCII, as it ends up in logs."""
+
+    kind: Literal["refused"] = "refused"
+    reason: Annotated[Reason, Field(strict=False)]
+    detail: Annotated[str, Field(pattern=r"^[ -~]{0,300}$")] = ""
+
+
+Request = (
+    Enrol
+    | Announce
+    | Members
+    | Ping
+    | PingRequest
+    | Leave
+    | Probe
+    | Lookup
+    | Pull
+    | Consult
+    | Await
+    | Report
+    | Fetch
+    | Describe
+    | Meet
+    | Share
+    | ShowPlan
+    | ShowDevices
+    | Conclusion
+    | Sync
+    | FetchStart
+    | Observe
+)
+Reply = (
+    Enrolled
+    | Known
+    | Pong
+    | Sketches
+    | Entries
+    | Model
+    | Summary
+    | Reached
+    | Assignment
+    | Parcel
+    | Description
+    | Met
+    | Shared
+    | ShownPlan
+    | Observed
+    | Done
+    | Refused
+)
+Message = Request | Reply
+
+REPLIES: Final[dict[type[Request], type[Reply]]] = {
+    Enrol: Enrolled,
+    Announce: Known,
+    Members: Known,
+    Ping: Pong,
+    PingRequest: Pong,
+    Leave: Done,
+    Probe: Sketches,
+    Lookup: Entries,
+    Pull: Model,
+    Consult: Summary,
+    Await: Reached,
+    Report: Assignment,
+    Fetch: Parcel,
+    Describe: Description,
+    Meet: Met,
+    Share: Shared,
+    ShowPlan: ShownPlan,
+    ShowDevices: Shared,
+    Conclusion: Done,
+    Sync: Shared,
+    FetchStart: Shared,
+    Observe: Observed,
+}
+"""What answers what, beside a refusal."""
+
+_ADAPTER: TypeAdapter[Message] = TypeAdapter(Annotated[Message, Field(discriminator="kind")])
+
+
+def plan_text(plan: Plan) -> str:
+    """Return a plan as messages carry it. Raises UserError for one that is too long for them."""
+    toml = plan.to_toml()
+    if (size := len(toml.encode())) > MAX_PLAN:
+        raise UserError(
+            f"the plan has {size} bytes, and can be sent with {MAX_PLAN} at most",
+            "shorten class_names, or give their number alone: classes = N",
+        )
+    return toml
+
+
+def fitting(updates: Iterable[Update]) -> tuple[Update, ...]:
+    """Return the first of `updates`, as many as one header surely holds."""
+    chosen: list[Update] = []
+    # Beside the updates: ids, plan, and the receiver's two addresses of at most 330 bytes each.
+    room = MAX_HEADER - 1536
+    for update in updates:
+        # All else is at most 410 bytes long, and a score adds 15.
+        record = update.record
+        room -= 410 + len(record.control) + len(record.data) + len(record.proof)
+        room -= 0 if update.status.score is None else 15
+        if room < 0 or len(chosen) == MAX_UPDATES:
+            break
+        chosen.append(update)
+    return tuple(chosen)
+
+
+def encode(message: Message, **stamp: int | str) -> bytes:
+    """Return the header of `message`, with the fields of `stamp` in place of its own.
+
+    Raises ValueError when it is longer than `MAX_HEADER`.
+    """
+    header: bytes = msgpack.packb(message.model_dump(mode="json") | stamp)
+    if len(header) > MAX_HEADER:
+        raise ValueError(f"a {message.kind} header of {len(header)} bytes is too long to send")
+    return header
+
+
+def decode(header: bytes | memoryview) -> Message:
+    """Return the message that a header holds.
+
+    Raises ProtocolError, and nothing else, for any bytes that are not exactly one valid message.
+    """
+    if len(header) > MAX_HEADER:
+        raise ProtocolError(f"header of {len(header)} bytes")
+    try:
+        fields: Any = msgpack.unpackb(
+            header,
+            raw=False,
+            max_str_len=MAX_HEADER,
+            max_bin_len=0,
+            max_array_len=MAX_UPDATES,
+            max_map_len=32,
+            max_ext_len=0,
+        )
+    except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
+        raise ProtocolError(f"not MessagePack: {type(error).__name__}") from None
+    if not isinstance(fields, dict):
+        raise ProtocolError("the header is not a map")
+    if (version := fields.get("v")) != PROTOCOL:
+        found = f"protocol version {version!r:.20}, not {PROTOCOL}"
+        if type(version) is not int or version < 1:
+            raise VersionError(found)
+        where = "there" if version < PROTOCOL else "on this machine"
+        raise VersionError(f"{found}: upgrade panmesh {where}", version, fields.get("plan"))
+    try:
+        return _ADAPTER.validate_python(fields)
+    except (ValidationError, RecursionError) as error:
+        raise ProtocolError(_summary(error)) from None
+
+
+def _summary(error: ValidationError | RecursionError) -> str:
+    """Return one short line: what a hostile message contains does not belong into a log."""
+    if isinstance(error, RecursionError):
+        return "nested too deeply"
+    first = error.errors(include_url=False, include_input=False, include_context=False)[0]
+    # A place may be a key that the sender made up.
+    place = ".".join(ascii(part)[:20] for part in first["loc"][:4])
+    return f"{place}: {first['type']}"[:120]
+
+
+def shared(content: bytes) -> tuple[Reply, Sequence[Buffer]]:
+    """Return the answer to a `Share`."""
+    view = memoryview(content)
+    return Shared(), [view[at : at + CHUNK] for at in range(0, len(view), CHUNK)]

@@ -1,0 +1,1 @@
+"""The tables of a plan, such as [matching] and [training], a file for each group."""

@@ -1,0 +1,485 @@
+"""The rounds of one peer that a central coordinator leads: FedAvg, IFCA and CFL.
+
+The peer asks for a task, does it, reports it, and asks again; the coordinator fetches the result.
+The peer never starts a round by itself, and waits for a coordinator without end. It does no task
+twice, even if a restarted coordinator asks for it again.
+
+With CFL a model is w_0 + u_v, u_v the cumulated updates of node v. Where the plan permutes, the
+peer sends P(d), undoes P on the u_v that comes back, and adds it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from peer.base.rng import Purpose, generator
+from peer.errors import (
+    ModelMismatchError,
+    NotAdmittedError,
+    ProtocolError,
+    RefusedError,
+    StateError,
+    UnreachableError,
+    UserError,
+)
+from peer.learning.blend.access import as_finished_by, reopen, summary_of
+from peer.learning.blend.weights import from_wire, to_wire
+from peer.learning.learner import UNTESTED, Scores, Vector, local_state, restore
+from peer.metrics.headline import headline_of
+from peer.network.security.limits import Allowance
+from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import (
+    Assignment,
+    Buffer,
+    Fetch,
+    Parcel,
+    Reason,
+    Reply,
+    Report,
+    Request,
+    Status,
+    Task,
+    Work,
+)
+from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, receive_vector, split
+from peer.plan.plan import MAX_PEERS
+from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.final_step import final_model
+from peer.rounds.ifca_init import best_model, initial_model
+from peer.rounds.live.context import PeerContext
+from peer.rounds.live.snapshots import PATIENCE
+from peer.rounds.permutation import Permutation
+from peer.rounds.result import Result
+from peer.rounds.rules import faded, has_diverged
+from peer.storage.checkpoint import Checkpoint
+from peer.storage.peer_state import PeerState
+from peer.storage.recorder import Stopwatch
+
+log = logging.getLogger(__name__)
+
+_FORMER_P = "permutation"
+"""Key of a checkpoint whose peer permutes as release f270cb2 did."""
+
+QUICK, SLOWEST, GROWTH = 0.1, 5.0, 1.6
+"""Seconds between attempts at a silent coordinator: the first, the most, and the growth."""
+IDLE = 0.3
+"""Seconds until a peer that was told at once that there is nothing to do asks again."""
+
+
+@dataclass(frozen=True)
+class _Deed:
+    """A finished task: the model chosen, or the encoded vector; neither if the task failed."""
+
+    task: Task
+    choice: int | None = None
+    vector: memoryview | None = None
+
+
+class Coordinated:
+    """The rounds of one peer whose sockets, plan and learner are ready.
+
+    `coordinator` is its address, tcp://HOST:PORT, and `coordinator_peer` its id in a federation
+    with keys: nobody else gets this peer's updates. `permutation` is P where the plan permutes.
+    """
+
+    def __init__(
+        self,
+        context: PeerContext,
+        *,
+        coordinator: str,
+        coordinator_peer: str | None,
+        permutation: Permutation | None,
+        former_permutation: Callable[[], Permutation] | None = None,
+    ) -> None:
+        plan = context.plan
+        self.plan = plan
+        self.index = context.index
+        self.learner = context.learner
+        self.state = context.state
+        self.swarm = context.swarm
+        self.status = Status()
+        self._recorder = context.recorder
+        self._transport = context.transport
+        self._in_worker = context.in_worker
+        self._refreshed = context.refreshed
+        self._commit = context.commit
+        self._budget = context.budget
+        self._coordinator = coordinator
+        self._coordinator_peer = coordinator_peer
+        self._data = self._coordinator_id = ""
+        self._p = permutation
+        # P derives from the plan's digest, and a tree keeps the P that it was begun with.
+        self._other_p, self._p_is_former = former_permutation, False
+        self._c = plan.c
+        self._initial = self.learner.initial()
+        size = self._initial.size * WIDTH[plan.network.precision]
+        self._transport.allow(Allowance.of_snapshots(size, 1))
+        self._model = self._initial
+        self._scores = UNTESTED
+        self._assignment = ClusterAssignment({})
+        self._pooled: Vector | None = None
+        self._deed: _Deed | None = None
+        self._models: dict[int, Vector] = {}
+        self._models_of: tuple[int, int] | None = None
+        self._clock = Stopwatch()
+        self._diverged_in = 0
+        self._accepted = self._lost = False
+        self._pause = QUICK
+        self._rng = generator(plan.seed, Purpose.TOPOLOGY, index=self.index)
+
+    async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
+        """Answer one request. Raises RefusedError."""
+        if not isinstance(request, Fetch):
+            return await self.swarm.handle(request)
+        if request.plan != self.plan.digest:
+            raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
+        if self._coordinator_peer not in (None, request.sender):
+            raise RefusedError(Reason.BAD_REQUEST, "only the coordinator may fetch")
+        deed = self._deed
+        if (
+            deed is None
+            or deed.vector is None
+            or (deed.task.round, deed.task.model) != (request.round, request.number)
+        ):
+            raise RefusedError(Reason.GONE, f"nothing of round {request.round}")
+        parcel = Parcel(round=request.round, number=request.number, size=len(deed.vector))
+        return parcel, list(split(deed.vector))
+
+    async def run(self) -> Result:
+        """Do the coordinator's tasks until the plan's last round is closed."""
+        patience = self.plan.network.linger
+        if self.status.finished >= self.plan.last:
+            self._scores = await self._in_worker(self.learner.evaluate, self._model)
+            self._advance(self.status.finished, self._scores)
+            patience = min(patience, self.plan.network.request_timeout)
+        while self.status.finished < self.plan.last:
+            task = await self._next_task()
+            if task is None:
+                continue
+            try:
+                await self._do(task)
+            except ProtocolError as error:
+                await self._blame(error)
+            except RefusedError as refusal:  # of another version by now
+                log.debug("the coordinator refuses: %s", refusal)
+                await self._rest()
+            except UnreachableError as error:
+                await self._miss(error)
+        await self._finish(patience)
+        return Result(
+            index=self.index,
+            rounds=self.status.finished,
+            model=self._model,
+            scores=self._scores,
+            bag=self._assignment.bag(self.index),
+            state=self.state.path,
+            diverged=self._recorder.diverged,
+            untrained=self._recorder.untrained,
+            headline=headline_of(self.plan),
+        )
+
+    def restore(self, checkpoint: Checkpoint) -> None:
+        """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
+        assignment = checkpoint.matcher.get("standing")
+        try:
+            content = bytes.fromhex(assignment if isinstance(assignment, str) else "")
+            self._assignment = ClusterAssignment.decode([content], self.plan.places)
+            restore(self.learner, checkpoint.local)
+        except (ValueError, ProtocolError):
+            raise StateError(f"the checkpoint in {self.state.path} is of no use") from None
+        if (
+            self._other_p
+            and self._p
+            and (checkpoint.is_version_1 or _FORMER_P in checkpoint.matcher)
+        ):
+            current = self._p
+            self._p, self._other_p, self._p_is_former = self._other_p(), lambda: current, True
+        self._recorder.resume(checkpoint)
+        self._model = checkpoint.model
+        self._advance(checkpoint.t, None)
+        if checkpoint.t < self.plan.last:
+            reopen(self.learner)
+            log.info("resuming after round %d", checkpoint.t)
+
+    def _advance(self, t: int, scores: Scores | None) -> None:
+        self.status = self._recorder.status(t, scores)
+        self.swarm.set_status(self.status)
+
+    # Asking.
+
+    async def _next_task(self) -> Task | None:
+        """Report, and return the next task that is not done yet; None when there is none.
+
+        Raises UserError when this peer is not wanted.
+        """
+        loop = asyncio.get_running_loop()
+        asked = loop.time()
+        try:
+            task = await self._report(min(PATIENCE, self.plan.network.request_timeout / 2))
+        except UnreachableError as error:
+            await self._miss(error)
+            return None
+        except ProtocolError as error:
+            await self._blame(error)
+            return None
+        except RefusedError as refusal:
+            await self._refused(refusal)
+            return None
+        if self._lost:
+            log.info("the coordinator %s is back", shown_address(self._coordinator))
+        self._accepted, self._lost, self._pause = True, False, QUICK
+        if task is None or (self._deed is not None and task == self._deed.task):
+            if loop.time() < asked + IDLE:
+                await asyncio.sleep(IDLE)
+            return None
+        return task
+
+    async def _report(self, wait: float) -> Task | None:
+        """Report to the coordinator and return its task. Raises like a request."""
+        deed, manifest = self._deed, self.learner.manifest
+        reply, chunks = await self._transport.request(
+            self._coordinator,
+            Report(
+                update=self.swarm.own,
+                size=manifest.size,
+                trainable=manifest.trainable,
+                samples=self.learner.samples,
+                fingerprint=self._p.fingerprint if self._p is not None else "",
+                done=deed.task if deed is not None else None,
+                choice=deed.choice if deed is not None else None,
+                failed=deed is not None and deed.choice is None and deed.vector is None,
+                wait=wait,
+                summary=to_wire(summary_of(self.learner)),
+            ),
+            timeout=self.plan.network.request_timeout,
+            max_payload=8 * self.plan.places,
+        )
+        if not isinstance(reply, Assignment):
+            raise ProtocolError("not an assignment")
+        data = HostPort(parse_address(self._coordinator).host, reply.data_port)
+        self._data = with_key(data.url, key_of(self._coordinator))
+        self._coordinator_id = reply.sender
+        if reply.task is not None:
+            self._check(reply.task)
+            if reply.task.work is Work.CLOSE:
+                assignment = ClusterAssignment.decode(chunks, self.plan.places)
+                if assignment.places.get(self.index) != reply.task.model:
+                    raise ProtocolError("an assignment that contradicts the task")
+                self._assignment, self._pooled = assignment, from_wire(reply.summary)
+        return reply.task
+
+    def _check(self, task: Task) -> None:
+        """Raise ProtocolError for a task that no honest coordinator gives."""
+        models = 2 * MAX_PEERS if self.plan.traits.sends_updates else self._c
+        choosing = task.work in (Work.DRAW, Work.CHOOSE)
+        if not self.status.finished < task.round <= self.plan.last or task.version > task.round:
+            raise ProtocolError(f"a task of round {task.round} and version {task.version}")
+        if choosing != (task.model is None) or (choosing and self._c == 1):
+            raise ProtocolError(f"a task to {task.work} that names model {task.model}")
+        if task.model is not None and task.model >= models:
+            raise ProtocolError(f"model {task.model} of {models}")
+        if task.work is Work.CLOSE and task.version != task.round:
+            raise ProtocolError("a round that is closed before it is finished")
+        if task.draw > self.plan.central.redraws:
+            raise ProtocolError(f"draw {task.draw}")
+
+    async def _miss(self, error: UnreachableError) -> None:
+        if not self._lost:
+            level = logging.ERROR if isinstance(error, NotAdmittedError) else logging.WARNING
+            where = shown_address(self._coordinator)
+            log.log(level, "the coordinator %s is lost (%s); waiting", where, error)
+        self._lost = True
+        await self._rest()
+
+    async def _blame(self, error: ProtocolError) -> None:
+        """Count a useless message of the coordinator, and ask again later."""
+        self._transport.blame(Fault.CONTENT, "coordinator", f"the coordinator: {error}")
+        await self._rest()
+
+    async def _refused(self, refusal: RefusedError) -> None:
+        """Wait after a refusal. Raises UserError when a person must act."""
+        if refusal.reason == Reason.PERMUTATION_MISMATCH and not self._accepted:
+            if self._other_p is not None:
+                self._p, self._other_p = await self._in_worker(self._other_p), None
+                self._p_is_former = not self._p_is_former
+                return
+            raise UserError(
+                f"the coordinator refuses this peer's secret: {refusal.detail}",
+                "give every peer the same secret: --secret FILE",
+            )
+        if refusal.reason == Reason.MODEL_MISMATCH and not self._accepted:
+            raise ModelMismatchError(
+                f"the coordinator refuses this peer's model: {refusal.detail}",
+                "model, input shape and number of classes must be the same at every peer",
+            )
+        if refusal.reason == Reason.BEHIND:
+            detail = (
+                f"the coordinator does not know of round {self.status.finished}, which this peer "
+                f"has finished ({refusal.detail}): start it with the --state it had; waiting"
+            )
+        else:
+            detail = f"the coordinator refuses: {refusal}; waiting"
+        if refusal.reason not in (Reason.BUSY, Reason.NOT_YET):
+            self._transport.blame(Fault.CONTENT, ("refusal", refusal.reason), detail)
+        await self._rest()
+
+    async def _rest(self) -> None:
+        """Sleep before the next request to the coordinator, longer after every failure."""
+        await asyncio.sleep(self._pause * self._rng.uniform(0.5, 1.5))
+        self._pause = min(SLOWEST, self._pause * GROWTH)
+
+    # Doing.
+
+    async def _do(self, task: Task) -> None:
+        """Do a task. Raises UnreachableError, RefusedError or ProtocolError when it cannot be."""
+        match task.work:
+            case Work.DRAW:
+                models = [await self._initial_model(task.draw, j) for j in range(self._c)]
+                self._deed = _Deed(task, choice=await self._choose(models, task.round))
+            case Work.CHOOSE:
+                models = [await self._model_of(task, j) for j in range(self._c)]
+                self._deed = _Deed(task, choice=await self._choose(models, task.round))
+            case Work.TRAIN:
+                vector = await self._train(task)
+                self._deed = _Deed(task, vector=vector)
+            case Work.CLOSE:
+                await self._close(task)
+
+    async def _choose(self, models: list[Vector], t: int) -> int:
+        return best_model(await self._in_worker(self.learner.train_losses, models, t))
+
+    async def _train(self, task: Task) -> memoryview | None:
+        """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
+        before = await self._model_of(task, task.model)
+        self.learner = await self._refreshed(self.learner)
+        start = faded(self.plan, task.round, before, self._initial, self.learner.manifest.trainable)
+        trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
+        self._clock.lap("train")
+        await self._in_worker(self._recorder.keep_spent)
+        if self._budget is not None and self._budget.exhausted:
+            return None
+        sent: memoryview | None = await self._in_worker(self._encoded, before, trained)
+        if sent is None:
+            self._diverged_in = task.round
+            self._recorder.warn_of_divergence(task.round, "it is left out")
+        return sent
+
+    def _encoded(self, before: Vector, trained: Vector) -> memoryview | None:
+        """Return the update from one model [e] to another as it is sent; None if it diverged."""
+        sent = trained
+        if self.plan.traits.sends_updates:
+            sent = trained - before
+            if self._p is not None:
+                sent = self._p.apply(sent)
+        return (
+            None
+            if has_diverged(sent, self.plan)
+            else encode_vector(sent, self.plan.network.precision)
+        )
+
+    async def _close(self, task: Task) -> None:
+        """Take over the model of this peer's cluster after a round, and write the round down."""
+        t = task.round
+        model = await self._model_of(task, task.model)
+        plan = as_finished_by(self.learner, self.plan)
+        self._model = await self._in_worker(final_model, plan, t, self.learner, model, self._pooled)
+        self._clock.lap("match")
+        self._scores = await self._in_worker(self.learner.evaluate, self._model)
+        self._clock.lap("evaluate")
+        assignment, method = self._assignment, self.plan.method
+        self._recorder.record(
+            t,
+            scores=self._scores,
+            neighbours=assignment.neighbours(self.index, method),
+            bag=assignment.bag(self.index),
+            clock=self._clock,
+            diverged=self._diverged_in == t,
+            notes=assignment.notes(self.index, self.plan),
+        )
+        kept = {"standing": assignment.encode(self.plan.places).hex()}
+        if self._p_is_former:
+            kept[_FORMER_P] = "f270cb2"
+        state = PeerState(t, self._model, self._model, kept, local=local_state(self.learner))
+        await self._commit(lambda: state)
+        if self.plan.periods.ends(t) and t < self.plan.last:
+            await self._in_worker(self._recorder.write_model, self.learner, self._model)
+            reopen(self.learner)
+        self._advance(t, self._scores)
+        self._clock = Stopwatch()
+
+    async def _finish(self, patience: float) -> None:
+        """Write the peer's result, and tell the coordinator if it answers within the seconds."""
+        await self._in_worker(self._recorder.write_model, self.learner, self._model)
+        self._recorder.write_account()
+        try:
+            async with asyncio.timeout(patience):
+                while True:
+                    try:
+                        await self._report(0.0)
+                    except (UnreachableError, ProtocolError):
+                        await self._rest()
+                    else:
+                        break
+        except (TimeoutError, RefusedError):
+            log.info("the coordinator did not confirm the end; leaving")
+        self._recorder.write_account()
+
+    # Models.
+
+    async def _model_of(self, task: Task, number: int | None) -> Vector:
+        """Return a model [e] of the task's version, fetched once. Raises like `_fetch`."""
+        assert number is not None
+        if self._models_of != (task.version, task.draw):
+            self._models_of, self._models = (task.version, task.draw), {}
+        if number not in self._models:
+            self._models[number] = await self._load(task, number)
+        return self._models[number]
+
+    async def _load(self, task: Task, number: int) -> Vector:
+        fetched = await self._fetch(task.version, number)
+        if not self.plan.traits.sends_updates:
+            return await self._initial_model(task.draw, number) if fetched is None else fetched
+        if fetched is None:
+            raise ProtocolError("a node without an update")
+        undo = self._p.undo if self._p is not None else lambda vector: vector
+        model: Vector = await self._in_worker(lambda: self._initial + undo(fetched))
+        return model
+
+    async def _initial_model(self, draw: int, j: int) -> Vector:
+        """Return an initial model [e] as it would arrive: in the wire's precision."""
+        precision = self.plan.network.precision
+
+        def draw_and_round() -> Vector:
+            drawn = initial_model(self._initial, self.learner.manifest, self.plan.seed, j, draw)
+            sent = encode_vector(drawn, precision)
+            return decode_vector([sent], drawn.size, precision, math.inf)
+
+        drawn: Vector = await self._in_worker(draw_and_round)
+        return drawn
+
+    async def _fetch(self, version: int, number: int) -> Vector | None:
+        """Return a vector [e] of the coordinator's; None for a model that is still the initial
+        one. Raises UnreachableError, RefusedError or ProtocolError."""
+        network, size = self.plan.network, self._initial.size
+        expected = size * WIDTH[network.precision]
+        reply, chunks = await self._transport.request(
+            self._data,
+            Fetch(round=version, number=number),
+            timeout=network.request_timeout,
+            max_payload=expected,
+            of=self._coordinator_id,
+        )
+        if not isinstance(reply, Parcel) or (reply.round, reply.number) != (version, number):
+            raise ProtocolError("not the model that was asked for")
+        if reply.size == 0 and not chunks:
+            return None
+        if reply.size != expected:
+            raise ProtocolError(f"a model of {reply.size} bytes, not {expected}")
+        # An update of CFL is the sum of one mean a round, each below the limit.
+        limit = network.norm_limit * max(1, version)
+        return await receive_vector(chunks, size, network.precision, limit)

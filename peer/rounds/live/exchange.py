@@ -1,0 +1,624 @@
+"""Probe and pull: serve this peer's snapshots, and fetch those of others.
+
+Pull, not push: after its training of round t a peer publishes a snapshot on its `SnapshotStore`;
+others ask for the evidence that they need (`SnapshotExchange.probe`) and for the models that they
+will use (`SnapshotExchange.pull`). `staleness` bounds the age of an answer. In lockstep (0) the
+answer is exactly round t, however long that takes; only peers that membership calls dead or
+unreachable are left out.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+import numpy as np
+
+from peer.aggregation.robust import norm
+from peer.base.files.offload import Offloaded, offload
+from peer.base.rng import Purpose, generator
+from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
+from peer.learning.blend.weights import from_wire
+from peer.learning.learner import Vector
+from peer.matching.base import Evidence
+from peer.matching.similarity import GradientEvidence
+from peer.matching.sketch import CountSketch, expand, shorten
+from peer.network.security.limits import Allowance
+from peer.network.security.offences import Offence
+from peer.network.swarm.swarm import Swarm
+from peer.network.transport.transport import Transport
+from peer.network.wire.messages import (
+    CHUNK,
+    MAX_UPDATES,
+    Await,
+    Buffer,
+    Consult,
+    Lookup,
+    Model,
+    PeerRecord,
+    Probe,
+    Pull,
+    Reached,
+    Reason,
+    Reply,
+    Request,
+    Sketches,
+    State,
+    Status,
+    Summary,
+)
+from peer.network.wire.quantisation import dequantise
+from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vector, split
+from peer.plan import Plan
+from peer.rounds import rules
+from peer.rounds.directory import Entry, collect, read_entries, reply_with
+from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
+
+if TYPE_CHECKING:
+    from peer.network.security.membership_file import Credentials
+
+PULLS_AT_ONCE = 4
+"""Models in flight towards one peer: more only compete for its link and memory."""
+
+MISDIRECTIONS = 2
+"""Answers of another than who was asked after which a peer is asked once more in a round."""
+
+Item = TypeVar("Item")
+
+
+@dataclass(frozen=True)
+class Probed:
+    """The answer to a probe: the sketches of g and h, [buckets] each, and the snapshot's round.
+
+    `short`: it is an entry of the directory, which has a rounded sketch of h and none of g.
+    `relayed`: another peer has passed it on.
+    """
+
+    sketches: GradientEvidence
+    round: int
+    short: bool = False
+    relayed: bool = False
+
+    @classmethod
+    def of(cls, entry: Entry) -> Probed:
+        """Return what an entry of the directory tells."""
+        h = expand(np.frombuffer(entry.sketch, np.int8))
+        return cls(GradientEvidence(h[:0], h), entry.round, short=True, relayed=entry.relayed)
+
+
+@dataclass(frozen=True)
+class Received:
+    """The answer to a pull: w_j [e], g_j [trainable] if asked for, j's number of samples, round."""
+
+    model: Vector
+    gradient: Vector | None
+    samples: int
+    round: int
+
+
+@dataclass
+class Tally:
+    """Counts of a round's exchanges: all, those longer than one `PATIENCE`, those given up."""
+
+    exchanges: int = 0
+    late: int = 0
+    missing: int = 0
+
+
+class SnapshotExchange:
+    """Probe and pull for one peer, both sides."""
+
+    def __init__(
+        self,
+        *,
+        plan: Plan,
+        transport: Transport,
+        swarm: Swarm,
+        snapshots: SnapshotStore,
+        initial: Vector,
+        trainable: int,
+        samples: int,
+        folder: Path | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        """`folder`: where large snapshots are kept; in memory if not given."""
+        self._plan = plan
+        self._transport = transport
+        self._swarm = swarm
+        self._snapshots = snapshots
+        self._size = initial.size
+        self._trainable = trainable
+        self.samples = samples
+        self._folder = folder
+        self._credentials = credentials
+        self._buckets = plan.sketch_buckets(trainable)
+        self._sketch = CountSketch(trainable, self._buckets, plan.seed)
+        self._start = initial[:trainable]
+        self._initial_norm = norm(initial)
+        staleness = plan.network.staleness
+        self._staleness = None if staleness == "async" else staleness
+        self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
+        self._deadline = 0.0
+        self._overdue: set[tuple[int, str]] = set()
+        self._shown: dict[int, tuple[PeerRecord, int]] = {}
+        """The round of each peer's last snapshot: it has finished those before, and need not be
+        asked."""
+        values = initial.size + (trainable if plan.matching.evidence == "exact" else 0)
+        size = values * WIDTH[plan.network.precision]
+        transport.allow(Allowance.of_snapshots(size, plan.network.history))
+        self.tally = Tally()
+
+    def begin_round(self) -> None:
+        """Reset the counts, and start the `round_timeout` of all exchanges of a round."""
+        self.tally = Tally()
+        self._deadline = asyncio.get_running_loop().time() + self._plan.network.round_timeout
+
+    def snapshot(
+        self,
+        t: int,
+        before: Vector,
+        after: Vector,
+        evidence: Evidence,
+        encoded: memoryview | None = None,
+    ) -> tuple[Snapshot, GradientEvidence | None]:
+        """Return the snapshot of round `t` from w^{t-1} and w^{t-1/2}, both [e], and this peer's
+        own evidence for gradient-based similarity, if the matcher needs it. `encoded`: the bytes of
+        `after`, if it is quantised."""
+        model = self._kept(after, encoded)
+        if not rules.compares_updates(evidence):
+            return Snapshot(t, model, memoryview(b""), None), None
+        trained = after[: self._trainable]
+        if evidence is Evidence.DIRECTION:
+            entry = Entry(t, shorten(self._sketch.apply(trained, self._start)).tobytes())
+            own = {self._swarm.own.record.index: entry.signed(self._plan.digest, self._credentials)}
+            return Snapshot(t, model, memoryview(b""), None, own), Probed.of(entry).sketches
+        if not rules.sketches(self._plan, evidence):
+            g, h = trained - before[: self._trainable], self.drift(after)
+            return Snapshot(t, model, self._kept(g), None), GradientEvidence(g, h)
+        g = self._sketch.apply(trained, before[: self._trainable])
+        sketches = GradientEvidence(g, self._sketch.apply(trained, self._start))
+        return Snapshot(t, model, memoryview(b""), sketches), sketches
+
+    def _kept(self, vector: Vector, encoded: memoryview | None = None) -> memoryview | Offloaded:
+        """Return a vector [e] as a snapshot keeps it."""
+        encoded = encoded or encode_vector(vector, self._plan.network.precision)
+        return encoded if self._folder is None else offload(encoded, self._folder)
+
+    def drift(self, model: Vector) -> Vector:
+        """Return h = w - w_0 [trainable] of a model [e]."""
+        return model[: self._trainable] - self._start
+
+    async def serve(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
+        """Answer a probe, a lookup, a pull, a consult or an await. Raises RefusedError."""
+        match request:
+            case Probe():
+                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
+                if snapshot.sketches is None:
+                    raise RefusedError(Reason.BAD_REQUEST, "this plan has no sketches")
+                g, h = snapshot.sketches
+                reply = Sketches(round=snapshot.t, buckets=self._buckets)
+                return reply, [encode_vector(g, "float32"), encode_vector(h, "float32")]
+            case Lookup():
+                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
+                return reply_with(snapshot.directory, request)
+            case Pull():
+                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
+                parts = [snapshot.model]
+                if request.gradient:
+                    if not snapshot.gradient:
+                        raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
+                    parts.append(snapshot.gradient)
+                sizes = [len(part) for part in parts]
+                model = Model(
+                    round=snapshot.t,
+                    model_bytes=sizes[0],
+                    gradient_bytes=sum(sizes[1:]),
+                    samples=self.samples,
+                )
+                return model, [chunk for part in parts for chunk in _chunks(part)]
+            case Consult():
+                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
+                return Summary(summary=snapshot.summary), []
+            case Await():
+                await self._snapshots.wait_until(
+                    lambda: self._snapshots.status.finished >= request.round, request.wait
+                )
+                return Reached(status=self._snapshots.status), []
+        raise RefusedError(Reason.BAD_REQUEST, request.kind)
+
+    async def gather(
+        self, indices: Iterable[int], fetch: Callable[[int], Awaitable[Item | None]]
+    ) -> dict[int, Item]:
+        """Return {index: result of `fetch`} of the peers that answered, in index order."""
+        ordered = sorted(indices)
+        async with asyncio.TaskGroup() as group:
+            tasks = [
+                group.create_task(_run(fetch(index)), name=f"fetch-{index}") for index in ordered
+            ]
+        self.tally.exchanges += len(ordered)
+        found = {index: task.result() for index, task in zip(ordered, tasks, strict=True)}
+        self.tally.missing += sum(item is None for item in found.values())
+        return {index: item for index, item in found.items() if item is not None}
+
+    async def probe(self, index: int, t: int) -> Probed | None:
+        """Return the sketches of g and h of peer `index` in round `t`, or None."""
+
+        async def ask() -> Probed:
+            reply, chunks = await self._ask(
+                index,
+                "control",
+                Probe(round=t, staleness=self._staleness, wait=self._wait),
+                8 * self._buckets,
+            )
+            if not isinstance(reply, Sketches) or reply.buckets != self._buckets:
+                raise ProtocolError("not the sketches that were asked for")
+            self._check_round(reply.round, t)
+            both = await receive_vector(
+                chunks, 2 * self._buckets, "float32", self._plan.network.norm_limit * 2
+            )
+            sketches = GradientEvidence(both[: self._buckets], both[self._buckets :])
+            return Probed(sketches, reply.round)
+
+        return await self._persist(index, "probe", ask)
+
+    async def consult(self, index: int, t: int) -> list[Vector] | None:
+        """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""
+
+        async def ask() -> list[Vector]:
+            request = Consult(round=t, staleness=self._staleness, wait=self._wait)
+            reply, _ = await self._ask(index, "control", request, 0)
+            if not isinstance(reply, Summary):
+                raise ProtocolError("not the summary that was asked for")
+            return [] if (summary := from_wire(reply.summary)) is None else [summary]
+
+        return await self._persist(index, "pull", ask)
+
+    async def read_directory(self, wanted: Sequence[int], own: Snapshot) -> dict[int, Probed]:
+        """Return the entries of `wanted` for the round of this peer's snapshot, by owner.
+
+        The snapshot keeps those of its round, to pass them on.
+        """
+
+        async def look_up(asked: Sequence[int], others: Sequence[int]) -> dict[int, Entry]:
+            replies = await self.gather(asked, lambda j: self._look_up(j, own.t, others))
+            found = {j: entry for entries in replies.values() for j, entry in entries.items()}
+            own.directory.update({j: entry for j, entry in found.items() if entry.round == own.t})
+            return found
+
+        index = self._swarm.own.record.index
+        rng = generator(self._plan.seed, Purpose.DIRECTORY, index=index, t=own.t)
+        entries = await collect(wanted, look_up, rng, gossip=self._credentials is not None)
+        return {j: Probed.of(entry) for j, entry in entries.items()}
+
+    async def _look_up(self, index: int, t: int, others: Sequence[int]) -> dict[int, Entry] | None:
+        """Return the entry of peer `index` and those that it has of `others`, or None."""
+        size, more = 1 + self._buckets, tuple(others[: MAX_UPDATES - 1])
+
+        async def ask() -> dict[int, Entry]:
+            request = Lookup(round=t, staleness=self._staleness, wait=self._wait, others=more)
+            reply, chunks = await self._ask(index, "data", request, size * (1 + len(more)))
+            entries = read_entries(reply, chunks, [index, *more], size)
+            self._check_round(entries[index].round, t)
+            if entries[index].round <= t - rules.slack(self._plan.network):
+                entries = {index: entries[index]}  # a slow peer does not speak for faster ones
+            if self._credentials is None:
+                return entries
+            digest = self._plan.digest
+            signers = {j: entry.signer(digest, self._credentials) for j, entry in entries.items()}
+            # An index may have changed hands: another's valid signature is no offence.
+            return {
+                j: entry
+                for j, entry in entries.items()
+                if (owner := self._swarm.member(j)) and owner.record.peer == signers[j]
+            }
+
+        return await self._persist(index, "probe", ask)
+
+    async def pull(
+        self,
+        index: int,
+        t: int,
+        *,
+        gradient: bool = False,
+        probed: Probed | None = None,
+        newest: bool = False,
+    ) -> Received | None:
+        """Return the model of peer `index` in round `t` (with g if asked for), or None.
+
+        The model must not be older than the `probed` evidence, and must agree with it if both are
+        of one round. A newer model (not in lockstep) has no evidence to compare with. `newest`
+        takes the peer's newest snapshot, and waits no longer than for any answer.
+        """
+        staleness = None if newest else self._staleness
+
+        async def ask() -> Received:
+            network = self._plan.network
+            width = WIDTH[network.precision]
+            expected = [self._size * width, self._trainable * width if gradient else 0]
+            async with self._pulls:
+                reply, chunks = await self._ask(
+                    index,
+                    "data",
+                    Pull(round=t, staleness=staleness, wait=self._wait, gradient=gradient),
+                    sum(expected),
+                )
+            if not isinstance(reply, Model):
+                raise ProtocolError("not the model that was asked for")
+            if self._plan.quantisation:
+                expected[0] = min(expected[0], reply.model_bytes)
+            if [reply.model_bytes, reply.gradient_bytes] != expected:
+                raise ProtocolError(f"a model of {reply.model_bytes} bytes, not {expected[0]}")
+            self._check_round(reply.round, t, newest=newest)
+            model, g = await self._decoded(reply, chunks)
+            if probed is not None:
+                await self._check_evidence(index, model, reply.round, probed)
+            return Received(model, g, reply.samples, reply.round)
+
+        return await self._persist(index, "pull", ask, newest=newest)
+
+    async def _decoded(
+        self, reply: Model, chunks: list[memoryview]
+    ) -> tuple[Vector, Vector | None]:
+        """Return the model [e] of a reply, and its g [trainable] if any. Raises ProtocolError."""
+        network, g = self._plan.network, None
+        if reply.gradient_bytes:
+            count = -(-reply.gradient_bytes // CHUNK)
+            last, chunks[-count:] = chunks[-count:], []
+            g = await receive_vector(last, self._trainable, network.precision, network.norm_limit)
+        if not self._plan.quantisation:
+            return await receive_vector(
+                chunks, self._size, network.precision, network.norm_limit
+            ), g
+        decode = partial(dequantise, chunks, self._start, self._size, network.norm_limit)
+        return decode() if self._size <= INLINE else await asyncio.to_thread(decode), g
+
+    async def wait_for_all(self, round_: int, seconds: float) -> bool:
+        """Return whether all live peers of `round_` finished it in `seconds`.
+
+        Nobody waits for a peer that is overdue or gives invalid answers.
+        """
+        deaf: set[int] = set()
+
+        async def ask(index: int) -> None:
+            try:
+                status = await self._progress_of(index, round_, self._wait)
+            except ProtocolError:
+                deaf.add(index)
+            except (RefusedError, UnreachableError):
+                pass  # busy, starting or gone: membership says which of it before long
+            else:
+                if status.finished >= round_:
+                    return
+            await self._swarm.changed(0.2)
+
+        try:
+            async with asyncio.timeout(seconds):
+                while waiting := self._behind(round_) - deaf:
+                    await asyncio.gather(*map(ask, sorted(waiting)))
+        except TimeoutError:
+            return False
+        return True
+
+    async def progress(self) -> list[Status]:
+        """Return each live peer's own status; nothing unless half of them answer.
+
+        [choice] When more than half have answered in the time of four pings, the rest is given up:
+        one of them may be dead and not noticed yet.
+        """
+        asked = self._swarm.trusted(self._plan.horizon)
+        heard: list[Status] = []
+
+        async def ask(index: int) -> None:
+            with suppress(ProtocolError, RefusedError, UnreachableError):
+                heard.append(await self._progress_of(index, 0, 0.0))
+
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(ask(index), name=f"progress-{index}") for index in asked]
+            if tasks:
+                await asyncio.wait(tasks, timeout=4 * self._plan.network.probe_timeout)
+            if 2 * len(heard) > len(asked):
+                for task in tasks:
+                    task.cancel()
+        return heard if 2 * len(heard) >= len(asked) else []
+
+    async def _progress_of(self, index: int, round_: int, wait: float) -> Status:
+        """Return a peer's status once it has finished `round_`, or after `wait` seconds.
+
+        Raises like a request; a ProtocolError is noted as the peer's offence.
+        """
+        try:
+            reply, _ = await self._ask(index, "control", Await(round=round_, wait=wait), 0)
+            if not isinstance(reply, Reached):
+                raise ProtocolError("not how far it is")
+            if reply.status.reached > self._plan.horizon:
+                raise ProtocolError(f"beyond round {self._plan.horizon}")
+        except ProtocolError as error:
+            self._swarm.misbehaved(index, str(error), Offence.MALFORMED)
+            raise
+        self._swarm.note_status(index, reply.status)
+        return reply.status
+
+    async def wait_for_stragglers(self, round_: int) -> None:
+        """Wait until all have finished `round_`, and for one `round_timeout` at most."""
+        if not await self.wait_for_all(round_, self._plan.network.round_timeout):
+            for index in self._behind(round_):
+                self._give_up(index, "await")
+
+    def _behind(self, round_: int) -> set[int]:
+        return {
+            index
+            for index in self._swarm.trusted(round_)
+            if (member := self._swarm.member(index))
+            and member.status.finished < round_
+            and not self._is_beyond(member.record, round_)
+        } - {index for index, _ in self._overdue}
+
+    def _is_beyond(self, record: PeerRecord, round_: int) -> bool:
+        who, shown = self._shown.get(record.index, (None, 0))
+        return shown > round_ and who == record
+
+    def _give_up(self, index: int, kind: str) -> None:
+        """Note that a live peer delivered nothing for a whole `round_timeout`.
+
+        [choice] It takes part as before, but until it delivers again it gets `request_timeout`
+        only: else one peer that only answers pings would cost every round that time.
+        """
+        self._overdue.add((index, kind))
+        self._swarm.overdue(index, f"did not deliver in {self._plan.network.round_timeout:g} s")
+
+    @property
+    def _wait(self) -> float:
+        return min(PATIENCE, self._plan.network.request_timeout / 2)
+
+    async def _ask(
+        self, index: int, channel: str, request: Request, max_payload: int
+    ) -> tuple[Reply, list[memoryview]]:
+        member = self._swarm.member(index)
+        if member is None or member.state in (State.DEAD, State.LEFT):
+            raise RefusedError(Reason.GONE, "no longer a member")
+        if self._swarm.is_unreachable(index):
+            raise RefusedError(Reason.UNREACHABLE, "nobody answers where it says that it is")
+        address = member.record.control if channel == "control" else member.record.data
+        try:
+            reply, chunks = await self._transport.request(
+                address,
+                request,
+                timeout=self._plan.network.request_timeout,
+                max_payload=max_payload,
+                of=member.record.peer,
+            )
+        except UnreachableError as error:
+            self._swarm.unreachable(index, address, error)
+            raise
+        self._swarm.answered(index, address)
+        if isinstance(reply, Sketches | Model):
+            self._shown[index] = member.record, reply.round
+        return reply, chunks
+
+    async def _persist(
+        self, index: int, kind: str, ask: Callable[[], Awaitable[Item]], *, newest: bool = False
+    ) -> Item | None:
+        """Return the result of `ask`, repeated as long as the mode allows; then None.
+
+        In lockstep a live peer gets the round's `round_timeout`; in other modes, for the `newest`
+        snapshot, or if it is overdue, one `request_timeout`. An invalid answer ends the repetition.
+        """
+        end = asyncio.get_running_loop().time() + self._plan.network.request_timeout
+        patient = self._plan.lockstep and not newest and (index, kind) not in self._overdue
+        if patient:
+            end = max(end, self._deadline)
+        try:
+            async with asyncio.timeout_at(end if patient else None):
+                item = await self._ask_until(end, index, ask, newest=newest)
+        except TimeoutError:
+            if patient:
+                self._give_up(index, kind)
+            return None
+        if item is not None:
+            self._overdue -= {(index, kind), (index, "await")}
+        return item
+
+    async def _ask_until(
+        self, end: float, index: int, ask: Callable[[], Awaitable[Item]], *, newest: bool
+    ) -> Item | None:
+        """Return the result of `ask`; None when repeating is useless. Raises TimeoutError at `end`
+        (event loop time)."""
+        lockstep = self._plan.lockstep and not newest
+        was_late, misdirected = False, 0
+        while asyncio.get_running_loop().time() < end:
+            pause = 0.2
+            try:
+                return await ask()
+            except ProtocolError as error:
+                forged = isinstance(error, ForgedError)
+                offence = Offence.FORGED if forged else Offence.MALFORMED
+                self._swarm.misbehaved(index, str(error), offence)
+                return None
+            except RefusedError as refusal:
+                if refusal.reason not in (Reason.NOT_YET, Reason.BUSY):
+                    return None
+                if not (lockstep or newest) and self._staleness is None:
+                    return None
+            except UnreachableError as error:
+                if not lockstep:
+                    return None
+                if isinstance(error, MisdirectedError):
+                    # As long as a model, and at once: membership gets a moment to find out.
+                    misdirected += 1
+                    if misdirected > MISDIRECTIONS:
+                        return None
+                    pause = 2.0
+            if not was_late:
+                self.tally.late += 1
+                was_late = True
+            await self._swarm.changed(pause)
+        raise TimeoutError
+
+    def _check_round(self, got: int, wanted: int, *, newest: bool = False) -> None:
+        """Raise ProtocolError for a snapshot of an impossible round, or, unless the `newest` was
+        asked for, of one that the plan's staleness excludes."""
+        if got > self._plan.horizon:
+            raise ProtocolError(f"a snapshot of round {got} of {self._plan.horizon}")
+        if self._staleness is not None and not newest:
+            latest = wanted if self._staleness == 0 else got
+            if not wanted - self._staleness <= got <= latest:
+                raise ProtocolError(f"a snapshot of round {got}, not {wanted}")
+
+    async def _check_evidence(self, index: int, model: Vector, t: int, probed: Probed) -> None:
+        """Raise ProtocolError when a peer's model [e] of round t does not fit its evidence.
+
+        Nobody is blamed for a relayed entry: the peer itself is asked again, and its answer counts.
+        """
+        try:
+            if t < probed.round:
+                raise ProtocolError(f"a model of round {t}, older than its sketch")
+            if t == probed.round:
+                await self._check_sketch(model, probed)
+        except ProtocolError:
+            if not probed.relayed:
+                raise
+            entry = (await self._look_up(index, t, []) or {}).get(index)
+            if entry is None:
+                raise RefusedError(Reason.GONE, "its entry of the directory") from None
+            if entry.round == t:
+                await self._check_sketch(model, Probed.of(entry))
+
+    async def _check_sketch(self, model: Vector, probed: Probed) -> None:
+        """Raise ForgedError when a pulled model [e] contradicts the sketch of h that came before.
+
+        g has no such check: only its owner knows w^{t-1}.
+        """
+        if model.size <= INLINE:
+            differs = self._differs(model, probed)
+        else:
+            differs = await asyncio.to_thread(self._differs, model, probed)
+        if differs:
+            raise ForgedError("the model contradicts its sketch")
+
+    def _differs(self, model: Vector, probed: Probed) -> bool:
+        trained = model[: self._trainable]
+        h = self._sketch.apply(trained, self._start)
+        difference = norm(h, probed.sketches.h)
+        if probed.short:
+            difference -= 2 * norm(h, expand(shorten(h)))
+        # The model's h carries the wire's rounding error; the sketch does not.
+        rounding = {"float32": 1e-5, "float16": 1e-3, "bfloat16": 8e-3}[
+            self._plan.network.precision
+        ]
+        if difference <= 4 * rounding * self._initial_norm:  # as of every honest peer
+            return False
+        scale = self._initial_norm + norm(trained, self._start)
+        return difference > 4 * rounding * scale + 1e-6
+
+
+def _chunks(part: memoryview | Offloaded) -> Iterator[memoryview]:
+    return part.chunks(CHUNK) if isinstance(part, Offloaded) else split(part)
+
+
+async def _run(awaitable: Awaitable[Item]) -> Item:
+    return await awaitable

@@ -1,0 +1,441 @@
+"""The live driver of `peer.rounds.program`: it answers the requests over the network.
+
+Rounds begin when the quorum is present, or with catching up with a federation that has begun. After
+the last round the peer serves the others until they have finished, too. Between two rounds it keeps
+the plan's pace, and takes up changed data.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from peer.base.files.offload import Offloaded, is_large, offload
+from peer.errors import RefusedError, StateError, UserError
+from peer.learning.blend.access import as_finished_by, summary_of
+from peer.learning.blend.weights import to_wire
+from peer.learning.learner import UNTESTED, Vector
+from peer.matching.base import Evidence, MatcherSettings, PulledModels
+from peer.matching.local import Local
+from peer.matching.registry import create_matcher
+from peer.matching.similarity import GradientEvidence
+from peer.metrics.headline import headline_of
+from peer.network.wire.messages import (
+    Await,
+    Buffer,
+    Consult,
+    Lookup,
+    Probe,
+    Pull,
+    Reason,
+    Reply,
+    Request,
+    Status,
+)
+from peer.plan.periods import OPEN
+from peer.rounds import program, rules
+from peer.rounds.hooks import Hooks
+from peer.rounds.live.context import PeerContext
+from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
+from peer.rounds.live.pace import Pace
+from peer.rounds.live.snapshots import Snapshot, SnapshotStore
+from peer.rounds.local_work import LocalWork
+from peer.rounds.result import Result
+from peer.storage.checkpoint import Checkpoint
+from peer.storage.recorder import Stopwatch
+
+log = logging.getLogger(__name__)
+
+WAITING_UNTOLD = 2.0
+"""Seconds of waiting for the others that nothing is said of."""
+ACQUAINTANCE = 3.0
+"""Seconds in which a peer that comes to a running federation surely hears of all its members."""
+
+
+class GossipRounds:
+    """The rounds of one peer whose sockets, plan and learner are ready."""
+
+    def __init__(self, context: PeerContext, hooks: Hooks | None = None) -> None:
+        plan, learner = context.plan, context.learner
+        self.plan = plan
+        self.index = context.index
+        self.learner = learner
+        self.state = context.state
+        self.swarm = context.swarm
+        self._recorder = context.recorder
+        self._refreshed = context.refreshed
+        self._commit = context.commit
+        self._pace = Pace(plan)
+        self._in_worker = context.in_worker
+        settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
+        self._matcher = create_matcher(plan.method, settings)
+        self._work = LocalWork(plan, self.index, self._matcher, learner, self._set_aside)
+        self._quorum = plan.quorum if hooks is None else hooks.quorum
+        self._forge = None if hooks is None else hooks.forge
+        self.snapshots = SnapshotStore(plan.network.history)
+        self.exchange = SnapshotExchange(
+            plan=plan,
+            transport=context.transport,
+            swarm=context.swarm,
+            snapshots=self.snapshots,
+            initial=self._work.initial,
+            trainable=learner.manifest.trainable,
+            samples=learner.samples,
+            folder=context.state.path,
+            credentials=context.credentials,
+        )
+        self._scores = UNTESTED
+        self._notes: dict[str, Any] = {}
+
+    @property
+    def status(self) -> Status:
+        """This peer's status."""
+        return self.snapshots.status
+
+    @property
+    def _exported(self) -> Vector:
+        return self._work.state.exported
+
+    async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
+        """Answer one request. Raises RefusedError."""
+        if isinstance(request, Probe | Lookup | Pull | Consult | Await):
+            if request.plan != self.plan.digest:
+                raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
+            if not isinstance(request, Await):
+                self._pace.asked_for(request.round)
+            return await self.exchange.serve(request)
+        return await self.swarm.handle(request)
+
+    def restore(self, checkpoint: Checkpoint) -> None:
+        """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
+        self._recorder.resume(checkpoint)
+        try:
+            self._work.restore(checkpoint)
+        except ValueError as error:
+            raise StateError(f"the checkpoint in {self.state.path} is of no use: {error}") from None
+        if self.plan.rounds <= checkpoint.t < self.plan.last:
+            self._work.reopen()
+        if checkpoint.t < self.plan.last:
+            log.info("resuming after round %d", checkpoint.t)
+
+    async def run(self) -> Result:
+        """Run from the first or next round to the plan's last, then serve the others."""
+        t = await self._begin()
+        if not self.state.has_usable:
+            # Rounds that it makes up from the others' history are not rounds with them.
+            front = rules.typical(status.finished for status in self._living())
+            self._pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
+        await self._pace.rest(t)
+        while t <= self.plan.last:
+            self.learner = self._work.learner = await self._refreshed(self.learner)
+            self.exchange.samples = self.learner.samples
+            await self._round(t)
+            t += 1
+            if t <= self.plan.last:
+                await self._pace.rest(t, partial(self._is_begun, t))
+                await self._await_company(t)
+            if self.plan.network.staleness != "async":  # those may be any number of rounds apart
+                t = await self._keep_up(t)
+        await self._finish()
+        return Result(
+            index=self.index,
+            rounds=self.snapshots.status.finished,
+            model=self._exported,
+            scores=self._scores,
+            bag=self._matcher.bag,
+            state=self.state.path,
+            diverged=self._recorder.diverged,
+            untrained=self._recorder.untrained,
+            headline=headline_of(self.plan),
+        )
+
+    async def _begin(self) -> int:
+        """Wait until the federation has begun, and return the round to run next."""
+        finished, restarted = self._work.state.t, self._work.state.t > 0
+        if restarted:
+            self.snapshots.first = finished + 1
+            await self._advance(Status(finished=finished))
+        if finished >= self.plan.last:
+            self._scores = await self._in_worker(self.learner.evaluate, self._exported)
+            return finished + 1
+        await self._gather_quorum(restarted=restarted)
+        return await self._keep_up(finished + 1)
+
+    def _living(self) -> list[Status]:
+        """Return the status of every live peer."""
+        return self._statuses(self.swarm.known(self.plan.horizon))
+
+    async def _await_company(self, t: int) -> None:
+        """Return once another peer is present, if round t is an open one after round T.
+
+        [choice] Such rounds fade: a device that is offline for a night would replace all that it
+        has learned with others by what it can learn alone.
+        """
+        if self.plan.until != OPEN or t <= self.plan.rounds or self._alone or self._living():
+            return
+        log.info("no other device is present; resting until one is")
+        while not self._living():
+            await self.swarm.changed(1.0)
+
+    def _is_begun(self, t: int) -> bool:
+        """Tell whether another peer has begun round t, and needs this one for it."""
+        waits = self.plan.network.staleness != "async"
+        return waits and any(status.published >= t for status in self._living())
+
+    def _statuses(self, indices: Iterable[int]) -> list[Status]:
+        members = map(self.swarm.member, indices)
+        return [member.status for member in members if member is not None]
+
+    async def _gather_quorum(self, *, restarted: bool) -> None:
+        """Return once the federation has begun.
+
+        It begins when the quorum is present. It has begun when any peer has published a snapshot
+        since that peer started: rounds before its start prove nothing, as all peers may have
+        restarted at once. Only peers that answered at their addresses count. A late peer first
+        learns of all members, so that it chooses among the same peers as they do. A restarted peer
+        does not wait for ever: the others may be gone. Raises UserError at a new peer when they
+        have finished and gone.
+        """
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+        noted = started + WAITING_UNTOLD
+        begun = math.inf
+        # Without n, min_peers is for the first start: some of those may have left since.
+        quorum = 2 if restarted and not self.plan.n else self._quorum
+        while True:
+            living, now = self._living(), loop.time()
+            met = self._statuses(self.swarm.met(self.plan.horizon))
+            # Without n, the first to answer may be newcomers, too, while others have long begun.
+            knows_all = self.plan.n or len(met) >= len(living) or now >= started + ACQUAINTANCE
+            if len(met) + 1 >= quorum and knows_all:
+                return
+            if any(status.published or status.done for status in met):
+                begun = min(begun, now)
+            if now >= begun + ACQUAINTANCE or (
+                now >= begun and len(self.swarm.members()) + 1 >= quorum and knows_all
+            ):
+                return
+            over = not living and any(member.status.done for member in self.swarm.members())
+            if over and self._alone:
+                return
+            if over and not restarted:
+                raise UserError(
+                    f"the federation {self.plan.name} has finished: its peers are done and gone",
+                    'raise its rounds, or set them to "open", and start the others again',
+                )
+            if restarted and now >= started + 3 * self.plan.network.request_timeout:
+                log.warning("no other peer of this federation found; continuing alone")
+                return
+            if now >= noted:
+                log.info("waiting for the start: %d of %d present", len(met) + 1, quorum)
+                noted = now + 15
+            await self.swarm.changed(1.0)
+
+    async def _keep_up(self, t: int) -> int:
+        """Answer `program.keep_up`, and return the round to run next."""
+        rumour = rules.typical(status.reached for status in self._living())
+        steps = program.keep_up(self.plan, self.index, self._matcher, t, rumour)
+        answer: object = None
+        while True:
+            match await self._in_worker(self._work.advance, steps, answer):
+                case program.AskProgress():
+                    reached = await self._reached()
+                    answer = self.swarm.trusted(self.plan.horizon), reached
+                case program.PullNewest(front, sources):
+                    await self._skip_to(front + 1)
+                    async with asyncio.TaskGroup() as group:
+                        progress = group.create_task(self._reached(), name="ask-progress")
+                        pull = partial(self.exchange.pull, t=front, newest=True)
+                        received = await self.exchange.gather(sources, pull)
+                    answer = {j: item.model for j, item in received.items()}, progress.result()
+                case program.Join(first):
+                    await self._skip_to(first)
+                    self.swarm.set_first_round(first)
+                    log.info("caught up with the federation: next is round %d", first)
+                case program.Begin(first, notes):
+                    if first > t and not notes:
+                        log.warning("no peer sent a model; starting from the initial model")
+                    self._notes = notes
+                    return first
+
+    async def _reached(self) -> list[int]:
+        return [status.reached for status in await self.exchange.progress()]
+
+    async def _skip_to(self, t: int) -> None:
+        """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""
+        self.snapshots.first = t
+        await self._advance(self.snapshots.status.model_copy(update={"finished": t - 1}))
+
+    async def _round(self, t: int) -> None:
+        """Answer `program.round_of`. It runs in the worker thread: a matcher may ask for losses."""
+        clock = Stopwatch()
+        plan = as_finished_by(self.learner, self.plan)
+        steps = program.round_of(plan, self.index, self._matcher, t, self.swarm.trusted(t))
+        if left_out := self.swarm.left_out():
+            self._notes["left_out"] = left_out
+        answer: object = None
+        while True:
+            match await self._in_worker(self._work.advance, steps, answer):
+                case program.Train():
+                    answer, encoded = await self._train(t)
+                    clock.lap("train")
+                case program.Publish():
+                    snapshot, own = await self._publish(t, encoded)
+                case program.Compare(_, candidates):
+                    answer, probed, models = await self._hear(snapshot, candidates, own)
+                case program.Pull(_, neighbours):
+                    answer = await self._pull(t, neighbours, probed, models)
+                    models.clear()
+                    clock.lap("match")
+                case program.Consult(_, peers):
+                    told = await self.exchange.gather(peers, partial(self.exchange.consult, t=t))
+                    answer = self._work.consulted({j: own[0] for j, own in told.items() if own})
+                case program.Evaluate() as end:
+                    clock.lap("aggregate")
+                    return await self._close_round(end, clock)
+
+    async def _train(self, t: int) -> tuple[rules.Divergence, memoryview | None]:
+        training, encoded = await self._in_worker(self._work.train, t)
+        if self.plan.privacy.enabled:
+            await self._in_worker(self._recorder.keep_spent)
+        if training.went_back:
+            self._recorder.warn_of_divergence(t, "this peer's own last model was trained instead")
+        elif training.diverged:
+            self._recorder.warn_of_divergence(t, "this peer's own last model stays as it is")
+        return training, encoded
+
+    async def _publish(
+        self, t: int, encoded: memoryview | None
+    ) -> tuple[Snapshot, GradientEvidence | None]:
+        """Return what this peer has published of its training, and its own evidence."""
+        if self.plan.lockstep and not self._alone and t > self.plan.network.history:
+            # The oldest snapshot must not be dropped while another peer still needs it.
+            await self.exchange.wait_for_stragglers(t - self.plan.network.history)
+        self.exchange.begin_round()
+        snapshot, own = await self._in_worker(self._snapshot, t, encoded)
+        await self.snapshots.publish(snapshot)
+        if not self.plan.defence.measures:
+            # Nobody asks for w^{t-1} any more: it makes room for the others' models.
+            self._work.state.model = self._work.state.own
+        self.swarm.set_status(self.snapshots.status)
+        return snapshot, own
+
+    def _snapshot(
+        self, t: int, encoded: memoryview | None
+    ) -> tuple[Snapshot, GradientEvidence | None]:
+        before, shown = self._work.state.model, self._work.state.own
+        if self._forge is not None and (forged := self._forge(t, before, shown)) is not shown:
+            shown, encoded = self._work.as_sent(t, before, forged)
+        snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
+        return replace(snapshot, summary=to_wire(summary_of(self.learner))), own
+
+    async def _pull(
+        self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]
+    ) -> PulledModels:
+        """Pull the models of the neighbours that did not come with their evidence."""
+        found = heard | await self.exchange.gather(
+            [j for j in neighbours if j not in heard],
+            lambda j: self.exchange.pull(j, t, probed=probed.get(j)),
+        )
+        models = {j: found[j].model for j in neighbours if j in found}
+        return self._work.pulled(t, models, {j: found[j].samples for j in models})
+
+    async def _close_round(self, end: program.Evaluate, clock: Stopwatch) -> None:
+        """Evaluate, write the row and the checkpoint, and tell the others."""
+        self._scores = await self._in_worker(self.learner.evaluate, self._exported)
+        clock.lap("evaluate")
+        # The row first: a round whose row was not written is run again after a crash.
+        self._recorder.record(
+            end.t,
+            scores=self._scores,
+            neighbours=end.neighbours,
+            bag=self._bag_in(end.t),
+            clock=clock,
+            diverged=end.diverged,
+            notes=end.notes | self._notes,
+            **vars(self.exchange.tally),
+        )
+        self._notes, state = {}, self._work.state
+        await self._commit(self._work.saved)
+        if self.plan.periods.ends(end.t) and end.t < self.plan.last:
+            await self._in_worker(self._recorder.write_model, self.learner, self._exported)
+            self._work.reopen()
+        if is_large(state.own.nbytes):
+            state.own = await self._in_worker(self._set_aside, state.own)
+        await self._advance(self._recorder.status(end.t, self._scores))
+
+    def _bag_in(self, t: int) -> frozenset[int]:
+        """Return the bag for the row of round t. A matcher keeps the places of absent peers; after
+        round T they may be gone for good, and a verdict must not name them as partners."""
+        bag = self._matcher.bag
+        return bag if t <= self.plan.rounds else bag.intersection(self.swarm.known(t))
+
+    def _set_aside(self, vector: Vector) -> Vector:
+        """Return the same vector [e]; a large one is moved to disk, and mapped while it is read."""
+        kept = offload(np.ascontiguousarray(vector).data, self.state.path)
+        return kept.vector() if isinstance(kept, Offloaded) else vector
+
+    @property
+    def _alone(self) -> bool:
+        """Whether the method has no exchange at all."""
+        return isinstance(self._matcher, Local)
+
+    async def _hear(
+        self, snapshot: Snapshot, candidates: list[int], own: GradientEvidence | None
+    ) -> tuple[dict[int, float], dict[int, Probed], dict[int, Received]]:
+        """Return similarities, probes and models of the candidates that answered."""
+        exchange, evidence, t = self.exchange, self._matcher.evidence, snapshot.t
+        compare = partial(rules.similarities, self.plan, evidence, own)
+        match evidence:
+            case Evidence.GRADIENT | Evidence.DIRECTION if rules.sketches(self.plan, evidence):
+                if evidence is Evidence.DIRECTION:
+                    probed = await exchange.read_directory(candidates, snapshot)
+                else:
+                    probed = await exchange.gather(candidates, lambda j: exchange.probe(j, t))
+                told = [(j, item.sketches) for j, item in probed.items()]
+                return await self._in_worker(compare, told), probed, {}
+            case Evidence.GRADIENT:
+                models = await exchange.gather(
+                    candidates, lambda j: exchange.pull(j, t, gradient=True)
+                )
+                similar = await self._in_worker(compare, self._exact_evidence(models))
+                return similar, {}, models
+            case Evidence.LOSS:
+                models = await exchange.gather(candidates, lambda j: exchange.pull(j, t))
+                similar = await self._in_worker(
+                    rules.similarities_by_loss,
+                    {j: item.model for j, item in models.items()},
+                    lambda vectors: self.learner.train_losses(vectors, t),
+                )
+                return similar, {}, models
+        return {}, {}, {}
+
+    def _exact_evidence(
+        self, models: dict[int, Received]
+    ) -> Iterator[tuple[int, GradientEvidence]]:
+        """Yield g and h of each peer heard, one at a time: each is as large as a model."""
+        for j, item in models.items():
+            if item.gradient is not None:
+                yield j, GradientEvidence(item.gradient, self.exchange.drift(item.model))
+
+    async def _advance(self, status: Status) -> None:
+        await self.snapshots.advance(status)
+        self.swarm.set_status(status)
+
+    async def _finish(self) -> None:
+        """Write the final model and summary, and serve until the others have finished."""
+        published, last = self.snapshots.status.published, self.plan.last
+        await self._advance(self._recorder.status(last, self._scores, published=published))
+        await self._in_worker(self._recorder.write_model, self.learner, self._exported)
+        self._recorder.write_account()
+        linger = self.plan.network.linger
+        if not await self.exchange.wait_for_all(last, linger):
+            log.info("other peers have not finished after %g s; leaving", linger)
+        self._recorder.write_account()

@@ -1,0 +1,107 @@
+"""The snapshot store: what a peer publishes after its training, and who waits for the next."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from peer.base.files.offload import Offloaded
+from peer.errors import RefusedError
+from peer.matching.similarity import GradientEvidence
+from peer.network.wire.messages import Reason, Status
+from peer.rounds.directory import Entry
+
+PATIENCE = 5.0
+"""Longest wait, in seconds, that a request asks of the other side before it asks again."""
+
+MAX_WAITERS = 128
+"""Most requests that wait at one peer for its next round; further ones are answered at once."""
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """A peer's model after the local training of round `t`, as others may ask for it.
+
+    `model` is w^{t-1/2} [e] in the wire's precision. `gradient` is g [trainable] in the wire's
+    precision for exact evidence, else empty; `sketches` are those of g and h for sketched evidence,
+    else None. `directory` has the entries of round `t` that this peer has, its own first. `summary`
+    is that of its blend's candidates, empty without one.
+    """
+
+    t: int
+    model: memoryview | Offloaded
+    gradient: memoryview | Offloaded
+    sketches: GradientEvidence | None
+    directory: dict[int, Entry] = field(default_factory=dict)
+    summary: tuple[float, ...] = ()
+
+
+class SnapshotStore:
+    """A peer's last few snapshots, and the requests that wait for the next.
+
+    `first`: the first round with a snapshot; a peer that caught up or restarted has none before.
+    `progress` is notified whenever a snapshot is published or a round is finished.
+    """
+
+    def __init__(self, history: int) -> None:
+        self._history = history
+        self.first = 1
+        self._snapshots: OrderedDict[int, Snapshot] = OrderedDict()
+        self.status = Status()
+        self.progress = asyncio.Condition()
+        self._waiters = 0
+
+    async def publish(self, snapshot: Snapshot) -> None:
+        """Store a snapshot; the oldest is dropped when there are more than `history`."""
+        self._snapshots[snapshot.t] = snapshot
+        while len(self._snapshots) > self._history:
+            self._snapshots.popitem(last=False)
+        await self.advance(self.status.model_copy(update={"published": snapshot.t}))
+
+    async def advance(self, status: Status) -> None:
+        """Say how far this peer is."""
+        self.status = status
+        async with self.progress:
+            self.progress.notify_all()
+
+    async def wait_until(self, reached: Callable[[], bool], seconds: float) -> bool:
+        """Return whether `reached` came true within `seconds`, or `PATIENCE` if that is shorter."""
+        if reached() or seconds <= 0 or self._waiters >= MAX_WAITERS:
+            return reached()
+        self._waiters += 1
+        try:
+            async with asyncio.timeout(min(seconds, PATIENCE)), self.progress:
+                await self.progress.wait_for(reached)
+        except TimeoutError:
+            return False
+        finally:
+            self._waiters -= 1
+        return True
+
+    async def get(self, t: int, staleness: int | None, wait: float) -> Snapshot:
+        """Return the snapshot that satisfies a request for round `t`.
+
+        Lockstep (staleness 0) gets exactly round t; else the newest, if it is no older than
+        t - staleness. Raises RefusedError NOT_YET after `wait` seconds without one, GONE when it
+        was dropped already.
+        """
+        oldest = {None: 1, 0: t}.get(staleness, t - (staleness or 0))
+        if staleness == 0 and t < self.first:
+            raise RefusedError(Reason.GONE, f"round {t}")
+        # Asynchronous peers never wait: what is there now is what they get.
+        await self.wait_until(
+            lambda: self.status.published >= oldest, wait if staleness is not None else 0.0
+        )
+        if not self._snapshots or self.status.published < oldest:
+            raise RefusedError(Reason.NOT_YET, f"at round {self.status.published}")
+        snapshot = self._snapshots.get(t) if staleness == 0 else self.newest
+        if snapshot is None:
+            raise RefusedError(Reason.GONE, f"round {t}")
+        return snapshot
+
+    @property
+    def newest(self) -> Snapshot | None:
+        """The newest snapshot, None before the first."""
+        return next(reversed(self._snapshots.values()), None)

@@ -1,0 +1,252 @@
+"""Checks, before anything starts, that a plan can be run by what is installed here.
+
+It imports neither torch nor numpy, so that a bootstrap node can ask, too.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import cache
+
+from peer.errors import UserError
+from peer.learning.task_check import check_learning, check_without_base
+from peer.matching.registry import check_method
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
+from peer.plan.plan import MatchingPlan, PrivacyPlan
+from peer.plan.tables.pretrained import LoraPlan
+
+log = logging.getLogger(__name__)
+
+
+def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) -> None:
+    """Raise UserError when no peer could run `plan`: a name that there is not, or a contradiction.
+
+    `central`: whether methods of a coordinator can be run, too. `data`: what is dealt or used
+    instead of the plan's data, which then do not matter. Warns when peers must share samples.
+    """
+    if not (central and plan.traits.is_central):
+        check_method(plan.method)
+    if plan.traits.is_central and plan.training.statistics == "local":
+        raise UserError(
+            f"training.statistics: {plan.method} has one model for all of a cluster, and averages "
+            "all of it",
+            'local is for peers among themselves; set "average"',
+        )
+    check_clusters(plan, data=data)
+    _check_defence(plan)
+    if plan.privacy.enabled:
+        check_privacy(plan)
+    elif plan.privacy != PrivacyPlan():
+        _warn("privacy: training is not private without privacy.noise")
+    l, k = plan.matching.l, plan.matching.k  # noqa: E741
+    # NSMC adds the last neighbours to its l candidates; PENS has the l alone to choose k of.
+    if plan.traits.search == "pens" and k > l:
+        raise UserError(f"matching: {plan.method} cannot choose k = {k} of l = {l} candidates")
+    if plan.model not in (*MODELS, CUSTOM) and not plan.model.startswith(HUB):
+        known = ", ".join((*MODELS, CUSTOM, f"{HUB}NAME"))
+        raise UserError(f"model: there is no built-in model {plan.model!r}", f"there are {known}")
+    check_learning(plan)
+    _check_pretrained(plan)
+    _check_final(plan)
+    if plan.proximal and model_of(plan.model).library == "sklearn":
+        raise UserError(
+            f"model: {plan.model} cannot be trained with the proximal term of {plan.method}",
+            "take mlp, lenet, cnn or custom",
+        )
+    if plan.traits.is_central and (plan.network.quantisation or plan.matching.ema):
+        _warn(f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator")
+    if plan.method == "pfedgraph" and _asks_for_cosine_of_g(plan.matching):
+        _warn("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
+    if data is None and plan.data != OWN:
+        _check_data(plan)
+
+
+def _check_pretrained(plan: Plan) -> None:
+    if plan.model in MODELS:
+        check_without_base(plan)
+    if plan.adapter is None:
+        if plan.lora != LoraPlan():
+            raise UserError(
+                "lora: rank is missing, so nothing is adapted", "set lora.rank = 8, say"
+            )
+        return
+    if plan.privacy.enabled:
+        raise UserError(
+            "privacy: an adapter cannot be trained by DP-SGD", "a head on the frozen base can"
+        )
+    if plan.prior or plan.blends:
+        raise UserError(
+            f"{_final_keys(plan)[0]}: an exported adapter could hold neither a prior nor a blend",
+            "leave it out; training.fine_tune and final.verdict work with LoRA",
+        )
+
+
+def _final_keys(plan: Plan) -> list[str]:
+    """Return the keys by which the plan itself asks for a prior, a blend or a verdict."""
+    final = {f"final.{key}": value for key, value in plan.final}
+    return [key for key, on in ({"training.prior": plan.training.prior} | final).items() if on]
+
+
+def _check_final(plan: Plan) -> None:
+    """Raise UserError for a prior, a blend or a verdict that cannot be made."""
+    asked = _final_keys(plan)
+    if asked and plan.privacy.enabled:
+        raise UserError(
+            f"privacy: {asked[0]} uses the samples without noise, which epsilon does not count",
+            f"leave out {asked[0]}",
+        )
+    if plan.privacy.enabled and plan.traits.blend:
+        _warn(
+            f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or verdict"
+        )
+    if plan.prior and plan.task.kind != "classification":
+        raise UserError("training.prior: only classification has class shares", "leave it out")
+    if plan.prior and model_of(plan.model).library == "sklearn":
+        raise UserError(
+            f"training.prior: {plan.model} cannot be trained with one",
+            "take mlp, lenet, cnn or custom",
+        )
+    if plan.blends and plan.task.kind == CUSTOM:
+        raise UserError(
+            "final: the outputs of a custom task cannot be blended",
+            "leave out blend and single_network; training.fine_tune works with any task",
+        )
+
+
+def check_own_learner(plan: Plan) -> None:
+    """Raise UserError when the plan asks for what only panmesh's own learners do. What its method
+    has by default is left out."""
+    if asked := _final_keys(plan):
+        raise UserError(
+            f"{asked[0]}: a learner of your own cannot have it",
+            "leave it out, or give a torch model: --model MODULE:FUNCTION",
+        )
+
+
+def _asks_for_cosine_of_g(matching: MatchingPlan) -> bool:
+    """Written plans name every key, so a default value is no request."""
+    usual = MatchingPlan()
+    return matching.alpha > 0 and (matching.alpha, matching.fade) != (usual.alpha, usual.fade)
+
+
+def warn_of_choice(plan: Plan) -> None:
+    """Warn when a peer averages with all others, so that nothing is left to choose.
+
+    Of two peers that is so whatever k is.
+    """
+    k = plan.matching.k
+    if plan.traits.search and 2 < plan.n <= k + 1:
+        _warn(
+            f"matching.k = {k}: a peer averages with all {plan.n - 1} others, and chooses none; "
+            "k should be below the size of the smallest cluster"
+        )
+
+
+def knows_clusters(plan: Plan, *, data: str | None) -> bool:
+    """Tell whether anybody knows the true clusters of the plan's data.
+
+    `data` is a spec of one's own data, used or dealt instead of the plan's, if there is one.
+    """
+    return plan.partition.makes_clusters or (plan.knows_clusters and data is None)
+
+
+def check_clusters(plan: Plan, *, data: str | None) -> None:
+    """Raise UserError when the method asks for true clusters, which nobody knows; `data` as in
+    `knows_clusters`."""
+    if knows_clusters(plan, data=data):
+        return
+    if plan.traits.needs_clusters:
+        raise UserError(
+            f"method: {plan.method} needs the true clusters, which nobody knows of data of one's "
+            "own",
+            "a partition that makes them: natural for data that name their groups, rotation, ...; "
+            "or another method",
+        )
+    if plan.traits.several_models and plan.central.clusters is None:
+        raise UserError(
+            f"central.clusters: {plan.method} needs the number of its models: how many true "
+            "clusters there are, nobody knows of data of one's own",
+            "set central.clusters",
+        )
+
+
+def _check_defence(plan: Plan) -> None:
+    """Raise UserError for a defence that could not do what its name says."""
+    defence, k = plan.defence, plan.matching.k
+    if plan.traits.is_central:
+        if defence.gate:
+            raise UserError(
+                f"defence.gate: the coordinator of {plan.method} has no samples to judge by",
+                "leave it out; defence.clip and defence.rule need none",
+            )
+    elif not plan.traits.is_alone and k + 1 < defence.needs:
+        raise UserError(
+            f"defence: {defence.rule} against byzantine = {defence.byzantine} needs "
+            f"{defence.needs} models, a peer's own and k = {defence.needs - 1}, not k = {k}",
+            "raise matching.k, or set rule = median, which needs no byzantine",
+        )
+
+
+def check_privacy(plan: Plan) -> None:
+    """Raise UserError where more of the samples would be told than epsilon says, or no DP-SGD is.
+
+    Whom a peer averages with, or which model it takes, is seen by others; where losses on its
+    training samples choose, that is told without any noise.
+    """
+    if plan.traits.chooses_by_loss:
+        raise UserError(
+            f"privacy: {plan.method} chooses by losses on the training samples, which epsilon does "
+            "not count",
+            "panm-grad, cfl and fedavg go by what was trained with noise",
+        )
+    if plan.proximal:
+        raise UserError(
+            f"privacy: {plan.method} trains a personal model, too, which epsilon does not count",
+            "take a method with one model a peer, such as kith or panm-grad",
+        )
+    if plan.defence.gate:
+        raise UserError(
+            "privacy: the gate chooses by losses on samples of the peer, which epsilon does not "
+            "count",
+            "leave out defence.gate",
+        )
+    if not model_of(plan.model).private:
+        raise UserError(
+            f"privacy: {plan.model} cannot be trained by DP-SGD", "take mlp, lenet, cnn or custom"
+        )
+
+
+def _check_data(plan: Plan) -> None:
+    """Check the name of a data set that is dealt, and whether it can be dealt like that."""
+    if plan.data not in DATA_SETS:
+        known = ", ".join((*DATA_SETS, OWN))
+        raise UserError(f"data: there is no data set {plan.data!r}", f"there are {known}")
+    if plan.task.kind == "regression":
+        raise UserError(
+            f"task: regression needs numbers as labels, and {plan.data} has classes",
+            'set data = "own"; give it --data csv:FILE#label=COLUMN',
+        )
+    if model_of(plan.model).text or plan.task.kind == LANGUAGE_MODEL:
+        raise UserError(
+            f"model: {plan.model} needs text, and {plan.data} has images",
+            'set data = "own"; give it --data text:FILE',
+        )
+    if plan.partition.kind == "natural":
+        raise UserError(
+            f"partition: natural needs data that name their groups, {plan.data} does not",
+            'set data = "own"; every peer gets --data csv:FILE#label=COLUMN&group=COLUMN',
+        )
+    taken = plan.n * (plan.partition.train_per_peer or 0)
+    there_are = DATA_SETS[plan.data].training_samples
+    if taken > there_are:
+        _warn(
+            f"{plan.n} peers with train_per_peer = {plan.partition.train_per_peer} take {taken} "
+            f"samples of the {there_are} in {plan.data}: some are dealt to several peers"
+        )
+
+
+@cache
+def _warn(message: str) -> None:
+    """Log a warning once, for however many plans of a study it is true."""
+    log.warning(message)

@@ -1,0 +1,434 @@
+"""The settings of a device: addresses, data, state, and all else that is not in the plan.
+
+Each setting comes from the command line, else the environment (`PANMESH_` and its name in
+capitals), else the file given by `--config`, else its default here.
+"""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
+
+from pydantic import (
+    Field,
+    SecretStr,
+    ValidationError,
+    field_serializer,
+    field_validator,
+    model_validator,
+)
+from pydantic_settings import (
+    BaseSettings,
+    InitSettingsSource,
+    NoDecode,
+    PydanticBaseSettingsSource,
+    SettingsConfigDict,
+)
+
+from peer.base.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREFIX
+from peer.base.files.secrets import read_secret
+from peer.base.files.user_files import UserPath, decode_text, parse_toml, text_of, user_text
+from peer.errors import UserError
+from peer.network.security.ticket import Ticket, is_ticket, ticket_text
+from peer.network.wire.address import (
+    WILDCARDS,
+    HostPort,
+    check_ports,
+    dial_address,
+    parse_address,
+    without_password,
+)
+from peer.plan.plan import MAX_PEERS, describe
+from peer.storage.run_directory import ADMISSION, REPLICA
+from peer.storage.run_directory import replica_states as replica_states  # noqa: PLC0414 - f270cb2
+
+if TYPE_CHECKING:
+    from peer.network.mqtt.client import Login
+
+
+class PeerSettings(BaseSettings):
+    """Settings of one `peer` process."""
+
+    model_config = SettingsConfigDict(
+        env_prefix=PREFIX, env_ignore_empty=True, extra="forbid", frozen=True
+    )
+
+    bootstrap: Annotated[list[str], NoDecode] = Field(
+        default=[],
+        description="a ticket, or its file; or bootstrap nodes, HOST:PORT, separated by commas",
+    )
+    ticket: SecretStr | None = Field(default=None, description="the ticket of bootstrap invite")
+    ticket_file: UserPath | None = Field(default=None, description="file with the ticket")
+    relay: bool = Field(
+        default=False, description="whether to carry the bytes of devices that cannot be dialled"
+    )
+    relay_limit: float = Field(
+        default=100.0, ge=0.01, le=1e6, description="megabytes per second that it carries at most"
+    )
+    plan: UserPath | None = Field(
+        default=None, description="a plan file, to run without a bootstrap node"
+    )
+    index: int | None = Field(
+        default=None, ge=0, lt=MAX_PEERS, description="this peer's index; needed with a plan file"
+    )
+    peer: Annotated[list[str], NoDecode] = Field(
+        default=[], description="other peers to dial first, HOST:PORT; separated by commas"
+    )
+    mqtt: str | None = Field(
+        default=None,
+        description="broker to meet at without a bootstrap node, mqtts://USER@HOST:8883/FEDERATION",
+    )
+    mqtt_ca: UserPath | None = Field(
+        default=None, description="file with the certificate of the CA that the broker's is from"
+    )
+    mqtt_password_file: UserPath | None = Field(
+        default=None, description="file with the broker's password"
+    )
+    mqtt_password: SecretStr | None = Field(
+        default=None, description="the password itself; rather not on a command line"
+    )
+    state: UserPath = Field(
+        default=Path("peer-state"), description="directory of this peer's state"
+    )
+    data: str | None = Field(
+        default=None, description="this peer's own data; the plan's if not given"
+    )
+    dealt: bool = Field(
+        default=False,
+        description="whether data is what all peers have, to be dealt to them as the plan says",
+    )
+    model: str | None = Field(
+        default=None,
+        description="module:function that makes the model, for plans with model = custom; or a "
+        "pretrained model: hf:FOLDER, or hf:NAME, which allows its download",
+    )
+    task: str | None = Field(
+        default=None, description="module:name of the task, for plans with task.kind = custom"
+    )
+    imports: Annotated[list[str], NoDecode] = Field(
+        default=[], description="modules with methods or metrics of your own; separated by commas"
+    )
+    listen: str = Field(
+        default="127.0.0.1:0",
+        description="HOST:PORT to listen on; port 0: any free. With a ticket: every address",
+    )
+    advertise: str | None = Field(
+        default=None,
+        description="HOST or HOST:PORT that others dial; auto: the one that faces the bootstrap",
+    )
+    federation: UserPath | None = Field(
+        default=None, description="federation file: who is admitted, by which keys"
+    )
+    insecure: bool = Field(
+        default=False, description="whether to listen beyond loopback without a federation file"
+    )
+    track: Annotated[list[str], NoDecode] = Field(
+        default=[],
+        description="trackers: tensorboard:DIR, mlflow:URI, wandb:PROJECT; separated by commas",
+    )
+    observable: bool = Field(
+        default=False,
+        description="whether to answer observers on other machines without a federation file",
+    )
+    secret_file: UserPath | None = Field(
+        default=None, description="file with the federation's secret, for plans that permute"
+    )
+    secret: SecretStr | None = Field(
+        default=None, description="the secret itself; rather not on a command line"
+    )
+    replicas: int = Field(default=1, ge=1, le=1000, description="peers in this process")
+    device: Literal["cpu", "cuda", "auto"] = Field(
+        default="cpu", description="where to train; auto: on a GPU if there is one"
+    )
+    threads: int = Field(default=1, ge=1, le=1024, description="threads of one training step")
+    share_frozen: bool = Field(
+        default=False,
+        description="send frozen parameters too, in a federation that an earlier release began",
+    )
+    metrics: str | None = Field(
+        default=None, description="HOST:PORT at which Prometheus finds the metrics of this process"
+    )
+    log: Literal["text", "json"] = Field(default="text", description="form of the log lines")
+    quiet: bool = Field(
+        default=False,
+        description="whether to log no round but the last, and not who joins and leaves",
+    )
+    stay: bool = Field(
+        default=False,
+        description="whether the finished process waits for SIGTERM, for what restarts ended ones",
+    )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _hide_ticket(cls, given: Any) -> Any:
+        """Take a ticket, or its file, out of `bootstrap`: addresses are shown, a ticket never."""
+        named = given.get("bootstrap") if isinstance(given, dict) else None
+        values = [named] if isinstance(named, str) else named
+        if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
+            return given
+        found: dict[str, Any] = {"bootstrap": []}
+        for value in values:
+            if _holds_ticket(value):
+                found |= {"ticket": None, "ticket_file": value}
+            elif is_ticket(value):
+                found |= {"ticket": value, "ticket_file": None}
+            else:
+                found["bootstrap"].append(value)
+        return given | found
+
+    @field_validator("bootstrap", "peer", "imports", "track", mode="before")
+    @classmethod
+    def _split(cls, value: Any) -> Any:
+        """Take values apart at commas: a repeated flag may also hold several."""
+        if isinstance(value, str):
+            value = [value]
+        if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
+            return value
+        return [part.strip() for item in value for part in item.split(",") if part.strip()]
+
+    @model_validator(mode="after")
+    def _deals_something(self) -> Self:
+        if self.dealt and self.data is None:
+            raise ValueError("dealt goes with data: the plan's own are dealt in any case")
+        return self
+
+    @field_serializer("mqtt", when_used="json")
+    def _shown(self, url: str | None) -> str | None:
+        """Mask a password that somebody wrote into the URL: it is refused, but only later."""
+        return None if url is None else without_password(url)
+
+    @field_serializer("track", when_used="json")
+    def _shown_trackers(self, targets: list[str]) -> list[str]:
+        return [without_password(target) for target in targets]
+
+    @classmethod
+    def gather(cls, *, config: Path | None, **flags: Any) -> PeerSettings:
+        """Return the settings of a process. None and empty values count as not given.
+
+        Raises UserError that names the setting and its fault.
+        """
+        table = {} if config is None else _given(_table(config))
+
+        class FromFile(cls):  # type: ignore[valid-type, misc]
+            @classmethod
+            def settings_customise_sources(
+                cls,
+                settings_cls: type[BaseSettings],
+                init_settings: PydanticBaseSettingsSource,
+                env_settings: PydanticBaseSettingsSource,
+                dotenv_settings: PydanticBaseSettingsSource,  # noqa: ARG003 - the library's
+                file_secret_settings: PydanticBaseSettingsSource,  # noqa: ARG003
+            ) -> tuple[PydanticBaseSettingsSource, ...]:
+                """Order the sources: flags, environment, configuration file."""
+                return init_settings, env_settings, InitSettingsSource(settings_cls, table)
+
+        try:
+            settings: PeerSettings = FromFile(**_given(flags))
+        except ValidationError as error:
+            raise UserError(f"settings: {describe(error)}", _near(table)) from None
+        return settings
+
+    def shared_secret(self) -> bytes | None:
+        """Return the federation's secret, None without one. Raises UserError for a file that
+        cannot be read, by others can, or is too long."""
+        secret = _itself(self.secret, self.secret_file, "secret")
+        if self.secret_file is not None:
+            return read_secret(self.secret_file)
+        return None if secret is None else secret.get_secret_value().encode()
+
+    def given_ticket(self) -> Ticket | None:
+        """Return the ticket, None without one. Raises UserError."""
+        ticket = _itself(self.ticket, self.ticket_file, "ticket")
+        if self.ticket_file is not None:
+            if is_ticket(self.ticket_file.name):  # a message about the file would show it
+                return Ticket.parse(self.ticket_file.name)
+            return Ticket.load(self.ticket_file)
+        return None if ticket is None else Ticket.parse(ticket.get_secret_value())
+
+    @property
+    def is_invited(self) -> bool:
+        """Whether this peer has a ticket, or has redeemed one with its state."""
+        return bool(self.ticket or self.ticket_file) or (self.state / ADMISSION).exists()
+
+    def broker(self) -> Login | None:
+        """Return how to log in to the broker, None without one. Raises UserError."""
+        if self.mqtt is None:
+            return None
+        from peer.network.mqtt.client import Login
+
+        file = self.mqtt_password_file
+        password = _itself(self.mqtt_password, file, "mqtt_password")
+        if file is not None:
+            password = SecretStr(decode_text(read_secret(file), f"the password in {file}"))
+        return Login.parse(self.mqtt, password=password, ca=self.mqtt_ca)
+
+    def replica(self, number: int) -> PeerSettings:
+        """Return the settings of one of the process's replicas: own state, own ports, own index."""
+        if self.replicas == 1:
+            return self
+        return self.model_copy(
+            update={
+                "state": self.state / f"{REPLICA}{number}",
+                "listen": _shifted(self.listen, number),
+                "advertise": None if self.advertise is None else _shifted(self.advertise, number),
+                "index": None if self.index is None else self.index + number,
+            }
+        )
+
+    def check(self) -> None:
+        """Raise UserError when these settings do not name a federation to join, or no address."""
+        if not (self.bootstrap or self.is_invited) and self.plan is None and self.mqtt is None:
+            raise UserError(
+                "no federation to join",
+                "give --bootstrap TICKET or HOST:PORT, or --mqtt mqtts://HOST, or --plan FILE "
+                "--index I --peer HOST:PORT",
+            )
+        if (broker := self.broker()) is not None:
+            broker.tls_context()
+        if self.plan is not None and self.bootstrap:
+            raise UserError(
+                "--plan and --bootstrap exclude each other", "the bootstrap node has a plan"
+            )
+        if self.plan is not None and self.index is None and self.mqtt is None:
+            raise UserError("--plan needs --index I", "each peer of a plan file has its own index")
+        if self.data is not None and Path(user_text(self.data)).is_dir():
+            raise UserError(
+                f"--data {self.data} is a folder, not a specification of data",
+                f"write images:FOLDER or so; where data sets lie is {DATASETS}",
+            )
+        self.shared_secret()
+        self.check_addresses()
+
+    def check_addresses(self) -> None:
+        """Raise UserError when an address cannot be listened on, told to others, or dialled."""
+        listen = parse_address(self.listen, listening=True)
+        check_ports("--listen", listen, replicas=self.replicas)
+        if self.is_invited:
+            self._check_invited()
+        elif self.relay:
+            raise UserError("--relay serves invited devices only", "join by a ticket")
+        elif self.advertise is None and listen.host in WILDCARDS:
+            keyless = self.federation is None and not self.insecure
+            raise UserError(
+                f"--listen {self.listen} listens at every address of this machine"
+                + (": without keys anybody could join and read along," if keyless else ",")
+                + " and others need one to dial",
+                "give --advertise HOST, or --advertise auto: the one that faces the bootstrap node"
+                + ("; and --federation FILE, or say --insecure" if keyless else ""),
+            )
+        if self.advertise not in (None, "auto"):
+            advertised = parse_address(self.advertise, default_port=0, listening=True)
+            check_ports("--advertise", advertised, replicas=self.replicas)
+            if advertised.host in WILDCARDS:
+                raise UserError(
+                    f"--advertise {self.advertise}: {advertised.host} is no address to dial",
+                    "give --advertise HOST, or --advertise auto: the one that faces the bootstrap "
+                    "node",
+                )
+        for address in (*self.bootstrap, *self.peer):
+            dial_address(address)
+
+    def _check_invited(self) -> None:
+        self.given_ticket()
+        for name in ("plan", "peer", "mqtt", "federation", "replicas"):
+            if getattr(self, name) != PeerSettings.model_fields[name].default:
+                has = (
+                    "a ticket" if self.ticket or self.ticket_file else f"the ticket of {self.state}"
+                )
+                raise UserError(
+                    f"--{name} does not go with {has}, which admits one device to its federation",
+                    f"leave out --{name}, or join without a ticket and with another --state",
+                )
+
+
+def _holds_ticket(text: str) -> bool:
+    """Tell whether a value of `bootstrap` names the file of a ticket."""
+    try:
+        path = Path(user_text(text))
+        if text.endswith(".ticket") or not path.is_file():
+            return text.endswith(".ticket") or text.startswith("/dev/")
+        return is_ticket(ticket_text(path)) or "/" in text
+    except (OSError, ValueError, UserError):  # too long for a path, or no text
+        return False
+
+
+def _given(values: dict[str, Any]) -> dict[str, Any]:
+    """Return the values but for those that are None or empty."""
+    return {name: value for name, value in values.items() if value not in (None, "", [], ())}
+
+
+def _table(config: Path) -> dict[str, Any]:
+    """Return what a configuration file says. Raises UserError."""
+    text = text_of(config, "the configuration")
+    try:
+        return parse_toml(text)
+    except ValueError as error:
+        raise UserError(f"cannot read the configuration {config}: {error}") from None
+
+
+def _near(table: dict[str, Any]) -> str:
+    """Return a hint: the setting that a wrong key of a configuration file is near to, if any is."""
+    for key in table.keys() - PeerSettings.model_fields.keys():
+        plain = key.replace("-", "_").lower()
+        if near := difflib.get_close_matches(plain, PeerSettings.model_fields, 1, cutoff=0.7):
+            return f"is {key} meant to be {near[0]}? peer config show lists the settings"
+    return "peer config show lists them"
+
+
+def _itself(secret: SecretStr | None, file: Path | None, name: str) -> SecretStr | None:
+    """Return a secret that is given itself or by its file. Raises UserError when both are given, or
+    when the secret is the name of a file."""
+    if secret is None:
+        return None
+    variable = PREFIX + name.upper()
+    if file is not None:
+        raise UserError(f"{name} and {name}_file are both given", "leave one of them out")
+    try:
+        names_file = Path(user_text(secret.get_secret_value())).is_file()
+    except (OSError, ValueError):  # too long for a path, or with a zero byte
+        names_file = False
+    if names_file:
+        raise UserError(
+            f"{name} ({variable}) is the secret itself, and what is given is the name of a file",
+            f"give the file as {name}_file ({variable}_FILE)",
+        )
+    return secret
+
+
+def _shifted(address: str, number: int) -> str:
+    """Return the address of replica `number`, given the first's: each takes two ports. An address
+    without a port stays as it is."""
+    if address == "auto":
+        return address
+    host, port = parse_address(address, default_port=0, listening=True)
+    if port == 0:
+        return address
+    return str(HostPort(host, port + 2 * number))
+
+
+def settings_variables() -> tuple[str, ...]:
+    """Return the variables that say how one peer or bootstrap node runs."""
+    return (CONFIG, *BOOTSTRAP, *(PREFIX + name.upper() for name in PeerSettings.model_fields))
+
+
+def without_settings(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return an environment for processes that are told by flags alone how to run."""
+    settings = settings_variables()
+    return {name: value for name, value in environment.items() if name.upper() not in settings}
+
+
+def unread(environment: Mapping[str, str]) -> list[str]:
+    """Return a line about every variable that looks like panmesh's and that nobody reads."""
+    mine = sorted(name for name in environment if name.upper().startswith(PREFIX))
+    if not mine:
+        return []
+    known = (CACHE, DATASETS, *settings_variables())
+    lines = []
+    for name in mine:
+        if name.upper() in known[2:] or name in known:
+            continue
+        near = difflib.get_close_matches(name.upper(), known, 1, cutoff=0.8)
+        lines.append(f"nobody reads {name}" + (f"; is it {near[0]}?" if near else ""))
+    return lines

@@ -1,0 +1,60 @@
+"""Keeps a copy of a state directory before this release first writes to it."""
+
+from __future__ import annotations
+
+import json
+import logging
+import shutil
+from functools import partial
+from itertools import count
+from pathlib import Path
+
+from peer.base.files.atomic import sync_directory, write_atomically
+from peer.base.files.formats import STATE
+from peer.errors import StateError
+
+log = logging.getLogger(__name__)
+
+ORIGINAL = "before-upgrade"
+_UNFINISHED = f".{ORIGINAL}.part"
+_FILES = (
+    "*.json", "*.jsonl", "plan.toml", "*.safetensors", "models/*", "tree/*", "cluster-models/*",
+)  # fmt: skip
+"""What a node may replace. Its secret key never changes, and gets no copy."""
+_BLOCK = 1 << 20
+
+
+def keep_original(first: Path) -> None:
+    """Copy the state around the file `first` to `ORIGINAL`, if an earlier release wrote that file.
+
+    The caller holds the directory, has read `first`, and replaces it before any other file. The
+    copy appears whole or not at all, and never replaces an earlier one. Raises StateError.
+    """
+    directory = first.parent
+    try:
+        if not first.exists() or json.loads(first.read_bytes()).get(STATE.key) == STATE.version:
+            return
+        unfinished = directory / _UNFINISHED
+        shutil.rmtree(unfinished, ignore_errors=True)
+        for file in sorted(file for pattern in _FILES for file in directory.glob(pattern)):
+            if file.is_file():
+                _copy(file, unfinished / file.relative_to(directory))
+        sync_directory(unfinished)
+        names = (ORIGINAL if n == 1 else f"{ORIGINAL}-{n}" for n in count(1))
+        target = next(directory / name for name in names if not (directory / name).exists())
+        unfinished.rename(target)
+        sync_directory(directory)
+    except OSError as error:
+        shutil.rmtree(directory / _UNFINISHED, ignore_errors=True)
+        raise StateError(
+            f"cannot keep a copy of {directory} before its upgrade: {error.strerror}",
+            "the state is unchanged; the copy needs as much free space as the state",
+        ) from None
+    log.info("upgrading the state of an earlier release; the original is in %s", target)
+
+
+def _copy(source: Path, target: Path) -> None:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with source.open("rb") as file:
+        blocks = iter(partial(file.read, _BLOCK), b"")
+        write_atomically(target, blocks, mode=source.stat().st_mode & 0o777)

@@ -1,0 +1,258 @@
+"""What a person sees of a running peer or federation: a line, one live line, or a live table.
+
+Live views are for terminals only; elsewhere there are a few plain lines, so that the output of a
+service or a test stays readable. Rich is imported when a live view is made.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+import time
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Self, TextIO
+
+from peer.base.progress import bars, drawn_by_view
+from peer.metrics.formatting import (
+    CLUSTER_COLOURS,
+    filled,
+    human_bytes,
+    peer_title,
+    percent,
+    ratio,
+    round_of,
+    rounds_of,
+    site_cell,
+)
+from peer.metrics.headline import BALANCED_ACCURACY, balanced_beside, headline_of
+from peer.metrics.rows import MetricRow
+from peer.plan import Plan
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+    from rich.live import Live
+    from rich.table import Table
+    from rich.text import Text
+
+log = logging.getLogger(__name__)
+
+LINE_SECONDS = 10.0
+"""Seconds after which a peer without a live view has something to tell of its rounds again."""
+LINES = 10
+"""Lines about its rounds that a peer tells at least, if it runs as many."""
+_COLUMNS = (
+    "peer", "site", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "received",
+    "state",
+)  # fmt: skip
+
+
+class LiveView:
+    """Shows `__rich__` of a subclass while the block runs, if the output is a terminal."""
+
+    def __init__(self, stream: TextIO | None = None) -> None:
+        self._stream = stream or sys.stdout
+        self._live: Live | None = None
+        self._drawing = ExitStack()
+
+    @property
+    def live(self) -> bool:
+        """Whether the view redraws itself; otherwise it only prints a first and a last line."""
+        return self._live is not None
+
+    def first_line(self) -> str:
+        """Return what to print at the start when there is no terminal; nothing if empty."""
+        return ""
+
+    def last_line(self) -> str:
+        """Return what to print at the end when there is no terminal; nothing if empty."""
+        return ""
+
+    def __enter__(self) -> Self:
+        if self._stream.isatty():
+            from rich.console import Console
+            from rich.live import Live
+
+            console = Console(file=self._stream)
+            self._live = Live(get_renderable=self._with_bars, console=console, refresh_per_second=4)
+            self._drawing.enter_context(drawn_by_view())
+            self._live.start()
+        elif line := self.first_line():
+            print(line, file=self._stream, flush=True)
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if self._live is not None:
+            self._live.stop()
+            self._drawing.close()
+        elif error is None and (line := self.last_line()):
+            print(line, file=self._stream, flush=True)
+
+    def _with_bars(self) -> RenderableType:
+        from rich.console import Group
+
+        return Group(bars(), self._render()) if bars().tasks else self._render()
+
+    def _render(self) -> RenderableType:
+        raise NotImplementedError
+
+
+def round_line(plan: Plan, row: MetricRow) -> str:
+    """Return a line about a finished round of one peer."""
+    parts = [f"{plan.name} ({plan.method}, {plan.data})", peer_title(plan, row.index)]
+    parts.append(f"round {round_of(plan, row.t, '/')}")
+    headline = headline_of(plan)
+    parts.append(headline.text(headline.of(row)))
+    if row.t >= plan.last and (balanced := balanced_beside(plan, row)) is not None:
+        parts.append(BALANCED_ACCURACY.text(balanced))
+    if row.bag_size is not None:
+        parts.append(f"bag {row.bag_size}")
+    if row.precision is not None:
+        parts.append(f"precision {ratio(row.precision)}")
+    if row.epsilon is not None:
+        parts.append(f"epsilon {row.epsilon:.2f}")
+    parts.append(f"sent {human_bytes(row.wire_sent)}")
+    parts.append(f"received {human_bytes(row.wire_received)}")
+    return "  ".join(parts)
+
+
+class RoundLog:
+    """Logs some of the finished rounds of a process's peers, so that one sees that they train.
+
+    A peer's last round, every tenth of the plan's rounds (of the first T, where they are open), and
+    any that ends `LINE_SECONDS` or more after what was told of the peer before.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._began = clock()
+        self._told: dict[int, float] = {}
+
+    def update(self, plan: Plan, row: MetricRow) -> None:
+        """Log a finished round, or keep still."""
+        now, told = self._clock(), self._told.get(row.index, self._began)
+        planned = plan.rounds if plan.until == "open" else plan.last
+        due = row.t == planned or (row.t < planned and row.t % max(1, planned // LINES) == 0)
+        if due or now - told >= LINE_SECONDS:
+            self._told[row.index] = now
+            log.info(round_line(plan, row))
+
+
+class PeerView(LiveView):
+    """One live line about a single peer."""
+
+    def __init__(self, *, stream: TextIO | None = None) -> None:
+        super().__init__(stream)
+        self._latest: tuple[Plan, MetricRow] | None = None
+
+    def update(self, plan: Plan, row: MetricRow) -> None:
+        """Show a finished round."""
+        self._latest = plan, row
+
+    def _render(self) -> Text:
+        from rich.text import Text
+
+        # Nothing until then: what the peer waits for is in the log.
+        line = round_line(*self._latest) if self._latest else ""
+        # A last line with balanced accuracy is long, and must show all of it.
+        return Text(line, no_wrap=BALANCED_ACCURACY.title not in line, overflow="ellipsis")
+
+
+class FederationView(LiveView):
+    """A live table of a federation of n peers, a line a peer and one of totals."""
+
+    def __init__(self, plan: Plan, *, stream: TextIO | None = None) -> None:
+        super().__init__(stream)
+        self._plan = plan
+        self._headline = headline_of(plan)
+        self._rows: dict[int, MetricRow] = {}
+        self._states: dict[int, str] = {}
+
+    def update(self, row: MetricRow) -> None:
+        """Show a finished round of one peer."""
+        self._rows[row.index] = row
+        self._states[row.index] = "finished" if row.t >= self._plan.last else "running"
+
+    def state(self, index: int, word: str) -> None:
+        """Show the state of one peer: running, finished, killed, failed."""
+        self._states[index] = word
+
+    def first_line(self) -> str:
+        plan = self._plan
+        return f"starting {plan.n} peers: {plan.method} on {plan.data}, {rounds_of(plan)}"
+
+    def last_line(self) -> str:
+        total = self._totals()
+        finished = sum(row.t >= self._plan.last for row in self._rows.values())
+        titles = {"balanced": BALANCED_ACCURACY.title, "precision": "precision"}
+        parts = [f"{self._headline.title} {total['score']}"]
+        parts += [f"{title} {total[key]}" for key, title in titles.items() if total[key] != "-"]
+        parts.append(f"{total['sent']} sent")
+        return f"{finished} of {self._plan.n} peers finished: {', '.join(parts)}"
+
+    def _totals(self) -> Mapping[str, str]:
+        rows = list(self._rows.values())
+        headline = self._headline
+        precision = [row.precision for row in rows if row.precision is not None]
+        return {
+            "peer": "all",
+            "round": str(min((row.t for row in rows), default=0)),
+            "score": headline.format(headline.mean(map(headline.of, rows))),
+            "balanced": percent(headline.mean(balanced_beside(self._plan, row) for row in rows)),
+            "precision": ratio(sum(precision) / len(precision) if precision else None),
+            "sent": human_bytes(sum(row.wire_sent for row in rows)),
+            "received": human_bytes(sum(row.wire_received for row in rows)),
+        }
+
+    def _render(self) -> Table:
+        from rich import box
+        from rich.table import Table
+
+        total = self._totals()
+        table = Table(
+            box=box.SIMPLE_HEAD,
+            padding=(0, 1, 0, 0),
+            show_footer=True,
+            title_style="bold",
+            title=f"{self._plan.method} on {self._plan.data}, {rounds_of(self._plan)}",
+            title_justify="left",
+        )
+        rows = [self._cells(index) for index in range(self._plan.n)]
+        keys = filled(rows, ("site", "cluster", "balanced", "precision"))
+        if "balanced" in keys:
+            table.padding = (0, 0, 0, 0)  # to fit 80 columns
+        for key in keys:
+            table.add_column(
+                self._headline.title if key == "score" else key,
+                total.get(key, ""),
+                justify="left" if key in ("site", "cluster", "state") else "right",
+                overflow="fold" if key == "site" else "ellipsis",
+            )
+        for row in rows:
+            table.add_row(*(row[key] for key in keys))
+        return table
+
+    def _cells(self, index: int) -> dict[str, str | Text]:
+        from rich.text import Text
+
+        state = self._states.get(index, "starting")
+        row = self._rows.get(index)
+        cells: dict[str, str | Text] = dict.fromkeys(_COLUMNS, "")
+        cells |= {"peer": str(index), "site": Text(site_cell(self._plan, index))}
+        if row is None:
+            return cells | {"state": Text(state, style="dim")}
+        mark = Text("-")
+        if row.cluster is not None:
+            mark = Text(f"■ {row.cluster}", CLUSTER_COLOURS[row.cluster % len(CLUSTER_COLOURS)])
+        style = {"killed": "red", "failed": "red", "finished": "green"}.get(state, "")
+        return cells | {
+            "cluster": mark,
+            "round": str(row.t),
+            "score": self._headline.format(self._headline.of(row)),
+            "balanced": percent(balanced_beside(self._plan, row)),
+            "bag": "-" if row.bag_size is None else str(row.bag_size),
+            "precision": ratio(row.precision),
+            "sent": human_bytes(row.wire_sent),
+            "received": human_bytes(row.wire_received),
+            "state": Text(state, style=style),
+        }

@@ -1,0 +1,61 @@
+"""A finished run for other tools: tables, or a run in a tracker by the names of live tracking."""
+
+from __future__ import annotations
+
+import csv
+import io
+from pathlib import Path
+
+from peer.base.files.user_files import write_output
+from peer.errors import UserError, install
+from peer.metrics.rows import MetricRow
+from peer.storage.run_directory import read_metrics, read_plan
+from peer.views.tracking.targets import Target
+from peer.views.tracking.tracker import FederationTrackers, figures_of
+
+TABLES = ("csv", "parquet")
+_PLACE = ("t", "index", "cluster", "diverged", "attacker", "time")
+
+
+def track_run(run: Path, targets: list[Target]) -> int:
+    """Put a run directory into trackers, and return how many times they failed.
+
+    Raises UserError when it holds no run.
+    """
+    plan, rows = read_plan(run), read_metrics(run)
+    with FederationTrackers(targets, run.name, plan, wait=True) as trackers:
+        for row in sorted(rows, key=lambda row: row.t):
+            trackers.add(row)
+    return trackers.failures
+
+
+def write_table(run: Path, out: Path, form: str) -> int:
+    """Write a run's metrics as a table, a row a peer and round, and return how many rows it has.
+
+    Raises UserError when it holds no run, or what Parquet needs is not installed.
+    """
+    rows = [_flat(row) for row in read_metrics(run)]
+    names = list(dict.fromkeys(name for row in rows for name in row))
+    if form == "csv":
+        text = io.StringIO()
+        writer = csv.DictWriter(text, names, lineterminator="\n")
+        writer.writeheader()
+        writer.writerows(rows)
+        write_output(out, text.getvalue())
+        return len(rows)
+    try:
+        import pyarrow
+        import pyarrow.parquet
+    except ImportError:
+        raise UserError(
+            "Parquet needs pyarrow, which is not installed", install("parquet")
+        ) from None
+    table = pyarrow.table({name: [row.get(name) for row in rows] for name in names})
+    buffer = io.BytesIO()
+    pyarrow.parquet.write_table(table, buffer)
+    write_output(out, buffer.getvalue())
+    return len(rows)
+
+
+def _flat(row: MetricRow) -> dict[str, object]:
+    return {name: getattr(row, name) for name in _PLACE} | dict(figures_of(row))

@@ -1,0 +1,100 @@
+"""The page of one peer: its state, verdict, curves, similarities and rounds."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nicegui import ui
+
+from peer.metrics.formatting import round_of, site_name
+from peer.metrics.rows import MetricRow
+from peer.observing.federation_log import FederationLog
+from peer.views.web import charts
+from peer.views.web.parts import show_chart
+from peer.views.web.verdicts import VerdictList
+
+SHOWN_ROUNDS = 500
+_DRAWN = ("similarities", "gaussians")
+"""The notes that have a chart."""
+
+
+class PeerPage:
+    """One peer of a log."""
+
+    def __init__(self, log: FederationLog, index: int) -> None:
+        self._log, self._index = log, index
+        titles = {"score": log.headline.title}
+        columns = [
+            {"name": name, "field": name, "label": titles.get(name, name), "align": "left"}
+            for name in ("round", "score", "bag", "neighbours", "seconds", "notes")
+        ]
+        with ui.element("main").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
+            self._facts = ui.label().classes("text-base lg:col-span-2").props("role=status")
+            self._verdict = VerdictList(log, index)
+            self._curves = ui.echart(charts.peer_options(log, index)).classes("w-full h-72")
+            self._curves.props('role=img aria-label="figures over rounds"')
+            self._similarities = ui.echart({}).classes("w-full h-72")
+            self._similarities.props('role=img aria-label="similarities"')
+            self._rows = ui.table(columns=columns, rows=[], row_key="round")
+            self._rows.classes("w-full lg:col-span-2 h-96").props(
+                "dense virtual-scroll flat wrap-cells :rows-per-page-options=[0] hide-bottom"
+            )
+
+    def draw(self) -> None:
+        """Show what the log has now."""
+        log, index = self._log, self._index
+        seen, cluster = log.sighting(index), log.cluster_of(index)
+        facts = [log.wrong(index) or str(seen.presence)]
+        if seen.round:
+            facts += [f"round {round_of(log.plan, seen.round)}", log.headline.text(seen.score)]
+        if cluster is not None:
+            facts.append(f"cluster {cluster}")
+        self._facts.text = ", ".join(facts)
+        self._verdict.draw()
+        show_chart(self._curves, charts.peer_options(log, index))
+        similarities = charts.similarity_options(log, index)
+        self._similarities.visible = similarities is not None
+        if similarities is not None:
+            show_chart(self._similarities, similarities)
+        self._rows.rows = [self._row(row) for row in log.rows_of(index)[::-1][:SHOWN_ROUNDS]]
+
+    def _names(self, peers: Sequence[int]) -> str:
+        return ", ".join(site_name(self._log.plan, index) for index in peers) or "-"
+
+    def _row(self, row: MetricRow) -> dict[str, object]:
+        choice = self._log.topology(row.t).get(self._index)
+        return {
+            "round": row.t,
+            "score": self._log.headline.format(self._log.headline.of(row)),
+            "bag": self._names(choice.bag if choice else ()),
+            "neighbours": self._names(choice.neighbours if choice else ()),
+            "seconds": f"{row.seconds.round:.2f}",
+            "notes": notes_text(row),
+        }
+
+
+def notes_text(row: MetricRow) -> str:
+    """Return a row's notes for people: "stage: naem; weights: a 0.25, b 0.75"."""
+    said = (
+        f"{name.replace('_', ' ')}: {_words(value)}"
+        for name, value in row.notes.items()
+        if name not in _DRAWN and value not in (None, [], {})
+    )
+    return "; ".join(said)[:300]
+
+
+def _words(value: object, depth: int = 0) -> str:
+    if isinstance(value, dict | list) and depth > 2:
+        return "…"
+    match value:
+        case bool():
+            return "yes" if value else "no"
+        case float():
+            return f"{value:.3g}"
+        case dict():
+            text = ", ".join(f"{key} {_words(own, depth + 1)}" for key, own in value.items())
+        case list():
+            text = ", ".join(_words(own, depth + 1) for own in value)
+        case _:
+            return "-" if value is None else str(value)
+    return f"({text})" if depth else text

@@ -1,0 +1,63 @@
+"""Keeps the inputs of a study that an earlier release began.
+
+Release f270cb2 took columns in the file's order; both releases trained on identifiers and unscaled
+numbers, and tested on class-balanced samples. Further runs in the folder must, too: else a
+difference between two methods would be one between their inputs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from peer.base.files.formats import RUN
+from peer.base.logs import warn_once
+from peer.data.loading.loading import read_data
+from peer.data.loading.tabular.table_data import TableData
+from peer.data.sources.spec import encoded, split_spec
+from peer.storage.run_directory import SUMMARY, read_json, read_plan
+
+
+def with_earlier_inputs(spec: str, runs: Iterable[Path], study: Path) -> str:
+    """Return the spec that gives new runs of a `study` the inputs of its finished `runs` of `spec`.
+
+    Warns where it differs from `spec`. Raises UserError for data that cannot be read.
+    """
+    summaries = {run: read_json(run / SUMMARY) for run in sorted(runs)}
+    # Summaries name their options since 5db6c07, and their metric since the release after it.
+    earlier = {run: "options" in found for run, found in summaries.items() if "metric" not in found}
+    if not earlier or "version" in split_spec(spec)[2]:
+        return spec
+    second = next((run for run, is_second in earlier.items() if is_second), None)
+    added = "version=1" if second is None else "&".join(_options_of_version_2(spec, second))
+    if not added:
+        return spec
+    warn_once(
+        f"{study} has runs of an earlier release; new runs get the same inputs (#{added}). "
+        "Another --out reads the data by today's rules"
+    )
+    return f"{spec}{'&' if '#' in spec else '#'}{added}"
+
+
+def warn_of_former_rules(cells: Path) -> None:
+    """Warn of finished runs in a study's `cells` whose method has since been corrected."""
+    summaries = map(read_json, cells.glob(f"pfedgraph-*/{SUMMARY}"))
+    if any(RUN.key not in summary for summary in summaries):
+        warn_once(
+            f"{cells.parent} has runs of pfedgraph by an earlier release's rule, which is now "
+            "pfedgraph-panm. They count as they are; --overwrite runs them by the authors' rule"
+        )
+
+
+def _options_of_version_2(spec: str, run: Path) -> list[str]:
+    plan = read_plan(run)
+    data = read_data(spec, plan, dealt=True)
+    is_drawn = len(data.dataset(quiet=True).test_y) > plan.partition.test_per_peer
+    options = ["version=2"] if is_drawn else []
+    if not isinstance(data, TableData):
+        return options
+    if identifiers := sorted(data.sites[0].identifiers):
+        options.append(f"keep={'|'.join(map(encoded, identifiers))}")
+    if data.standardise is None and (identifiers or data.summaries[0].far):
+        options.append("standardise=no")
+    return options
