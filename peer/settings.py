@@ -40,7 +40,8 @@ from peer.network.wire.address import (
     parse_address,
     without_password,
 )
-from peer.plan.plan import MAX_PEERS, describe
+from peer.plan.mistakes import describe
+from peer.plan.tables.common import MAX_PEERS
 from peer.storage.run_directory import ADMISSION, REPLICA
 from peer.storage.run_directory import replica_states as replica_states  # noqa: PLC0414 - f270cb2
 

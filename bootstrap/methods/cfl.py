@@ -40,7 +40,8 @@ from bootstrap.methods.bipartition import (
 )
 from bootstrap.methods.tree import Node, ParameterTree
 from peer.learning.learner import Vector
-from peer.plan.plan import UNDEFENDED, CflPlan, DefencePlan
+from peer.plan import CflPlan, DefencePlan
+from peer.plan.tables.protection import UNDEFENDED
 
 Members = tuple[int, ...]
 

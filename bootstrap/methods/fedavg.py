@@ -13,7 +13,8 @@ from peer.aggregation.defence import pool
 from peer.aggregation.mean import Vector
 from peer.base.rng import Purpose, generator
 from peer.matching.selection import draw
-from peer.plan.plan import UNDEFENDED, DefencePlan
+from peer.plan import DefencePlan
+from peer.plan.tables.protection import UNDEFENDED
 
 Model = TypeVar("Model", bound=Vector | None)
 """A model, or None where only the peers know it yet: their initial one."""

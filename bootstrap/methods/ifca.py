@@ -11,7 +11,8 @@ from collections.abc import Mapping, Sequence
 from bootstrap.methods import fedavg
 from bootstrap.methods.fedavg import Model
 from peer.aggregation.mean import Vector
-from peer.plan.plan import UNDEFENDED, DefencePlan
+from peer.plan import DefencePlan
+from peer.plan.tables.protection import UNDEFENDED
 
 
 def aggregate(

@@ -16,7 +16,7 @@ from bootstrap.methods.tree import Edge, Node, ParameterTree
 from peer.base.files import formats
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
-from peer.plan.plan import MAX_PEERS
+from peer.plan.tables.common import MAX_PEERS
 
 TREE = "tree"
 """Where a run directory holds its parameter tree."""

@@ -22,7 +22,7 @@ from peer.network.security.ticket import MAX_ADDRESSES, Ticket
 from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
 from peer.network.wire.messages import plan_text
 from peer.plan import Plan
-from peer.plan.plan import describe
+from peer.plan.mistakes import describe
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import INVITATIONS, NODE_KEY, PLAN, START
 

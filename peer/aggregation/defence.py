@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from peer.aggregation import robust
 from peer.aggregation.mean import Vector, average
-from peer.plan.plan import DefencePlan
+from peer.plan import DefencePlan
 
 
 class Measure(NamedTuple):

@@ -14,7 +14,7 @@ from pydantic import ValidationError
 
 from peer.cli.process import harmless
 from peer.errors import UserError
-from peer.plan.plan import describe
+from peer.plan.mistakes import describe
 from peer.plan.tables.data import TablePlan
 
 if TYPE_CHECKING:

@@ -7,27 +7,29 @@ import path, so that taking a stranger's plan is no more than taking numbers.
 from __future__ import annotations
 
 import weakref
-from dataclasses import replace
-from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 import tomli_w
 from pydantic import Field, ValidationError, field_validator, model_validator
-from pydantic_core import ErrorDetails
 
 from peer.base.files.formats import RUN
 from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
-from peer.plan.catalog import HUB, HUB_NAME, LANGUAGE_MODEL, OWN, model_of
+from peer.plan.catalog import LANGUAGE_MODEL, OWN, model_of
 from peer.plan.digests import digest_of, without_new_defaults
-from peer.plan.methods import USUAL_GATE, Gate, MethodTraits, traits_of
+from peer.plan.methods import USUAL_GATE, MethodTraits, traits_of
+from peer.plan.mistakes import DIGEST, MODEL, NAME, describe
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
-from peer.plan.tables.data import METRIC_NAME, Encoding, TablePlan, TaskPlan
-from peer.plan.tables.data import PlanTable as _Table
-from peer.plan.tables.pretrained import REVISION, USUAL_RANK, LoraPlan, PretrainedPlan
+from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
+from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
+from peer.plan.tables.matching import CentralPlan, CflPlan, MatchingPlan
+from peer.plan.tables.network import NetworkPlan
+from peer.plan.tables.partition import PartitionPlan, clusters_by_sizes
+from peer.plan.tables.pretrained import USUAL_RANK, LoraPlan, PretrainedPlan
+from peer.plan.tables.protection import DefencePlan, PrivacyPlan
+from peer.plan.tables.training import FinalPlan, TrainingPlan
 
-MAX_PEERS = 100_000
 OPEN_PLACES = 1000
 """Devices of a federation without n, at most."""
 RENEWAL = 10
@@ -43,470 +45,7 @@ _OPTIONAL_KEYS = (
     ("network", "quantisation"),
 )
 """Keys that are no part of a plan's digest while they are off: older plans keep their digests."""
-ClassName = Annotated[str, Field(min_length=1, max_length=200)]
-_NAME, _DIGEST = r"^[a-z0-9][a-z0-9_-]{0,63}$", r"^[0-9a-f]{32}$"
-_MODEL = rf"{_NAME}|^{HUB}{HUB_NAME}$"
-Name = Annotated[str, Field(pattern=_NAME)]
-_IN_WORDS = {
-    _NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
-    _MODEL: f"the name of a built-in model, custom, or {HUB}OWNER/NAME; a folder or a "
-    "function goes into --model",
-    REVISION: "a commit, a tag or a branch of at most 64 letters, digits, ., - and _",
-    _DIGEST: "32 hexadecimal digits in small letters",
-    r"^[a-z0-9][a-z0-9_-]{0,31}$": "at most 32 small letters, digits, - and _, not - or _ first",
-    r"^[0-9a-f]{64}$": "64 hexadecimal digits in small letters",
-    METRIC_NAME: "at most 64 letters, digits, - and _, with a letter first",
-}
-"""The patterns of texts that people write."""
-
-
-class MatchingPlan(_Table):
-    """Numbers of the method, in the papers' symbols."""
-
-    l: int = Field(default=6, ge=1, le=MAX_PEERS, description="candidate list size")  # noqa: E741
-    k: int = Field(default=3, ge=1, le=MAX_PEERS, description="aggregation list size")
-    t1: int | None = Field(
-        default=None,
-        ge=1,
-        description="rounds of stage 1 (T1); if not given half of the rounds, of auto a third",
-    )
-    tau: int = Field(default=5, ge=1, description="NAEM interval")
-    alpha: float = Field(
-        default=0.5, ge=0, le=1, description="weight of cos(g_i, g_j) against cos(h_i, h_j)"
-    )
-    fade: float = Field(
-        default=0.1,
-        ge=0,
-        le=1,
-        description="alpha counts in full while ||g_i|| is at least this share of ||h_i||, and "
-        "less in proportion below; 0: always, as in the paper",
-    )
-    evidence: Literal["sketch", "exact"] = Field(
-        default="sketch", description="what gradient-based similarity is computed from"
-    )
-    sketch_buckets: int | None = Field(
-        default=None,
-        ge=16,
-        le=65_536,
-        description="CountSketch length; min(4096, e // 16), at least 64, if not given",
-    )
-    loss_samples: int = Field(
-        default=100, ge=1, description="training samples that loss-based similarity is computed on"
-    )
-    weighting: Literal["uniform", "samples"] = Field(
-        default="uniform", description="average models equally or by their sample counts"
-    )
-    merge: Literal["none", "bag", "all"] | None = Field(
-        default=None,
-        description="whom to average with in the last rounds: as in all rounds, the whole bag, or "
-        "all; as the method has it if not given",
-    )
-    merge_rounds: int = Field(default=3, ge=1, le=1_000_000, description="how many those are")
-    outer_momentum: float | None = Field(
-        default=None,
-        ge=0,
-        lt=1,
-        description="beta, the share of a model's last change that is added to the next average; "
-        "as the method has it if not given",
-    )
-    ema: float | None = Field(
-        default=None,
-        ge=0,
-        lt=1,
-        description="peers evaluate and export a moving average of their models over the rounds, "
-        "in which the past has this weight; the last model if not given",
-    )
-    proximal: float | None = Field(
-        default=None,
-        gt=0,
-        le=100,
-        description="lambda, how strongly the shared model attracts the personal one (ditto); 0.1 "
-        "if not given",
-    )
-
-
-class PartitionPlan(_Table):
-    """How the named data set is dealt to the peers."""
-
-    kind: Literal["none", "rotation", "label-swap", "label-permutation", "natural", "sites"] = (
-        Field(
-            default="none",
-            description="how clusters differ; none: all peers share one distribution; sites: "
-            "each peer has all rows of one site, and no clusters are known",
-        )
-    )
-    names: tuple[ClassName, ...] | None = Field(
-        default=None, description="name of each peer's site, by index (sites)"
-    )
-    clusters: int = Field(default=1, ge=1, le=1000, description="number of true clusters, K")
-    sizes: tuple[Annotated[int, Field(ge=1, le=MAX_PEERS)], ...] | None = Field(
-        default=None, description="peers of each cluster, n in sum; equal if not given"
-    )
-    skew: Literal["none", "dirichlet", "quantity"] = Field(
-        default="none", description="how shares differ beside their clusters"
-    )
-    concentration: float = Field(
-        default=0.5,
-        gt=0,
-        le=1e6,
-        description="of the Dirichlet draw of a skew; smaller: more uneven",
-    )
-    train_per_peer: int | None = Field(
-        default=None,
-        ge=1,
-        description="class-balanced training samples a peer; an equal share if not given",
-    )
-    test_per_peer: int = Field(
-        default=1000,
-        ge=1,
-        description="test samples a peer, from its cluster's pool (all when fewer)",
-    )
-
-    @model_validator(mode="after")
-    def _clusters_fit(self) -> Self:
-        allowed = {"none": (1,), "sites": (1,), "rotation": (1, 2, 4), "label-swap": (1, 2, 4)}
-        if self.kind in allowed and self.clusters not in allowed[self.kind]:
-            known = " or ".join(", ".join(map(str, allowed[self.kind])).rsplit(", ", 1))
-            raise ValueError(f"{self.kind} knows clusters = {known}")
-        if self.sizes is not None and len(self.sizes) != self.clusters:
-            raise ValueError(f"sizes has {len(self.sizes)} numbers for clusters = {self.clusters}")
-        return self
-
-    @property
-    def makes_clusters(self) -> bool:
-        """Whether the partition says which peers belong together."""
-        return self.kind not in ("none", "sites")
-
-    @property
-    def label(self) -> str:
-        """How summaries call it: rotation-4, or none-1+dirichlet-0.1."""
-        if self.kind == "sites":
-            return self.kind
-        skew = "" if self.skew == "none" else f"+{self.skew}-{self.concentration:g}"
-        sizes = "" if self.sizes is None else f"({','.join(map(str, self.sizes))})"
-        return f"{self.kind}-{self.clusters}{sizes}{skew}"
-
-
-class CentralPlan(_Table):
-    """Numbers of the methods that a coordinator runs."""
-
-    clusters: int | None = Field(
-        default=None,
-        ge=1,
-        le=1000,
-        description="number of models, c (ifca); that of true clusters if not given",
-    )
-    fraction: float = Field(
-        default=1.0, gt=0, le=1, description="share of the peers that take part in a round"
-    )
-    redraws: int = Field(
-        default=20,
-        ge=0,
-        le=10_000,
-        description="times that initial models are drawn anew until each is somebody's best",
-    )
-    quorum: float = Field(
-        default=0.5,
-        gt=0,
-        le=1,
-        description="share of those asked whose answers suffice at a live round's deadline",
-    )
-
-
-class CflPlan(_Table):
-    """When CFL splits a cluster, in the paper's symbols, and whether updates are permuted."""
-
-    rule: Literal["contrast", "paper"] = Field(
-        default="contrast",
-        description="what makes a cut sound: cosines inside its halves against those across, "
-        "or the paper's gate alone",
-    )
-    eps1: float | None = Field(
-        default=None,
-        gt=0,
-        description="the mean update is small below it; 0.6 (contrast) or 0.1 (paper) of the "
-        "largest seen if not given",
-    )
-    eps2: float | None = Field(
-        default=None,
-        gt=0,
-        description="a member's update is large above it; 0.1 (contrast) or 0.3 (paper) of the "
-        "largest mean seen if not given",
-    )
-    scale: Literal["relative", "absolute"] = Field(
-        default="relative",
-        description="whether eps1 and eps2 are shares of the largest mean update seen",
-    )
-    gamma: float | None = Field(
-        default=None,
-        ge=0,
-        lt=1,
-        description="gamma_max, the members' largest relative error, for the gate (paper); "
-        "estimated from the cosines if not given",
-    )
-    contrast: float = Field(
-        default=0.7,
-        ge=0,
-        description="a half of m members is coherent when its mean cosine inside exceeds that "
-        "across by contrast / sqrt(m) (contrast)",
-    )
-    level: float = Field(
-        default=1e-3,
-        gt=0,
-        le=1,
-        description="largest chance, by a t test, of a coherent half (contrast)",
-    )
-    level_both: float = Field(
-        default=1e-12,
-        ge=0,
-        le=1,
-        description="largest chance, by a t test, of two halves that need no contrast (contrast)",
-    )
-    patience: int = Field(
-        default=3, ge=1, le=1000, description="sound cuts running that must agree (contrast)"
-    )
-    min_half: int = Field(
-        default=2, ge=2, le=MAX_PEERS, description="members of the smaller half (contrast)"
-    )
-    permute: bool = Field(
-        default=False,
-        description="peers permute their updates by a secret that the coordinator does not have",
-    )
-
-    @model_validator(mode="after")
-    def _scaled(self) -> Self:
-        if self.scale == "absolute" and (self.eps1 is None or self.eps2 is None):
-            raise ValueError("scale = absolute needs both eps1 and eps2")
-        return self
-
-
-class DefencePlan(_Table):
-    """What a peer, or a coordinator, does against models that were meant to harm.
-
-    Lengths are in norms of one's own update of the round; at a coordinator, in the median norm of
-    the updates that came from a cluster.
-    """
-
-    gate: bool | None = Field(
-        default=None,
-        description="take a model only if its loss on one's own held-out samples is at most "
-        "gate_ratio times that of one's own model, plus gate_margin; as the method has it if not "
-        "given, as are its numbers",
-    )
-    gate_samples: int | None = Field(
-        default=None, ge=1, description="training samples that are held out for the gate"
-    )
-    gate_share: float | None = Field(
-        default=None,
-        gt=0,
-        le=0.5,
-        description="share of its training samples that a peer holds out at most",
-    )
-    gate_ratio: float | None = Field(default=None, ge=0, description="see gate")
-    gate_margin: float | None = Field(default=None, ge=0, description="see gate, in nats")
-    clip: float | None = Field(
-        default=None,
-        gt=0,
-        description="a model's difference from one's own, or at a coordinator from the cluster's, "
-        "is shortened to so many lengths; as long as it is if not given",
-    )
-    rule: Literal["mean", "median", "trimmed-mean", "krum", "multi-krum", "centred-clipping"] = (
-        Field(
-            default="mean",
-            description="what is made of one's own model and those taken, or at a coordinator of "
-            "those that came from a cluster",
-        )
-    )
-    byzantine: int = Field(
-        default=1,
-        ge=0,
-        le=MAX_PEERS,
-        description="f, how many of them may be attackers' (trimmed-mean, krum, multi-krum)",
-    )
-    radius: float = Field(default=1.0, gt=0, description="of centred-clipping, in lengths")
-    steps: int = Field(default=3, ge=1, le=1000, description="iterations of centred-clipping")
-
-    @property
-    def enabled(self) -> bool:
-        """Whether models are mixed in any other way than by their mean."""
-        return bool(self.gate) or self.is_robust
-
-    @property
-    def is_robust(self) -> bool:
-        """Whether clipping or a rule bounds the influence of a single model."""
-        return self.clip is not None or self.rule != "mean"
-
-    def gate_numbers(self, usual: Gate = USUAL_GATE) -> Gate:
-        """Return the numbers of the gate, those of `usual` where they are not given."""
-        given = {name: getattr(self, f"gate_{name}") for name in vars(usual)}
-        return replace(usual, **{k: value for k, value in given.items() if value is not None})
-
-    @property
-    def measures(self) -> bool:
-        """Whether lengths of updates count."""
-        return self.clip is not None or self.rule == "centred-clipping"
-
-    @property
-    def needs(self) -> int:
-        """How many models the rule's guarantee asks for, with f attackers' among them.
-
-        Krum: 2 f + 3 (Blanchard et al. 2017); the trimmed mean: 2 f + 1 (Yin et al. 2018).
-        """
-        match self.rule:
-            case "krum" | "multi-krum":
-                return 2 * self.byzantine + 3
-            case "trimmed-mean":
-                return 2 * self.byzantine + 1
-        return 1
-
-
-UNDEFENDED = DefencePlan()
-"""No defence: models are mixed by their mean."""
-
-
-class PrivacyPlan(_Table):
-    """Local training by DP-SGD, in the paper's symbols (Abadi et al. 2016)."""
-
-    noise: float | None = Field(
-        default=None,
-        gt=0,
-        le=1000,
-        description="noise multiplier, sigma; without it training is not private",
-    )
-    clip: float = Field(
-        default=1.0, gt=0, description="norm that each sample's gradient is clipped to, C"
-    )
-    delta: float = Field(
-        default=1e-5, gt=0, lt=1, description="far below 1 / (a peer's training samples)"
-    )
-    epsilon: float = Field(
-        default=8.0, gt=0, description="budget of each peer, at which it stops to train"
-    )
-    repeatable: bool = Field(
-        default=False,
-        description="noise and batches from the seed, for experiments: then nothing is private",
-    )
-
-    @property
-    def enabled(self) -> bool:
-        """Whether training is by DP-SGD."""
-        return self.noise is not None
-
-
-class TrainingPlan(_Table):
-    """Local training: momentum SGD or AdamW, a fresh optimiser every round."""
-
-    optimiser: Literal["sgd", "adamw"] = Field(default="sgd", description="the optimiser")
-    steps: int | None = Field(
-        default=None,
-        ge=1,
-        le=1_000_000,
-        description="batches per round, whatever a peer's size; whole epochs if not given",
-    )
-    epochs: int = Field(default=2, ge=1, le=1000, description="local epochs, E")
-    batch: int = Field(default=50, ge=1, description="batch size")
-    lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
-    lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor a round")
-    momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
-    weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
-    statistics: Literal["average", "local"] = Field(
-        default="average",
-        description="running statistics (of BatchNorm): averaged with the neighbours' as weights "
-        "are, or each peer's own",
-    )
-    personal: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(
-        default=(),
-        max_length=100,
-        description="tensors that each peer trains and keeps to itself: names of tensors or "
-        "layers, with * for any text, or the words head and normalisation",
-    )
-    prior: bool | None = Field(
-        default=None,
-        description="each peer adds the logarithms of its own class shares to the logits, in "
-        "training and prediction; as the method has it if not given",
-    )
-    fine_tune: int = Field(
-        default=0,
-        ge=0,
-        le=100,
-        description="rounds of local training that each peer adds alone after the last round; it "
-        "evaluates and exports their result",
-    )
-
-    @field_validator("personal", mode="before")
-    @classmethod
-    def _one_or_several(cls, given: object) -> object:
-        """The layers of an nn.Sequential have numbers as their names."""
-        listed = given if isinstance(given, list | tuple) else [given]
-        return [str(item) if type(item) is int else item for item in listed]
-
-
-class FinalPlan(_Table):
-    """What each peer makes of the federated model at the end, on its device."""
-
-    blend: bool | None = Field(
-        default=None,
-        description="export a weighted mean of the federated model, its tuned forms and the "
-        "peer's own models; as the method has it if not given",
-    )
-    single_network: bool = Field(
-        default=False, description="export the best network of the blend's candidates instead"
-    )
-    verdict: bool | None = Field(
-        default=None,
-        description="train alone as well, and compare on the test samples; if not given, with a "
-        "blend and on live peers with their own data",
-    )
-
-
-class NetworkPlan(_Table):
-    """How models and evidence travel."""
-
-    staleness: Annotated[int, Field(ge=0, le=1000)] | Literal["async"] = Field(
-        default=0, description="0: lockstep; s: a snapshot at most s rounds old; async: the newest"
-    )
-    precision: Literal["float32", "float16", "bfloat16"] = Field(
-        default="float32", description="of models and exact evidence on the wire"
-    )
-    quantisation: float | None = Field(
-        default=None,
-        ge=0,
-        le=16,
-        description="peers round their models to steps of so many times the root mean square of "
-        "their update, and send a few bits a value; 0: off; as the method has it if not given",
-    )
-    history: int = Field(default=4, ge=2, le=64, description="snapshots a peer keeps")
-    request_timeout: float = Field(
-        default=10.0, gt=0, le=600, description="seconds until an unanswered request is given up"
-    )
-    round_timeout: float = Field(
-        default=600.0,
-        gt=0,
-        description="seconds after which even lockstep goes on without the late",
-    )
-    probe_interval: float = Field(
-        default=1.0, gt=0, le=60, description="seconds between failure-detection probes"
-    )
-    probe_timeout: float = Field(
-        default=0.5, gt=0, le=60, description="seconds until a probe counts as failed"
-    )
-    suspicion: float = Field(
-        default=4.0,
-        gt=0,
-        le=600,
-        description="seconds a suspect has to refute, times max(1, log10 n)",
-    )
-    linger: float = Field(
-        default=60.0, ge=0, description="seconds a finished peer serves on for those that have not"
-    )
-    norm_limit: float = Field(
-        default=1e6, gt=0, description="a received model of a larger Euclidean norm is dropped"
-    )
-    ban_score: float = Field(
-        default=100.0,
-        gt=0,
-        description="points of offences from which a peer is left out of exchanges for a while",
-    )
+Name = Annotated[str, Field(pattern=NAME)]
 
 
 _DIGESTS: dict[tuple[int, MethodTraits], str] = {}
@@ -514,7 +53,7 @@ _DIGESTS: dict[tuple[int, MethodTraits], str] = {}
 digest would pass to its changed copies."""
 
 
-class Plan(_Table):
+class Plan(PlanTable):
     """What a federation agrees on. Equal plans have equal digests; others are refused."""
 
     name: Name = Field(default="panmesh", description="name of the federation")
@@ -567,18 +106,18 @@ class Plan(_Table):
     )
     start: str | None = Field(
         default=None,
-        pattern=_DIGEST,
+        pattern=DIGEST,
         description="digest of the model that replaces w_0; bootstrap init --start-from sets it",
     )
     method: Name = Field(default="panm-grad", description="how peers choose whom to learn with")
     model: str = Field(
         default="mlp",
-        pattern=_MODEL,
+        pattern=MODEL,
         description="a built-in model; hf:NAME, a pretrained one; or custom: every peer names its "
         "own with --model",
     )
     model_digest: str | None = Field(
-        default=None, pattern=_DIGEST, description="digest of the model's layout and w_0"
+        default=None, pattern=DIGEST, description="digest of the model's layout and w_0"
     )
     data: Name = Field(
         default="digits", description="a built-in data set, or own: every peer names its own"
@@ -772,7 +311,7 @@ class Plan(_Table):
         partition's sizes. [choice] In both ways any first m peers are balanced."""
         if self.partition.sizes is None:
             return index % self.partition.clusters
-        return _dealt(self.partition.sizes, self.n)[index]
+        return clusters_by_sizes(self.partition.sizes, self.n)[index]
 
     @property
     def knows_clusters(self) -> bool:
@@ -975,32 +514,3 @@ class Plan(_Table):
     def load(cls, path: Path) -> Self:
         """Read a plan file. Raises UserError when it cannot be read or is not a plan."""
         return cls.from_toml(text_of(path, "the plan"), source=str(path))
-
-
-def cause_of(item: ErrorDetails) -> str:
-    """Return why pydantic refuses a value, with a pattern in words."""
-    rule = _IN_WORDS.get(item.get("ctx", {}).get("pattern", ""))
-    return f"write {rule}" if rule else item["msg"].removeprefix("Value error, ")
-
-
-def describe(error: ValidationError) -> str:
-    """Return one line that names each wrong key and why, for people."""
-    parts = []
-    for item in error.errors(include_url=False):
-        key = ".".join(str(part) for part in item["loc"]) or "plan"
-        message = cause_of(item)
-        parts.append(
-            "unknown key " + key if item["type"] == "extra_forbidden" else f"{key}: {message}"
-        )
-    return "; ".join(parts)
-
-
-@lru_cache(maxsize=8)
-def _dealt(sizes: tuple[int, ...], n: int) -> list[int]:
-    """Return each peer's cluster: the one that lags its share most, ties to the first."""
-    dealt, found = [0] * len(sizes), []
-    for i in range(1, n + 1):
-        cluster = max(range(len(sizes)), key=lambda c: sizes[c] * i - dealt[c] * n)
-        dealt[cluster] += 1
-        found.append(cluster)
-    return found

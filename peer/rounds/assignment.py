@@ -13,7 +13,7 @@ import numpy as np
 from peer.errors import ProtocolError
 from peer.plan import Plan
 from peer.plan.methods import traits_of
-from peer.plan.plan import MAX_PEERS
+from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.ifca_init import idle
 
 if TYPE_CHECKING:

@@ -28,8 +28,7 @@ from peer.matching.similarity import (
 from peer.metrics.rows import WENT_BACK
 from peer.network.wire.quantisation import Quantised, quantise, step_size
 from peer.network.wire.vectors import WIDTH, Precision, is_sound
-from peer.plan import Plan
-from peer.plan.plan import NetworkPlan
+from peer.plan import NetworkPlan, Plan
 
 Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""

@@ -11,9 +11,8 @@ from functools import cache
 from peer.errors import UserError
 from peer.learning.task_check import check_learning, check_without_base
 from peer.matching.registry import check_method
-from peer.plan import Plan
+from peer.plan import MatchingPlan, Plan, PrivacyPlan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
-from peer.plan.plan import MatchingPlan, PrivacyPlan
 from peer.plan.tables.pretrained import LoraPlan
 
 log = logging.getLogger(__name__)

@@ -35,8 +35,9 @@ from peer.metrics.rows import MetricRow, TopologyRow, clusters_found, is_untrain
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan import Plan
 from peer.plan.catalog import model_of
+from peer.plan.mistakes import describe
 from peer.plan.periods import ENDLESS, OPEN
-from peer.plan.plan import ADJUSTABLE, describe
+from peer.plan.plan import ADJUSTABLE
 
 if TYPE_CHECKING:  # not otherwise: a bootstrap node needs no numpy
     from peer.learning.learner import LocalState

@@ -20,9 +20,10 @@ from rich.table import Table
 from peer.errors import UserError
 from peer.metrics.formatting import percent
 from peer.metrics.headline import common_headline
-from peer.plan import Plan
+from peer.plan import DefencePlan, Plan
 from peer.plan.methods import traits_of
-from peer.plan.plan import UNDEFENDED, DefencePlan, describe
+from peer.plan.mistakes import describe
+from peer.plan.tables.protection import UNDEFENDED
 from simulations.experiments.compare import make_console
 from simulations.populations.attacks import Threat
 from simulations.reports.study_tables import write_csv

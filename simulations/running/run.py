@@ -22,17 +22,10 @@ from peer.learning.learner import LocalState, Manifest, Vector
 from peer.learning.training.tasks import task_for
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.plan import Plan
+from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
-from peer.plan.plan import (
-    UNDEFENDED,
-    CentralPlan,
-    CflPlan,
-    DefencePlan,
-    FinalPlan,
-    MatchingPlan,
-    describe,
-)
+from peer.plan.mistakes import describe
+from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.plan_check import check_plan, warn_of_choice
 from peer.storage.run_directory import (
     COMPARISON,

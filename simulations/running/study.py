@@ -20,10 +20,10 @@ from peer.base.files.user_files import parse_toml
 from peer.errors import UserError
 from peer.matching.registry import method_names
 from peer.metrics.headline import ACCURACY, Headline, headline_in
-from peer.plan import Plan
+from peer.plan import CentralPlan, CflPlan, MatchingPlan, Plan
 from peer.plan.history import former_digests
 from peer.plan.methods import ALONE, central_methods
-from peer.plan.plan import UNDEFENDED, CentralPlan, CflPlan, MatchingPlan
+from peer.plan.tables.protection import UNDEFENDED
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
 from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
 from simulations.running.plans import SET_N, simulated

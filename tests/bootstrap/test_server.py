@@ -44,8 +44,7 @@ from peer.network.wire.messages import (
     Status,
     Update,
 )
-from peer.plan import Plan
-from peer.plan.plan import NetworkPlan
+from peer.plan import NetworkPlan, Plan
 from tests.support.clocks import ManualClock
 from tests.support.waiting import until
 

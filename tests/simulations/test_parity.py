@@ -21,7 +21,7 @@ from torch import nn
 
 from peer import Plan, Result, run
 from peer.metrics.rows import MetricRow
-from peer.plan.plan import PrivacyPlan
+from peer.plan import PrivacyPlan
 from peer.rounds import rules
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.lockstep import Row

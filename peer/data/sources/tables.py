@@ -18,7 +18,7 @@ from peer.data.tables.cells import clean
 from peer.data.tables.reading import from_frame, named_files, read_table
 from peer.data.tables.table import Column, Dialect, Table
 from peer.errors import UserError
-from peer.plan.plan import describe
+from peer.plan.mistakes import describe
 from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
 
 ROLES = tuple(key for key in TablePlan.model_fields if key != "test")

@@ -18,9 +18,8 @@ from peer.learning.blend.estimators import LINEAR, MOST_ROWS, TREES, fit_estimat
 from peer.learning.learner import Learner, Vector
 from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import CLASSIFICATION
-from peer.plan import Plan
+from peer.plan import FinalPlan, Plan
 from peer.plan.methods import ALONE
-from peer.plan.plan import FinalPlan
 
 NETWORK = "network"
 FOLDS = 3

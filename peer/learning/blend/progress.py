@@ -11,8 +11,7 @@ from peer.learning.blend.alone import last_round, plan_alone
 from peer.learning.blend.blend import Blend, Network, under, within
 from peer.learning.learner import MAKING, LocalState, Manifest, Vector
 from peer.metrics.verdict import Verdict
-from peer.plan import Plan
-from peer.plan.plan import FinalPlan
+from peer.plan import FinalPlan, Plan
 
 OWN, TRIAL = "own", "trial"
 """The networks that a peer trains alone beside the rounds. The own one learns from all samples, as

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from peer.errors import UserError, install
-from peer.plan.plan import PrivacyPlan
+from peer.plan import PrivacyPlan
 
 log = logging.getLogger(__name__)
 

@@ -37,7 +37,7 @@ from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import CurveKeys, IdentityKey, Signed, SignedPurpose, peer_id
 from peer.network.wire.address import dial_address, key_of, with_key
 from peer.network.wire.messages import PeerId, PeerRecord
-from peer.plan.plan import describe
+from peer.plan.mistakes import describe
 
 log = logging.getLogger(__name__)
 

@@ -31,8 +31,8 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from peer.network.wire.messages import PeerRecord, Reason, State, Status, Update
-from peer.plan import Plan
-from peer.plan.plan import OPEN_PLACES, NetworkPlan
+from peer.plan import NetworkPlan, Plan
+from peer.plan.plan import OPEN_PLACES
 
 if TYPE_CHECKING:
     import numpy as np

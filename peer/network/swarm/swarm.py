@@ -64,7 +64,7 @@ from peer.network.wire.messages import (
     fitting,
 )
 from peer.network.wire.vectors import split
-from peer.plan.plan import NetworkPlan
+from peer.plan import NetworkPlan
 
 if TYPE_CHECKING:
     import numpy as np

@@ -10,7 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 from peer.base.files.checksummed import Checksummed
 from peer.metrics.verdict import MAX_SCORE, Verdict
 from peer.network.wire.messages import PeerId
-from peer.plan.plan import MAX_PEERS
+from peer.plan.tables.common import MAX_PEERS
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""

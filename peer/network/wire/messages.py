@@ -30,7 +30,7 @@ from pydantic import (
 from peer.errors import ProtocolError, UserError, VersionError
 from peer.metrics.verdict import MAX_SCORE, Verdict
 from peer.plan import Plan
-from peer.plan.plan import MAX_PEERS
+from peer.plan.tables.common import MAX_PEERS
 
 PROTOCOL: Final = 2
 """Version of everything on this page; a message of another version is an error."""

@@ -5,7 +5,9 @@ from __future__ import annotations
 import hashlib
 from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationInfo, field_validator, model_validator
+from pydantic import Field, ValidationInfo, field_validator, model_validator
+
+from peer.plan.tables.common import PlanTable
 
 MAX_COLUMNS = 100_000
 MAX_CATEGORIES = 1000
@@ -17,12 +19,6 @@ Finite = Annotated[float, Field(ge=-1e100, le=1e100)]
 Targets = Literal["classes", "number", "numbers"]
 """The labels that a task takes: class numbers int64 [m]; one standardised number float32 [m]; or
 the label columns as they are, float32 [m, labels]."""
-
-
-class PlanTable(BaseModel):
-    """A table of the plan: immutable, and a key it does not know is an error."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, protected_namespaces=())
 
 
 class TaskPlan(PlanTable):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from peer.plan.tables.data import PlanTable
+from peer.plan.tables.common import PlanTable
 
 REVISION = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$"
 USUAL_RANK = 8

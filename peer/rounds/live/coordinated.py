@@ -47,7 +47,7 @@ from peer.network.wire.messages import (
     Work,
 )
 from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, receive_vector, split
-from peer.plan.plan import MAX_PEERS
+from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.final_step import final_model
 from peer.rounds.ifca_init import best_model, initial_model

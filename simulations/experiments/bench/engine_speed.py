@@ -27,9 +27,8 @@ from peer.data.dataset.partition import PeerData, deal
 from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
 from peer.learning.modules.models import build_model
-from peer.plan import Plan
+from peer.plan import Plan, TrainingPlan
 from peer.plan.catalog import CUSTOM
-from peer.plan.plan import TrainingPlan
 from simulations.engine.pool import Engine
 from simulations.populations.stacked import StackedPopulation
 

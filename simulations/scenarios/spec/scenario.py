@@ -21,7 +21,8 @@ from peer.base.files.user_files import parse_toml, text_of, user_path
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.digests import digest_of
-from peer.plan.plan import Name, cause_of
+from peer.plan.mistakes import cause_of
+from peer.plan.plan import Name
 from simulations.running.plans import load_plan, simulated
 from simulations.scenarios.spec.devices import (
     Centre,

@@ -24,8 +24,7 @@ from bootstrap.methods.tree_store import TreeStore
 from peer.aggregation.defence import pool
 from peer.errors import UserError
 from peer.learning.learner import Entry, Manifest
-from peer.plan import Plan
-from peer.plan.plan import CflPlan, DefencePlan
+from peer.plan import CflPlan, DefencePlan, Plan
 from peer.rounds.permutation import Permutation
 
 SIZE = 200

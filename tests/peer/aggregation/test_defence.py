@@ -22,8 +22,7 @@ from peer.learning.modules.models import build_model
 from peer.learning.training.schedule import epoch_orders, held_out
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.torch_learner import TorchLearner
-from peer.plan import Plan
-from peer.plan.plan import DefencePlan
+from peer.plan import DefencePlan, Plan
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import round_of
 from peer.runtime.plan_check import check_plan

@@ -12,8 +12,7 @@ import pytest
 
 from peer.errors import UserError
 from peer.learning.build import make_learner, prepare
-from peer.plan import Plan
-from peer.plan.plan import PartitionPlan
+from peer.plan import PartitionPlan, Plan
 
 
 def plan(**values: Any) -> Plan:

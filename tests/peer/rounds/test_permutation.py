@@ -10,7 +10,7 @@ import pytest
 from peer.aggregation.defence import pool
 from peer.errors import UserError
 from peer.learning.learner import Entry, Manifest
-from peer.plan.plan import DefencePlan
+from peer.plan import DefencePlan
 from peer.rounds.permutation import MAX_SECRET, Permutation
 
 SECRET = b"sixteen or more bytes"

@@ -15,10 +15,9 @@ from peer.data.sources.registry import SOURCES, standard_sources
 from peer.errors import UserError
 from peer.matching import registry
 from peer.matching.base import MatcherSettings
-from peer.plan import Plan
+from peer.plan import MatchingPlan, Plan
 from peer.plan.catalog import DATA_SETS, ESTIMATORS, MODELS, DataSet
 from peer.plan.methods import METHODS, central_methods
-from peer.plan.plan import MatchingPlan
 from peer.runtime import plan_check as module
 from peer.runtime.plan_check import check_plan
 

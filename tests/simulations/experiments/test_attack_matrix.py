@@ -12,8 +12,8 @@ import pytest
 from rich.console import Console
 
 from peer.errors import UserError
-from peer.plan import Plan
-from peer.plan.plan import UNDEFENDED, DefencePlan
+from peer.plan import DefencePlan, Plan
+from peer.plan.tables.protection import UNDEFENDED
 from simulations.cli.main import app
 from simulations.experiments.attack_matrix import (
     Matrix,

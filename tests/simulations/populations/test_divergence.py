@@ -16,8 +16,7 @@ from peer.data.dataset.partition import PeerData
 from peer.learning.learner import Vector
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.metrics.rows import WENT_BACK, MetricRow, is_untrained
-from peer.plan import Plan
-from peer.plan.plan import TrainingPlan
+from peer.plan import Plan, TrainingPlan
 from peer.rounds.rules import has_diverged, train
 from peer.storage.run_directory import read_metrics, read_topology
 from peer.storage.state import Checkpoint, StateDirectory, newest_checkpoint

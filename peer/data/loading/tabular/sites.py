@@ -21,7 +21,7 @@ from peer.data.tables.cells import canonical, is_missing
 from peer.data.tables.spellings import month_number
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
-from peer.plan.plan import PartitionPlan
+from peer.plan import PartitionPlan
 from peer.plan.tables.data import TablePlan
 
 _SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}

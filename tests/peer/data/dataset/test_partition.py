@@ -27,8 +27,7 @@ from peer.data.dataset.partition import (
 )
 from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from peer.plan import Plan
-from peer.plan.plan import PartitionPlan
+from peer.plan import PartitionPlan, Plan
 
 
 def numbered(train: int = 200, test: int = 60, classes: int = 10, side: int = 4) -> Dataset:

@@ -12,8 +12,7 @@ from scipy import stats
 from torch import nn
 
 from peer.errors import UserError
-from peer.plan import Plan
-from peer.plan.plan import PrivacyPlan
+from peer.plan import Plan, PrivacyPlan
 
 pytest.importorskip("opacus")
 

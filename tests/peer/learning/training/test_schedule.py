@@ -8,8 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate, loss_sample
-from peer.plan import Plan
-from peer.plan.plan import MatchingPlan, TrainingPlan
+from peer.plan import MatchingPlan, Plan, TrainingPlan
 
 PLAN = Plan(n=4, seed=3, training=TrainingPlan(epochs=2, lr=0.1, lr_decay=0.5))
 

@@ -14,9 +14,8 @@ from peer.learning.learner import Learner, Vector, digest
 from peer.learning.modules.models import build_model
 from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.learning.training.torch_learner import TorchLearner
-from peer.plan import Plan
+from peer.plan import Plan, TrainingPlan
 from peer.plan.catalog import ESTIMATORS
-from peer.plan.plan import TrainingPlan
 
 
 def make_data(classes: int = 3, m: int = 90) -> PeerData:

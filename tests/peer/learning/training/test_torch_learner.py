@@ -18,8 +18,7 @@ from peer.learning.learner import Learner, Vector
 from peer.learning.modules.models import build_model
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate, loss_sample
 from peer.learning.training.torch_learner import TorchLearner
-from peer.plan import Plan
-from peer.plan.plan import MatchingPlan, TrainingPlan
+from peer.plan import MatchingPlan, Plan, TrainingPlan
 
 torch.set_num_threads(1)
 

@@ -20,7 +20,7 @@ from peer.network.wire.messages import (
     encode,
     fitting,
 )
-from peer.plan.plan import NetworkPlan
+from peer.plan import NetworkPlan
 
 
 def federation(folder: Path, *, token: bool = True) -> Path:

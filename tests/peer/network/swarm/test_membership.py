@@ -21,7 +21,7 @@ from peer.network.swarm.membership import (
     Membership,
 )
 from peer.network.wire.messages import PeerRecord, Reason, State, Status, Update
-from peer.plan.plan import NetworkPlan
+from peer.plan import NetworkPlan
 
 NETWORK = NetworkPlan(probe_interval=1.0, probe_timeout=0.5, suspicion=4.0)
 TICK = 0.2

@@ -41,8 +41,7 @@ from peer.network.wire.messages import (
     Status,
     Update,
 )
-from peer.plan import Plan
-from peer.plan.plan import NetworkPlan
+from peer.plan import NetworkPlan, Plan
 from simulations.running.launcher import free_port
 
 FAST = NetworkPlan(probe_interval=0.2, probe_timeout=0.15, suspicion=0.8)

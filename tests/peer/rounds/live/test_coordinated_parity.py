@@ -15,7 +15,7 @@ from peer.learning.build import prepare
 from peer.learning.learner import Learner
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.plan.plan import UNDEFENDED
+from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.node import LearnerFactory
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.central import CentralPopulation

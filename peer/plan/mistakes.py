@@ -1,0 +1,43 @@
+"""The patterns of a plan's texts, and its mistakes in words."""
+
+from __future__ import annotations
+
+from pydantic import ValidationError
+from pydantic_core import ErrorDetails
+
+from peer.plan.catalog import HUB, HUB_NAME
+from peer.plan.tables.data import METRIC_NAME
+from peer.plan.tables.pretrained import REVISION
+
+NAME = r"^[a-z0-9][a-z0-9_-]{0,63}$"
+DIGEST = r"^[0-9a-f]{32}$"
+MODEL = rf"{NAME}|^{HUB}{HUB_NAME}$"
+_IN_WORDS = {
+    NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
+    MODEL: f"the name of a built-in model, custom, or {HUB}OWNER/NAME; a folder or a "
+    "function goes into --model",
+    REVISION: "a commit, a tag or a branch of at most 64 letters, digits, ., - and _",
+    DIGEST: "32 hexadecimal digits in small letters",
+    r"^[a-z0-9][a-z0-9_-]{0,31}$": "at most 32 small letters, digits, - and _, not - or _ first",
+    r"^[0-9a-f]{64}$": "64 hexadecimal digits in small letters",
+    METRIC_NAME: "at most 64 letters, digits, - and _, with a letter first",
+}
+"""The patterns of texts that people write."""
+
+
+def cause_of(item: ErrorDetails) -> str:
+    """Return why pydantic refuses a value, with a pattern in words."""
+    rule = _IN_WORDS.get(item.get("ctx", {}).get("pattern", ""))
+    return f"write {rule}" if rule else item["msg"].removeprefix("Value error, ")
+
+
+def describe(error: ValidationError) -> str:
+    """Return one line that names each wrong key and why, for people."""
+    parts = []
+    for item in error.errors(include_url=False):
+        key = ".".join(str(part) for part in item["loc"]) or "plan"
+        message = cause_of(item)
+        parts.append(
+            "unknown key " + key if item["type"] == "extra_forbidden" else f"{key}: {message}"
+        )
+    return "; ".join(parts)

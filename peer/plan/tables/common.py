@@ -1,0 +1,17 @@
+"""What the tables of a plan have in common."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from pydantic import BaseModel, ConfigDict, Field
+
+
+class PlanTable(BaseModel):
+    """A table of the plan: immutable, and a key it does not know is an error."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, protected_namespaces=())
+
+
+MAX_PEERS = 100_000
+ClassName = Annotated[str, Field(min_length=1, max_length=200)]

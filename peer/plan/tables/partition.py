@@ -1,0 +1,83 @@
+"""The plan's table about how an experiment deals a data set to its peers."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Annotated, Literal, Self
+
+from pydantic import Field, model_validator
+
+from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
+
+
+class PartitionPlan(PlanTable):
+    """How the named data set is dealt to the peers."""
+
+    kind: Literal["none", "rotation", "label-swap", "label-permutation", "natural", "sites"] = (
+        Field(
+            default="none",
+            description="how clusters differ; none: all peers share one distribution; sites: "
+            "each peer has all rows of one site, and no clusters are known",
+        )
+    )
+    names: tuple[ClassName, ...] | None = Field(
+        default=None, description="name of each peer's site, by index (sites)"
+    )
+    clusters: int = Field(default=1, ge=1, le=1000, description="number of true clusters, K")
+    sizes: tuple[Annotated[int, Field(ge=1, le=MAX_PEERS)], ...] | None = Field(
+        default=None, description="peers of each cluster, n in sum; equal if not given"
+    )
+    skew: Literal["none", "dirichlet", "quantity"] = Field(
+        default="none", description="how shares differ beside their clusters"
+    )
+    concentration: float = Field(
+        default=0.5,
+        gt=0,
+        le=1e6,
+        description="of the Dirichlet draw of a skew; smaller: more uneven",
+    )
+    train_per_peer: int | None = Field(
+        default=None,
+        ge=1,
+        description="class-balanced training samples a peer; an equal share if not given",
+    )
+    test_per_peer: int = Field(
+        default=1000,
+        ge=1,
+        description="test samples a peer, from its cluster's pool (all when fewer)",
+    )
+
+    @model_validator(mode="after")
+    def _clusters_fit(self) -> Self:
+        allowed = {"none": (1,), "sites": (1,), "rotation": (1, 2, 4), "label-swap": (1, 2, 4)}
+        if self.kind in allowed and self.clusters not in allowed[self.kind]:
+            known = " or ".join(", ".join(map(str, allowed[self.kind])).rsplit(", ", 1))
+            raise ValueError(f"{self.kind} knows clusters = {known}")
+        if self.sizes is not None and len(self.sizes) != self.clusters:
+            raise ValueError(f"sizes has {len(self.sizes)} numbers for clusters = {self.clusters}")
+        return self
+
+    @property
+    def makes_clusters(self) -> bool:
+        """Whether the partition says which peers belong together."""
+        return self.kind not in ("none", "sites")
+
+    @property
+    def label(self) -> str:
+        """How summaries call it: rotation-4, or none-1+dirichlet-0.1."""
+        if self.kind == "sites":
+            return self.kind
+        skew = "" if self.skew == "none" else f"+{self.skew}-{self.concentration:g}"
+        sizes = "" if self.sizes is None else f"({','.join(map(str, self.sizes))})"
+        return f"{self.kind}-{self.clusters}{sizes}{skew}"
+
+
+@lru_cache(maxsize=8)
+def clusters_by_sizes(sizes: tuple[int, ...], n: int) -> list[int]:
+    """Return each peer's cluster: the one that lags its share most, ties to the first."""
+    dealt, found = [0] * len(sizes), []
+    for i in range(1, n + 1):
+        cluster = max(range(len(sizes)), key=lambda c: sizes[c] * i - dealt[c] * n)
+        dealt[cluster] += 1
+        found.append(cluster)
+    return found

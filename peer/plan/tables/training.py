@@ -1,0 +1,75 @@
+"""The plan's tables about local training, and about the final model."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from pydantic import Field, field_validator
+
+from peer.plan.tables.common import PlanTable
+
+
+class TrainingPlan(PlanTable):
+    """Local training: momentum SGD or AdamW, a fresh optimiser every round."""
+
+    optimiser: Literal["sgd", "adamw"] = Field(default="sgd", description="the optimiser")
+    steps: int | None = Field(
+        default=None,
+        ge=1,
+        le=1_000_000,
+        description="batches per round, whatever a peer's size; whole epochs if not given",
+    )
+    epochs: int = Field(default=2, ge=1, le=1000, description="local epochs, E")
+    batch: int = Field(default=50, ge=1, description="batch size")
+    lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
+    lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor a round")
+    momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
+    weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
+    statistics: Literal["average", "local"] = Field(
+        default="average",
+        description="running statistics (of BatchNorm): averaged with the neighbours' as weights "
+        "are, or each peer's own",
+    )
+    personal: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(
+        default=(),
+        max_length=100,
+        description="tensors that each peer trains and keeps to itself: names of tensors or "
+        "layers, with * for any text, or the words head and normalisation",
+    )
+    prior: bool | None = Field(
+        default=None,
+        description="each peer adds the logarithms of its own class shares to the logits, in "
+        "training and prediction; as the method has it if not given",
+    )
+    fine_tune: int = Field(
+        default=0,
+        ge=0,
+        le=100,
+        description="rounds of local training that each peer adds alone after the last round; it "
+        "evaluates and exports their result",
+    )
+
+    @field_validator("personal", mode="before")
+    @classmethod
+    def _one_or_several(cls, given: object) -> object:
+        """The layers of an nn.Sequential have numbers as their names."""
+        listed = given if isinstance(given, list | tuple) else [given]
+        return [str(item) if type(item) is int else item for item in listed]
+
+
+class FinalPlan(PlanTable):
+    """What each peer makes of the federated model at the end, on its device."""
+
+    blend: bool | None = Field(
+        default=None,
+        description="export a weighted mean of the federated model, its tuned forms and the "
+        "peer's own models; as the method has it if not given",
+    )
+    single_network: bool = Field(
+        default=False, description="export the best network of the blend's candidates instead"
+    )
+    verdict: bool | None = Field(
+        default=None,
+        description="train alone as well, and compare on the test samples; if not given, with a "
+        "blend and on live peers with their own data",
+    )
