@@ -20,7 +20,8 @@ from bootstrap.server import BootstrapNode
 from peer.base.logs import configure_logging
 from peer.base.user_code import import_module
 from peer.cli.entry_points import make_callable
-from peer.cli.process import VERSION_HELP, Commands, end_on_signal, run_command
+from peer.cli.parsing import VERSION_HELP, WEB_TOKEN_HELP, Commands, name_of
+from peer.cli.process import end_on_signal, run_command
 from peer.errors import UserError
 from peer.metrics.formatting import rounds_of
 from peer.network.wire.address import BOOTSTRAP_PORT
@@ -52,115 +53,78 @@ def main() -> None:
     run_command(app)
 
 
+def _option(spelling: str, text: str, **options: Any) -> Any:
+    """Return a flag that can also be a variable: --relay-limit is PANMESH_BOOTSTRAP_RELAY_LIMIT."""
+    variable = f"PANMESH_BOOTSTRAP_{name_of(spelling).upper()}"
+    return typer.Option(spelling, help=text, envvar=variable, **options)
+
+
 @app.callback(invoke_without_command=True)
 def bootstrap(
     context: typer.Context,
     *,
-    plan: Annotated[
-        Path | None,
-        typer.Option(help="Plan file to serve without tickets.", envvar="PANMESH_BOOTSTRAP_PLAN"),
-    ] = None,
+    plan: Annotated[Path | None, _option("--plan", "Plan file to serve without tickets.")] = None,
     listen: Annotated[
         str | None,
-        typer.Option(
-            help=f"Address to listen on. With tickets port {BOOTSTRAP_PORT} of every address, "
+        _option(
+            "--listen",
+            f"Address to listen on. With tickets port {BOOTSTRAP_PORT} of every address, "
             f"else 127.0.0.1:{BOOTSTRAP_PORT}.",
             metavar="HOST:PORT",
-            envvar="PANMESH_BOOTSTRAP_LISTEN",
         ),
     ] = None,
     advertise: Advertise = None,
     relay_limit: Annotated[
         float,
-        typer.Option(
-            help="Megabytes per second that the node relays at most.",
-            min=0.01,
-            envvar="PANMESH_BOOTSTRAP_RELAY_LIMIT",
-        ),
+        _option("--relay-limit", "Megabytes per second that the node relays at most.", min=0.01),
     ] = 100.0,
     state: Annotated[
         Path | None,
-        typer.Option(
-            help="Directory of the federation; a new one is founded unless --plan is given. "
+        _option(
+            "--state",
+            "Directory of the federation; a new one is founded unless --plan is given. "
             "It keeps indices, and what a coordinator knows, across restarts.",
-            envvar="PANMESH_BOOTSTRAP_STATE",
         ),
     ] = None,
     reclaim_after: Annotated[
         float,
-        typer.Option(
-            help="Without tickets: seconds unseen after which a peer's index can go to another, "
+        _option(
+            "--reclaim-after",
+            "Without tickets: seconds unseen after which a peer's index can go to another, "
             "if none is free.",
             min=0,
-            envvar="PANMESH_BOOTSTRAP_RECLAIM_AFTER",
         ),
     ] = 60.0,
     exit_when_done: Annotated[
         bool,
-        typer.Option(
-            "--exit-when-done",
-            help="End once all peers have finished, or have and the rest are gone.",
-            envvar="PANMESH_BOOTSTRAP_EXIT_WHEN_DONE",
+        _option(
+            "--exit-when-done", "End once all peers have finished, or have and the rest are gone."
         ),
     ] = False,
     federation: Annotated[
-        Path | None,
-        typer.Option(
-            help="Federation file; connections are then encrypted.",
-            envvar="PANMESH_BOOTSTRAP_FEDERATION",
-        ),
+        Path | None, _option("--federation", "Federation file; connections are then encrypted.")
     ] = None,
     key: Annotated[
-        Path | None,
-        typer.Option(
-            help="The bootstrap node's secret key, with --federation.",
-            envvar="PANMESH_BOOTSTRAP_KEY",
-        ),
+        Path | None, _option("--key", "The bootstrap node's secret key, with --federation.")
     ] = None,
     insecure: Annotated[
-        bool,
-        typer.Option(
-            "--insecure",
-            help="Listen beyond loopback without keys.",
-            envvar="PANMESH_BOOTSTRAP_INSECURE",
-        ),
+        bool, _option("--insecure", "Listen beyond loopback without keys.")
     ] = False,
     observable: Annotated[
-        bool,
-        typer.Option(
-            "--observable",
-            help="Answer observers on other machines without keys.",
-            envvar="PANMESH_BOOTSTRAP_OBSERVABLE",
-        ),
+        bool, _option("--observable", "Answer observers on other machines without keys.")
     ] = False,
     web: Annotated[
         str | None,
-        typer.Option(
-            help="Show the federation as a page at this address.",
-            metavar="HOST:PORT",
-            envvar="PANMESH_BOOTSTRAP_WEB",
-        ),
+        _option("--web", "Show the federation as a page at this address.", metavar="HOST:PORT"),
     ] = None,
-    web_token: Annotated[
-        Path | None,
-        typer.Option(
-            "--web-token-file",
-            help="File with the token that the page asks for beyond loopback.",
-            envvar="PANMESH_BOOTSTRAP_WEB_TOKEN_FILE",
-        ),
-    ] = None,
+    web_token: Annotated[Path | None, _option("--web-token-file", WEB_TOKEN_HELP)] = None,
     imports: Annotated[
         list[str] | None,
-        typer.Option(
-            "--import",
-            help="Module with methods or metrics of your own; repeatable.",
-            metavar="MODULE",
-            envvar="PANMESH_BOOTSTRAP_IMPORTS",
+        _option(
+            "--import", "Module with methods or metrics of your own; repeatable.", metavar="MODULE"
         ),
     ] = None,
-    log: Annotated[
-        LogForm, typer.Option(help="Form of the log lines.", envvar="PANMESH_BOOTSTRAP_LOG")
-    ] = LogForm.TEXT,
+    log: Annotated[LogForm, _option("--log", "Form of the log lines.")] = LogForm.TEXT,
 ) -> None:
     """Serve a federation: admit devices, tell them of each other, relay for those behind routers,
     and coordinate central methods.
@@ -256,13 +220,6 @@ def _node_with_tickets(
     return make(plan, state=directory.run, admissions=admissions)
 
 
-app.command()(init)
-app.command()(invite)
-app.command()(revoke)
-app.command()(status)
-
-
-@app.command()
 def check(plan: Annotated[Path, typer.Argument(help="Plan file.")]) -> None:
     """Say what a plan runs, or what is wrong with it."""
     checked = Plan.load(plan)
@@ -275,8 +232,9 @@ def check(plan: Annotated[Path, typer.Argument(help="Plan file.")]) -> None:
     )
 
 
-app.command()(tree)
-app.command()(theory)
+# --help lists the commands in this order.
+for _command in (init, invite, revoke, status, check, tree, theory):
+    app.command()(_command)
 
 
 def _log_results(results: Results, reports: Sequence[DeviceReport]) -> None:

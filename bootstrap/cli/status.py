@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING
 
 import typer
 
 from bootstrap.cli.tickets import State
 from bootstrap.registry.device_log import DeviceLog
 from bootstrap.tickets.reports import with_invitations
+from peer.cli.parsing import AsJson
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import ADMISSION
@@ -19,11 +20,7 @@ if TYPE_CHECKING:
     from peer.observing.federation_log import FederationLog
 
 
-def status(
-    context: typer.Context,
-    state: State = None,
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON for programs.")] = False,
-) -> None:
+def status(context: typer.Context, state: State = None, as_json: AsJson = False) -> None:
     """Print each device's health, gain and partners; exit with 1 if something is wrong."""
     from bootstrap.tickets.directory import FederationDirectory
     from peer.cli.observe import look_once

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import functools
 import logging
 import os
 import signal
@@ -12,15 +11,9 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from pathlib import Path
 from typing import Any, NoReturn
 from unicodedata import category
 
-import typer
-from rich.markup import escape
-from typer.core import TyperGroup
-
-from peer.base.files.user_files import user_path
 from peer.errors import StateError, UserError
 from peer.runtime.file_limit import allow_open_files
 from peer.settings import unread
@@ -42,58 +35,6 @@ moment."""
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 """What goes wrong with an output, whatever it is."""
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE)
-
-
-VERSION_HELP = "--version prints the version."
-
-
-class _PlainHelp(TyperGroup):
-    """Commands whose help is shown as written: rich would drop [defence] as a tag of markup."""
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        if self.rich_markup_mode != "rich":
-            return
-        leaves = [own for own in self.commands.values() if not isinstance(own, _PlainHelp)]
-        for command in (self, *leaves):
-            parts: list[Any] = [command, *command.params]
-            for part in parts:
-                if getattr(part, "help", None):
-                    part.help = escape(part.help)
-
-
-class Commands(typer.Typer):
-    """Commands whose paths, wherever they come from, are those that people write: ~ is expanded."""
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**{"cls": _PlainHelp, **options})
-
-    def command(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
-        """Register a function as `typer.Typer.command` does."""
-        return _before(super().command(*arguments, **options))
-
-    def callback(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
-        """Register a function as `typer.Typer.callback` does."""
-        return _before(super().callback(*arguments, **options))
-
-
-def _before(register: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Return what registers a function whose paths are expanded when it is called."""
-
-    def registered(function: Callable[..., Any]) -> Callable[..., Any]:
-        @functools.wraps(function)
-        def expanded(**values: Any) -> Any:
-            return function(
-                **{
-                    name: user_path(value) if isinstance(value, Path) else value
-                    for name, value in values.items()
-                }
-            )
-
-        register(expanded)
-        return function
-
-    return registered
 
 
 def run_command(command: Callable[[], Any]) -> NoReturn:

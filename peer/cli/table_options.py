@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from pydantic import ValidationError
 
+from peer.cli.parsing import FlagGroup, Flags, flag
 from peer.cli.process import harmless
 from peer.errors import UserError
 from peer.plan.mistakes import describe
@@ -26,44 +27,50 @@ _COMMA = re.compile(r"(?<!\\),")
 
 
 def _written(text: str) -> Any:
-    return typer.Option(help=text, rich_help_panel=_FILE)
+    return flag(str, text, rich_help_panel=_FILE)
 
 
 def _columns(text: str) -> Any:
     return typer.Option(help=f"{text}; repeatable, or A,B.", metavar="COLUMNS")
 
 
-Separator = Annotated[str | None, _written("comma, semicolon, tab, pipe or space.")]
-Decimal = Annotated[str | None, _written("point or comma.")]
-Dates = Annotated[str | None, _written("Order within dates: dmy, mdy or ymd.")]
-TextEncoding = Annotated[str | None, _written("Of the text, such as cp1250.")]
-Header = Annotated[str | None, _written("yes, no, or the line of the header.")]
-Sheet = Annotated[str | None, _written("Name or number of a workbook's sheet.")]
-
-Label = Annotated[
-    str,
-    typer.Option(
-        help="Column to predict; its number without a header; 'A|B' for a custom task.",
-        metavar="COLUMN",
-    ),
-]
+LABEL = typer.Option(
+    help="Column to predict; its number without a header; 'A|B' for a custom task.",
+    metavar="COLUMN",
+)
 Omit = Annotated[list[str] | None, _columns("No features")]
 Texts = Annotated[list[str] | None, _columns("Text for a pretrained model, joined")]
-Keep = Annotated[list[str] | None, _columns("Features that look like identifiers")]
-Categorical = Annotated[list[str] | None, _columns("Numbers that are codes of categories")]
-SplitByTime = Annotated[list[str] | None, _columns("Test on each site's last rows by these")]
 Positive = Annotated[
     list[str] | None,
     typer.Option(help="Make two classes: the positive labels, as A,B or '>0'.", metavar="LABELS"),
 ]
-SplitColumn = Annotated[
-    str | None, typer.Option(help="Column that holds train or test.", metavar="COLUMN")
-]
-TestShare = Annotated[float | None, typer.Option(help="Share of test rows; 0.2 if not given.")]
 TableTask = Annotated[
     str | None,
     typer.Option(help="classification, regression or MODULE:NAME; inferred if not given."),
 ]
+
+_DIALECT = FlagGroup(
+    separator=_written("comma, semicolon, tab, pipe or space."),
+    decimal=_written("point or comma."),
+    dates=_written("Order within dates: dmy, mdy or ymd."),
+    encoding=_written("Of the text, such as cp1250."),
+    header=_written("yes, no, or the line of the header."),
+    sheet=_written("Name or number of a workbook's sheet."),
+)
+_COLUMNS = FlagGroup(
+    omit=Omit,
+    keep=Annotated[list[str] | None, _columns("Features that look like identifiers")],
+    categorical=Annotated[list[str] | None, _columns("Numbers that are codes of categories")],
+)
+_SPLIT = FlagGroup(
+    split_column=flag(str, "Column that holds train or test.", metavar="COLUMN"),
+    split_by_time=Annotated[list[str] | None, _columns("Test on each site's last rows by these")],
+    test=flag(float, "Share of test rows; 0.2 if not given."),
+)
+DialectFlags = Annotated[Flags, _DIALECT]
+"""The arguments of `Dialect`."""
+ColumnFlags = Annotated[Flags, _COLUMNS]
+SplitFlags = Annotated[Flags, _SPLIT]
 
 
 def roles_of(label: str | None, task: str | None, **flags: Any) -> TablePlan:

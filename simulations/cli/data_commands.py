@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from peer.cli.process import Commands
+from peer.cli.parsing import Commands
 from simulations.cli.options import app
 
 data_app = Commands(no_args_is_help=True, help="The data sets that a plan can name.")

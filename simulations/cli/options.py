@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from peer.base.user_code import import_module
-from peer.cli.process import VERSION_HELP, Commands
+from peer.cli.parsing import VERSION_HELP, Commands
 
 if TYPE_CHECKING:
     from peer.plan import Plan

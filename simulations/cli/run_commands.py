@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from peer.cli.parsing import WebToken
 from peer.errors import FederationError, UserError
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict_text import counts_line
@@ -376,12 +377,7 @@ def view(
     web: Annotated[
         str, typer.Option(help="Where the page is.", metavar="HOST:PORT")
     ] = "127.0.0.1:7780",
-    web_token: Annotated[
-        Path | None,
-        typer.Option(
-            "--web-token-file", help="File with the token that the page asks for beyond loopback."
-        ),
-    ] = None,
+    web_token: WebToken = None,
 ) -> None:
     """Show recorded or growing runs as a page: topology, bags, curves, events, every peer."""
     from peer.base.logs import configure_logging

@@ -33,13 +33,7 @@ def sites(
         ),
     ],
     *,
-    label: Annotated[
-        str | None,
-        typer.Option(
-            help="Column to predict; its number without a header; 'A|B' for a custom task.",
-            metavar="COLUMN",
-        ),
-    ] = None,
+    label: Annotated[str | None, table.LABEL] = None,
     out: Annotated[Path, typer.Option(help="Directory of report, plan and predictions.")],
     site: Annotated[
         str | None, typer.Option(help="Column that names the site of a row.", metavar="COLUMN")
@@ -52,18 +46,14 @@ def sites(
     ] = None,
     text: table.Texts = None,
     device: OnDevice = ComputeDevice.CPU,
-    omit: table.Omit = None,
-    keep: table.Keep = None,
-    categorical: table.Categorical = None,
+    columns: table.ColumnFlags,
     task: table.TableTask = None,
     positive: table.Positive = None,
     metric: Annotated[
         str | None,
         typer.Option(help="Headline: accuracy, balanced_accuracy, auc, f1, rmse, mae or r2."),
     ] = None,
-    split_column: table.SplitColumn = None,
-    split_by_time: table.SplitByTime = None,
-    test: table.TestShare = None,
+    split: table.SplitFlags,
     methods: Annotated[
         str, typer.Option(help="Methods, separated by commas; the plan gets the first.")
     ] = "auto,panm-loss,panm-grad,cfl,fedavg",
@@ -72,12 +62,7 @@ def sites(
     overrides: Overrides = None,
     modules: Modules = None,
     overwrite: Overwrite = False,
-    separator: table.Separator = None,
-    decimal: table.Decimal = None,
-    dates: table.Dates = None,
-    encoding: table.TextEncoding = None,
-    header: table.Header = None,
-    sheet: table.Sheet = None,
+    dialect: table.DialectFlags,
 ) -> None:
     """Run one peer per site of your data, and compare with training alone and with pooling."""
     from peer.data.tables.table import Dialect
@@ -97,11 +82,9 @@ def sites(
     changes |= dict(map(parse_single, overrides or []))
     check_out(out, overwrite=overwrite)
     roles = table.roles_of(
-        label, task, group=site, omit=omit, keep=keep, categorical=categorical, positive=positive,
-        split_column=split_column, split_by_time=split_by_time, test=test, text=text,
-    )  # fmt: skip
-    dialect = Dialect(separator, decimal, dates, encoding, header, sheet)
-    spec = table.table_spec(files, dialect, roles)
+        label, task, group=site, positive=positive, text=text, **columns, **split
+    )
+    spec = table.table_spec(files, Dialect(**dialect), roles)
     folders = [file for file in files if user_path(file).is_dir()]
     if model is not None and label is None and folders:
         for file in (file for file in files if file not in folders):

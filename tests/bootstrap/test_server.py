@@ -20,7 +20,7 @@ from bootstrap.cli.view import _render
 from bootstrap.registry import reachability
 from bootstrap.registry.results import Results
 from bootstrap.server import BootstrapNode
-from peer.cli.main import _health
+from peer.cli.commands.checks import _health
 from peer.errors import RefusedError, StateError, UserError
 from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Counters

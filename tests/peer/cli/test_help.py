@@ -12,7 +12,7 @@ import typer
 from rich.text import Text
 from typer.testing import CliRunner
 
-from peer.cli.process import Commands
+from peer.cli.parsing import Commands
 
 
 def shown(app: typer.Typer, *words: str) -> str:
@@ -22,7 +22,7 @@ def shown(app: typer.Typer, *words: str) -> str:
 def written(app: typer.Typer, *words: str) -> Iterator[tuple[tuple[str, ...], list[str]]]:
     """Yield each command's words, and the help texts in its source."""
     for info in filter(None, (app.registered_callback, *app.registered_commands)):
-        function: Any = inspect.unwrap(info.callback)
+        function: Any = info.callback
         hints = inspect.get_annotations(function, eval_str=True).values()
         options = [option for hint in hints for option in getattr(hint, "__metadata__", ())]
         texts = [option.help for option in options if option.help and not option.hidden]

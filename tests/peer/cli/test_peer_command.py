@@ -12,7 +12,7 @@ import pytest
 
 from peer import Plan, run
 from peer.base.files.formats import STATE
-from peer.cli.main import _last
+from peer.cli.commands.run import _last
 from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_json
 from simulations.running.launcher import ManagedProcess, free_port

@@ -17,7 +17,8 @@ import typer
 from typer.testing import CliRunner
 
 from peer.cli.main import app
-from peer.cli.process import READER_GONE, USER_ERROR, Commands, run_command
+from peer.cli.parsing import Commands
+from peer.cli.process import READER_GONE, USER_ERROR, run_command
 from peer.errors import UserError
 from peer.runtime.file_limit import allow_open_files, warn_of_few_files
 

@@ -1,0 +1,1 @@
+"""The commands of `peer`. Each imports what is slow to load only when it runs."""

@@ -1,0 +1,106 @@
+"""The commands that check a device: `peer health`, `doctor`, `inspect` and `config show`."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from peer.base.user_code import import_module
+from peer.cli import table_options as table
+from peer.cli.parsing import Flags
+from peer.cli.setting_options import State, setting_flags, settings_of
+from peer.storage.run_directory import HEALTH, replica_states
+
+HEALTHY_AGE = 15.0
+"""Seconds after which a health file is too old: the event loop is stuck, or the process is gone."""
+
+DoctorFlags = Annotated[
+    Flags, setting_flags("bootstrap", "data", "model", "state", "listen", "federation")
+]
+
+
+def health(
+    context: typer.Context,
+    state: State = None,
+    ready: Annotated[
+        bool, typer.Option("--ready", help="Ask, too, whether it has found another peer.")
+    ] = False,
+    finished: Annotated[
+        bool, typer.Option("--finished", help="A peer that has finished counts as well.")
+    ] = False,
+) -> None:
+    """Exit with 0 if the peer of this state directory, or every replica there, is alive, else 1."""
+    path = settings_of(context, state=state).state
+    replicas = replica_states(path)
+    reports = [_health(one, ready=ready, finished=finished) for one in replicas or [path]]
+    alive = sum(healthy for healthy, _ in reports)
+    if replicas:
+        print(f"{alive} of {len(replicas)} replicas are {'ready' if ready else 'alive'}")
+    for place, (healthy, line) in zip(replicas or [path], reports, strict=True):
+        if not (replicas and healthy):
+            print(f"{place.name} {line}" if replicas else line)
+    raise typer.Exit(0 if alive == len(reports) else 1)
+
+
+def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
+    """Return whether a state directory's peer is alive (`ready`, or `finished`), and a line."""
+    try:
+        report = json.loads((state / HEALTH).read_text(encoding="utf-8"))
+        age = time.time() - float(report["time"])
+        last, found = report["status"]["finished"], bool(report["ready"])
+        done = bool(report["status"].get("done"))
+    except (OSError, ValueError, KeyError, TypeError):
+        return False, f"no peer has run in {state}"
+    # A file from the future was written before somebody set the clock back.
+    healthy = abs(age) < HEALTHY_AGE
+    word = "alive" if healthy else "finished and gone" if done else "silent"
+    if healthy and ready:
+        healthy, word = found, "ready" if found else "alive, but it has found no other peer"
+    return healthy or (finished and done), f"{word}: heard of {age:.0f} s ago, after round {last}"
+
+
+def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
+    """Check data, keys, version, reachability and disk, and say what to do.
+
+    Exits with 1 if a check fails. A ticket stays unused.
+    """
+    from peer.cli.doctor import doctor as examine
+
+    settings = settings_of(context, **flags)
+    for module in settings.imports:
+        import_module(module, "--import")
+    if not examine(settings):
+        raise typer.Exit(1)
+
+
+def inspect(
+    file: Annotated[Path, typer.Argument(help="A table: CSV, a workbook, ARFF or Parquet.")],
+    *,
+    label: Annotated[str, table.LABEL],
+    task: table.TableTask = None,
+    columns: table.ColumnFlags,
+    positive: table.Positive = None,
+    split: table.SplitFlags,
+    toml: Annotated[bool, typer.Option("--toml", help="Print the encoding, for a plan.")] = False,
+    as_json: Annotated[
+        bool, typer.Option("--json", help="Print the summary as it is sent.")
+    ] = False,
+    dialect: table.DialectFlags,
+) -> None:
+    """Show what each column of FILE becomes, and what of it would leave the device."""
+    from peer.cli import inspection
+    from peer.data.tables.table import Dialect
+
+    roles = table.roles_of(label, task, positive=positive, **columns, **split)
+    with table.in_terms_of_flags():
+        spec = table.table_spec([file], Dialect(**dialect), roles)
+        inspection.inspect(spec, roles, task, toml=toml, as_json=as_json)
+
+
+def show_config(context: typer.Context) -> None:
+    """Print the settings that this command line, environment and file give, secrets masked."""
+    print(settings_of(context).model_dump_json(indent=2))

@@ -1,0 +1,98 @@
+"""The commands that use what a peer has learned: `peer export` and `peer predict`."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from peer.base.files.user_files import user_path, write_output
+from peer.cli import table_options as table
+from peer.cli.process import harmless
+from peer.cli.setting_options import State, settings_of
+from peer.errors import UserError
+
+Pretrained = Annotated[
+    str | None,
+    typer.Option(help="The pretrained model: hf:FOLDER, or hf:NAME to allow its download."),
+]
+
+
+def export(
+    context: typer.Context,
+    out: Annotated[Path, typer.Option(help="File to write, or a folder for a LoRA adapter.")],
+    state: State = None,
+    form: Annotated[
+        str | None,
+        typer.Option("--format", help="safetensors, torch, onnx or peft; by the ending."),
+    ] = None,
+    model: Pretrained = None,
+) -> None:
+    """Write the model of a state directory's last finished round for use elsewhere."""
+    from peer.export.model import write_export
+
+    learned, kind = write_export(settings_of(context, state=state).state, out, form, model)
+    print(f"wrote {out} ({kind})")
+    if kind != "safetensors":
+        print(harmless(f"it {learned.inputs_text()}"))
+        if learned.columns:
+            print("panmesh.load_model(STATE).cells(TABLE) makes these inputs of a table")
+
+
+def predict(
+    context: typer.Context,
+    file: Annotated[
+        list[Path] | None,
+        typer.Argument(help="Tables, npz (key x), images, texts, or folders of images or texts."),
+    ] = None,
+    *,
+    text: Annotated[list[str] | None, typer.Option(help="A text to predict; repeatable.")] = None,
+    state: Annotated[
+        Path | None, typer.Option(help="A peer's state directory, or its safetensors export.")
+    ] = None,
+    out: Annotated[Path | None, typer.Option(help="File to write; else printed.")] = None,
+    as_csv: Annotated[
+        bool,
+        typer.Option("--csv", "--probabilities", help="Write CSV with a header and probabilities."),
+    ] = False,
+    model: Pretrained = None,
+    task: Annotated[
+        str | None, typer.Option(help="The custom task of an export, to allow its import.")
+    ] = None,
+    label: Annotated[str | None, typer.Option(help="Column of a table that is the label.")] = None,
+    omit: Annotated[
+        list[str] | None, typer.Option(help="Column of a table to leave out; more than once.")
+    ] = None,
+    dialect: table.DialectFlags,
+) -> None:
+    """Apply the model of a state directory to the samples in FILE: a prediction a line.
+
+    With several files, or a folder, each line begins with its file.
+    """
+    from peer.cli.predictions import predictions
+    from peer.data.tables.table import Dialect
+    from peer.export.model import load_model
+    from peer.export.new_rows import Given
+
+    paths = [*map(user_path, file or ())]
+    if not (paths or text):
+        raise UserError("there is nothing to predict", "name a file or a folder, or give --text")
+    if out is not None and out.is_file() and any(p.exists() and out.samefile(p) for p in paths):
+        raise UserError(f"--out {out} is the file to predict", "name another file")
+    if out is not None and out.suffix.lower() in (".xlsx", ".xls", ".ods", ".parquet"):
+        raise UserError(f"predictions are not written as {out.suffix}", "name a .csv file")
+    state = settings_of(context, state=state).state
+    with table.in_terms_of_flags():
+        written, count = predictions(
+            load_model(state, task=task, model=model), paths, text or (),
+            Given(label, omit or (), dialect=Dialect(**dialect)),
+            scores=as_csv, as_csv=out is not None and out.suffix.lower() == ".csv",
+        )  # fmt: skip
+    if out is None:
+        # Programs get the names of classes exactly, a terminal what cannot command it.
+        sys.stdout.write(harmless(written) if sys.stdout.isatty() else written)
+    else:
+        write_output(out, written)
+        print(f"wrote {count} predictions to {out}")

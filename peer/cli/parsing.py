@@ -1,0 +1,99 @@
+"""How functions become commands: help as it is written, expanded paths, and groups of flags."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Any, get_args, get_type_hints
+
+import typer
+from rich.markup import escape
+from typer.core import TyperGroup
+
+from peer.base.files.user_files import user_path
+
+VERSION_HELP = "--version prints the version."
+WEB_TOKEN_HELP = "File with the token that the page asks for beyond loopback."  # noqa: S105
+WebToken = Annotated[Path | None, typer.Option("--web-token-file", help=WEB_TOKEN_HELP)]
+AsJson = Annotated[bool, typer.Option("--json", help="Print JSON for programs.")]
+
+Flags = dict[str, Any]
+"""The values of a group of flags by name; None for a flag that is not given."""
+
+
+class FlagGroup(dict[str, Any]):
+    """Optional flags that several commands share: the annotation of each, by its name.
+
+    A command's keyword parameter of the type `Annotated[Flags, group]` stands for all of them.
+    """
+
+
+def flag(kind: Any, text: str, *spellings: str, **options: Any) -> Any:
+    """Return the annotation of a flag in a group; `options` are those of `typer.Option`."""
+    return Annotated[kind | None, typer.Option(*spellings, help=text, **options)]
+
+
+def name_of(spelling: str) -> str:
+    """Return the name of a flag's setting: relay_limit for --relay-limit."""
+    return "imports" if spelling == "--import" else spelling[2:].replace("-", "_")
+
+
+class _PlainHelp(TyperGroup):
+    """Commands whose help is shown as written: rich would drop [defence] as a tag of markup."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        if self.rich_markup_mode != "rich":
+            return
+        leaves = [own for own in self.commands.values() if not isinstance(own, _PlainHelp)]
+        for command in (self, *leaves):
+            parts: list[Any] = [command, *command.params]
+            for part in parts:
+                if getattr(part, "help", None):
+                    part.help = escape(part.help)
+
+
+class Commands(typer.Typer):
+    """Commands that may take groups of flags, and in whose paths ~ is expanded."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**{"cls": _PlainHelp, **options})
+
+    def command(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
+        """Register a function as `typer.Typer.command` does."""
+        register = super().command(*arguments, **options)
+        return lambda function: register(_for_typer(function))
+
+    def callback(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
+        """Register a function as `typer.Typer.callback` does."""
+        register = super().callback(*arguments, **options)
+        return lambda function: register(_for_typer(function))
+
+
+def _for_typer(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a wrapper of a command that has a parameter for each flag, and expands paths."""
+    hints, signature = get_type_hints(function, include_extras=True), inspect.signature(function)
+    parameters, groups = [], {}
+    for name, parameter in signature.parameters.items():
+        match get_args(hints[name]):
+            case (_, FlagGroup() as group):
+                groups[name] = group
+                parameters += [
+                    parameter.replace(name=key, annotation=annotation, default=None)
+                    for key, annotation in group.items()
+                ]
+            case _:
+                parameters.append(parameter.replace(annotation=hints[name]))
+
+    @functools.wraps(function)
+    def wrapper(**given: Any) -> Any:
+        values = {k: user_path(v) if isinstance(v, Path) else v for k, v in given.items()}
+        grouped = {name: {key: values.pop(key) for key in group} for name, group in groups.items()}
+        return function(**values, **grouped)
+
+    # Typer reads the flags from these two.
+    wrapper.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
+    wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
+    return wrapper
