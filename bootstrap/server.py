@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 import zmq.asyncio
 
@@ -30,17 +30,17 @@ from bootstrap.registry.results import Results, plan_in
 from peer.base.files.atomic import hold_directory
 from peer.base.files.formats import STATE
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, first_failure
-from peer.joining.agreement.requests import Roster, introduction, is_greeting
+from peer.joining.agreement.requests import Roster, introduction
 from peer.metrics.formatting import round_of
 from peer.metrics.headline import mean_reported
+from peer.network.transport.router import refuse
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters
 from peer.network.wire.devices import REPORTS, DeviceReport
 from peer.network.wire.messages import (
     CHUNK,
+    GREETING,
     MAX_DESCRIPTION,
     Announce,
-    Buffer,
     Conclusion,
     Describe,
     Description,
@@ -54,11 +54,12 @@ from peer.network.wire.messages import (
     Meet,
     Members,
     Ping,
+    PingRequest,
     Pong,
     Reason,
     Reply,
     Report,
-    Request,
+    Response,
     Share,
     ShowDevices,
     ShownPlan,
@@ -173,7 +174,6 @@ class BootstrapNode:
         self._admissions = admissions
         self._devices = DeviceLog(plan, state)
         self.registered: dict[int, RegisteredPeer] = {}
-        self.counters = Counters()
         self._toml = plan_text(plan)
         self._digest = plan.digest
         self._state = state
@@ -196,8 +196,6 @@ class BootstrapNode:
         if admissions is None:
             self._transport = Transport(
                 listen=listen,
-                handler=self._handle,
-                counters=self.counters,
                 context=context,
                 data=plan.traits.is_central,
                 credentials=credentials,
@@ -205,7 +203,7 @@ class BootstrapNode:
                 observable=observable,
             )
         else:
-            overlay = admissions.open(self._handle, self.counters, data=plan.traits.is_central)
+            overlay = admissions.open(data=plan.traits.is_central)
             self._transport, credentials = overlay.transport, overlay.credentials
         self._reachability = Reachability(self._transport, clock)
         self._roster = Roster(plan.places, clock)
@@ -216,16 +214,21 @@ class BootstrapNode:
         self._coordinator: Coordinator | None = None
         self._turn = 0
         self._told: Counter[int] = Counter()
-        self._handlers: dict[type[Request], Callable[[Any], Reply]] = {
-            Enrol: self._enrol,
-            Announce: self._announce,
-            Meet: self._meet,
-            Members: self._members,
-            Ping: self._ping,
-            Leave: self._leave,
-            Conclusion: self._take_conclusion,
-            ShowPlan: lambda _: ShownPlan(toml=self._toml),
-        }
+        self.counters, router = self._transport.counters, self._transport.router
+        router.add(Enrol, self._enrol, any_plan=True)
+        router.add(ShowPlan, lambda _: ShownPlan(toml=self._toml), any_plan=True)
+        router.add(Announce, self._announce)
+        router.add(Meet, self._meet)
+        router.add(Members, self._members)
+        router.add(Ping, lambda _: Pong(updates=()))
+        router.add(PingRequest, _confirm_greeting)
+        router.add(Leave, self._leave)
+        router.add(Conclusion, self._take_conclusion)
+        router.add(Describe, self._describe)
+        router.add(Share, self._encoding.share)
+        router.add(ShowDevices, lambda _: shared(REPORTS.dump_json(self.reports())))
+        if admissions is not None:
+            router.add(FetchStart, admissions.start)
 
     @property
     def address(self) -> str:
@@ -255,6 +258,8 @@ class BootstrapNode:
                     raise UserError(f"cannot write to {self._state}: {error.strerror}") from None
             if self.plan.traits.is_central:
                 self._coordinator = self._coordinate()
+                self._transport.router.add(Report, self._report)
+                self._transport.router.add(Fetch, self._coordinator.fetch)
             if self.plan.traits.is_central or self._keeps_encoding:
                 self._encoding.load()
             if self._admissions is None:
@@ -482,7 +487,7 @@ class BootstrapNode:
                     self._description = _Description(schema, record.index, content)
                     return
 
-    async def _describe(self) -> tuple[Reply, Sequence[Buffer]]:
+    async def _describe(self, _: Describe) -> Response:
         async with self._describing:
             await self._keep_description()
         kept = self._description
@@ -512,41 +517,12 @@ class BootstrapNode:
             if not self._forgery(entry.update):  # a revocation has its own line
                 self._tell("lost", index)
 
-    async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer one request. Raises RefusedError."""
-        if request.plan != self._digest and not isinstance(request, Enrol | ShowPlan):
-            raise RefusedError(Reason.PLAN_MISMATCH, f"the plan here is {self._digest}")
-        if isinstance(request, Describe | Share | ShowDevices | FetchStart):
-            return await self._show(request)
-        if is_greeting(request):
-            return Pong(updates=()), ()
-        if self._coordinator is not None and isinstance(request, Fetch):
-            return await self._coordinator.fetch(request)
-        if self._coordinator is not None and isinstance(request, Report):
-            self._note(request.sender, request.update)
-            self._save()
-            if self._coordinator.finished:  # until then the peers may agree anew
-                await self._encoding.learn(request.update.record)
-            return await self._coordinator.report(request)
-        handler = self._handlers.get(type(request))
-        if handler is None:
-            raise RefusedError(Reason.BAD_REQUEST, f"no {request.kind} here")
-        reply = handler(request)
-        self._save()
-        return reply, ()
-
-    async def _show(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer a request for content. Raises RefusedError."""
-        match request:
-            case Describe():
-                return await self._describe()
-            case Share():
-                return self._encoding.share(request)
-            case ShowDevices():
-                return shared(REPORTS.dump_json(self.reports()))
-            case FetchStart() if self._admissions is not None:
-                return await self._admissions.start(request)
-        raise RefusedError(Reason.BAD_REQUEST, f"no {request.kind} here")
+    async def _report(self, request: Report) -> Response:
+        assert self._coordinator is not None
+        self._note(request.sender, request.update)
+        if self._coordinator.finished:  # until then the peers may agree anew
+            await self._encoding.learn(request.update.record)
+        return await self._coordinator.report(request)
 
     def _save(self) -> None:
         """Put on the disk what was promised. Raises RefusedError BUSY where that fails for now."""
@@ -569,6 +545,7 @@ class BootstrapNode:
         except RefusedError:
             self._turned_away = self._clock()
             raise
+        self._save()
         return Enrolled(index=index, toml=self._toml)
 
     def _refuse_the_late(self, peer: str) -> None:
@@ -610,6 +587,7 @@ class BootstrapNode:
         if before is None or not before.present:
             self._tell("joined" if before is None else "returned", record.index)
         self._note_result(update)
+        self._save()
 
     def _note_result(self, update: Update) -> None:
         """Take in how far a peer says it is, and say when it has finished."""
@@ -634,6 +612,7 @@ class BootstrapNode:
                 self._registry.withdraw(record.peer)
                 if record.index in self.registered:
                     self._lose(record.index)
+        self._save()
         return introduction(request, self._encoding.standing, others)
 
     def _take_conclusion(self, request: Conclusion) -> Reply:
@@ -645,9 +624,6 @@ class BootstrapNode:
 
     def _members(self, request: Members) -> Reply:
         return self._known(to=request.sender)
-
-    def _ping(self, _: Ping) -> Reply:
-        return Pong(updates=())
 
     def _leave(self, request: Leave) -> Reply:
         self._check_own(request.sender, request.update)
@@ -698,3 +674,7 @@ class BootstrapNode:
         peer = self.registered[index].update.record.peer
         name = (self._credentials and self._credentials.name_of(peer)) or f"peer {index}"
         log.info("%s %s in round %d: %s", name, what, status.finished, self._presence())
+
+
+def _confirm_greeting(request: PingRequest) -> Reply:
+    return Pong(updates=()) if request.target == GREETING.target else refuse(request)

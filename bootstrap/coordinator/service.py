@@ -20,7 +20,6 @@ import logging
 import math
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -38,6 +37,7 @@ from bootstrap.methods.exchanges import (
     advance,
     new_method,
 )
+from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.learning.blend.weights import from_wire, to_wire
 from peer.learning.learner import Vector
@@ -55,12 +55,13 @@ from peer.network.wire.messages import (
     Parcel,
     PeerRecord,
     Reason,
-    Reply,
     Report,
+    Response,
     Task,
     Work,
+    split,
 )
-from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, split
+from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.live.exchange import PULLS_AT_ONCE
@@ -163,7 +164,7 @@ class Coordinator:
 
     # What peers ask.
 
-    async def report(self, request: Report) -> tuple[Reply, Sequence[Buffer]]:
+    async def report(self, request: Report) -> Response:
         """Take in a peer's report and return its task. Raises RefusedError."""
         record, status = request.update.record, request.update.status
         self._agree(request)
@@ -196,7 +197,7 @@ class Coordinator:
         port = self._transport.ports[-1]
         return Assignment(data_port=port, task=task, summary=to_wire(pooled)), chunks
 
-    async def fetch(self, request: Fetch) -> tuple[Reply, Sequence[Buffer]]:
+    async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""
         version, models = self._decisions.version, self._decisions.models
         if request.round != version:
@@ -211,7 +212,7 @@ class Coordinator:
             self._encoded[request.number] = encode_vector(model, precision)
         content = self._encoded[request.number]
         parcel = Parcel(round=request.round, number=request.number, size=len(content))
-        return parcel, list(split(content))
+        return parcel, split(content)
 
     def _agree(self, request: Report) -> None:
         """Compare a peer's model and secret with the others'. Raises RefusedError.
@@ -317,11 +318,7 @@ class Coordinator:
                 max_payload=expected,
                 of=record.peer,
             )
-        if not isinstance(reply, Parcel) or (reply.round, reply.number, reply.size) != (
-            task.round,
-            task.model,
-            expected,
-        ):
+        if (reply.round, reply.number, reply.size) != (task.round, task.model, expected):
             raise ProtocolError("not the vector that was asked for")
         return decode_vector(chunks, size, network.precision, network.norm_limit)
 
@@ -514,9 +511,7 @@ class Coordinator:
             self._waiting -= 1
 
     async def _change(self, seconds: float) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._changed.wait()
+        await wait_at_most(self._changed, seconds)
 
     def _notify(self) -> None:
         self._changed.set()

@@ -7,7 +7,6 @@ the encoding to use it. The coordinator only passes the text on; it never sees a
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from pathlib import Path
 
 from peer.base.files.checksummed import Checksummed
@@ -16,12 +15,10 @@ from peer.joining.agreement.requests import download, knows_agreement
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
-    Buffer,
     Meet,
-    Met,
     PeerRecord,
     Reason,
-    Reply,
+    Response,
     Share,
     Stage,
     Standing,
@@ -59,7 +56,7 @@ class EncodingStore:
         if self._path is not None and self._path.exists():
             self._saved = _Saved.load(self._path)
 
-    def share(self, request: Share) -> tuple[Reply, Sequence[Buffer]]:
+    def share(self, request: Share) -> Response:
         """Answer a `Share`. Raises RefusedError."""
         if self._saved is None or request.digest != self._saved.digest:
             raise RefusedError(Reason.GONE, "nothing to share")
@@ -88,7 +85,6 @@ class EncodingStore:
         if not await knows_agreement(self._transport, address, RENDEZVOUS_TIMEOUT):
             return _Saved(stage=Stage.AS_BEFORE)
         met, _ = await self._transport.request(address, Meet(), timeout=RENDEZVOUS_TIMEOUT)
-        assert isinstance(met, Met)
         stage, digest = met.standing.stage, met.standing.encoding
         if stage is Stage.WAITING:
             raise RefusedError(Reason.NOT_YET, "it has started again")

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -23,10 +23,9 @@ from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import Statement
 from peer.network.security.membership_file import Card
-from peer.network.transport.transport import Handler
-from peer.network.wire.counters import Counters, Fault
+from peer.network.wire.counters import Fault
 from peer.network.wire.devices import DeviceReport
-from peer.network.wire.messages import MAX_SHARED, Buffer, FetchStart, Reason, Reply, shared
+from peer.network.wire.messages import MAX_SHARED, FetchStart, Reason, Response, shared
 from peer.storage.admission import Admission
 from peer.storage.run_directory import START, panmesh_version
 
@@ -60,12 +59,10 @@ class Admissions:
         self._admission = Admission(node=self._card, addresses=(str(self.addresses.local()),))
         self._stamp: tuple[int, int] | None = None
 
-    def open(self, handler: Handler, counters: Counters, *, data: bool) -> Overlay:
+    def open(self, *, data: bool) -> Overlay:
         """Return the node's overlay, not entered yet; the arguments are those of `Transport`."""
         listening = Listening(self.addresses.listening, relay=self._limits)
-        self.overlay = self._admission.overlay(
-            self._key, listening, handler=handler, counters=counters, data=data
-        )
+        self.overlay = self._admission.overlay(self._key, listening, data=data)
         self.overlay.gateway.guest_handlers |= {Verb.REDEEM: self._redeem, Verb.CHECK: self._check}
         return self.overlay
 
@@ -114,7 +111,7 @@ class Admissions:
         routes = self.overlay.board.routes_of(card.peer)
         return "direct" if routes.direct else "relayed" if routes.seen_at else ""
 
-    async def start(self, request: FetchStart) -> tuple[Reply, Sequence[Buffer]]:
+    async def start(self, request: FetchStart) -> Response:
         """Answer a `FetchStart`. Raises RefusedError."""
 
         def read() -> bytes:

@@ -22,23 +22,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from itertools import count
-from types import TracebackType
 from typing import TYPE_CHECKING, Annotated, Self, TypeVar
 
 import msgpack
 from pydantic import AliasPath, BaseModel, ConfigDict, Field
 
-from peer.errors import (
-    ProtocolError,
-    RefusedError,
-    UnreachableError,
-    UserError,
-    VersionError,
-    first_failure,
-)
+from peer.base.tasks import background, wait_at_most
+from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError, VersionError
 from peer.metrics.rows import MetricRow
 from peer.network.mqtt.client import Broker, Login
 from peer.network.mqtt.index_election import SETTLE, Claim, IndexElection, Stamp
@@ -183,16 +176,15 @@ def unseal(
 
 
 class Discovery:
-    """One peer's part in a federation that meets at a broker; an async context manager.
+    """One peer's part in a federation that meets at a broker.
 
-        async with Discovery(
-            login, key=key, incarnation=incarnation, blame=blame, rng=rng
-        ) as discovery:
+        discovery = Discovery(login, key=key, incarnation=incarnation, blame=blame, rng=rng)
+        async with discovery.connected():
             plan = await discovery.plan()
             index = await discovery.claim(plan, wanted=None)
             discovery.join(swarm)
 
-    Leaving clears this peer's presence at the broker, and if it was `done` its claim.
+    Leaving the block clears this peer's presence at the broker, and if it was `done` its claim.
 
     Args:
         login: of the broker.
@@ -258,35 +250,20 @@ class Discovery:
             "peers": self._hear_presence,
         }
 
-    async def __aenter__(self) -> Self:
-        self._tasks = await asyncio.TaskGroup().__aenter__()
-        self._running = [
-            self._tasks.create_task(self._broker.run(), name="mqtt"),
-            self._tasks.create_task(self._renew(), name="mqtt-renew"),
-        ]
-        if self._transport is not None:
-            asking = self._ask_strangers(self._transport)
-            self._running.append(self._tasks.create_task(asking, name="mqtt-strangers"))
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        try:
-            await self._say_goodbye()
-        finally:
-            for task in self._running:
-                task.cancel()
+    @asynccontextmanager
+    async def connected(self) -> AsyncIterator[Self]:
+        """Keep the connection to the broker while the block runs."""
+        async with background() as start:
+            start(self._broker.run(), "mqtt")
+            saying = [start(self._renew(), "mqtt-renew")]
+            if self._transport is not None:
+                saying.append(start(self._ask_strangers(self._transport), "mqtt-strangers"))
             try:
-                # The error of the block goes on as it is; a cancellation may be the group's own.
-                cancelled = isinstance(error, asyncio.CancelledError)
-                outcome = (kind, error, traceback) if cancelled else (None, None, None)
-                await self._tasks.__aexit__(*outcome)
-            except BaseExceptionGroup as failures:
-                raise first_failure(failures) from None
+                yield self
+            finally:
+                for task in saying:
+                    task.cancel()
+                await self._say_goodbye()
 
     # What the owner asks and tells.
 
@@ -302,12 +279,9 @@ class Discovery:
             )
         self._broker.follow(self._topics.plan)
         while self._plan is None:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PATIENCE):
-                    await self._plan_heard.wait()
-                    break
-            log.info("waiting for the plan at %s, %s", self._place, self._topics.plan)
-        assert self._plan is not None
+            await wait_at_most(self._plan_heard, PATIENCE)
+            if self._plan is None:
+                log.info("waiting for the plan at %s, %s", self._place, self._topics.plan)
         return self._plan
 
     async def claim(
@@ -456,8 +430,6 @@ class Discovery:
 
     async def _say_goodbye(self) -> None:
         """Clear what is no longer so: after an orderly disconnection the last will is not used."""
-        for task in self._running[1:]:
-            task.cancel()
         if source := self._swarm or self._contacts:
             self._broker.hold(self._topics.of("peers", self._key.peer), b"")
             if source.own.status.done:

@@ -89,7 +89,6 @@ async def enrol(
                 why = await why_silent(address, error, keyed=transport.proves_senders)
                 kind = trouble = f"no bootstrap node yet: {why}"
             else:
-                assert isinstance(reply, Enrolled)
                 return reply
             if told.get(address) != kind:
                 log.warning("%s; retrying", trouble)

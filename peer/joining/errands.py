@@ -11,11 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from peer.base.files.atomic import write_atomically
+from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining.agreement.requests import TRANSFER_TIMEOUT, knows_agreement
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address
-from peer.network.wire.messages import MAX_SHARED, Conclusion, Enrol, Enrolled, FetchStart, Reason
+from peer.network.wire.messages import MAX_SHARED, Conclusion, Enrol, FetchStart, Reason
 from peer.plan import Plan
 from peer.storage.run_directory import MAX_START, START
 
@@ -35,7 +36,6 @@ async def served_plan(transport: Transport, bootstrap: Sequence[str], index: int
     for address in map(dial_address, bootstrap):
         with suppress(*_FAILURES):
             reply, _ = await transport.request(address, Enrol(index=index), timeout=PATIENCE)
-            assert isinstance(reply, Enrolled)
             return Plan.from_toml(reply.toml, source="the bootstrap node's plan")
     return None
 
@@ -99,10 +99,7 @@ class Conclusions:
     async def run(self) -> None:
         """Never returns."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RETRY if self._untold else None):
-                    await self._is_new.wait()
-            self._is_new.clear()
+            await wait_and_clear(self._is_new, RETRY if self._untold else None)
             await self.tell()
 
     async def tell(self) -> None:

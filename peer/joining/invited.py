@@ -21,9 +21,7 @@ from peer.network.security.member_list import revoked_error, ticket_key
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import Ticket
 from peer.network.transport.emulation import Shaper
-from peer.network.transport.transport import Handler
 from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
-from peer.network.wire.counters import Counters
 from peer.plan import Plan
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission
@@ -153,9 +151,7 @@ class Invited:
                     log.warning("no bootstrap node yet: %s; retrying", error)
             await asyncio.sleep(RETRY)
 
-    def open(
-        self, life: int, *, handler: Handler, counters: Counters, shaper: Shaper | None
-    ) -> Overlay:
+    def open(self, life: int, *, shaper: Shaper | None) -> Overlay:
         """Return this device's overlay, not entered yet; `life` is its incarnation."""
         settings, admission = self._settings, self._admission
         advertised = None
@@ -168,9 +164,7 @@ class Invited:
             port_before=admission.port,
             life=life,
         )
-        self.overlay = admission.overlay(
-            self._state.key(), listening, handler=handler, counters=counters, shaper=shaper
-        )
+        self.overlay = admission.overlay(self._state.key(), listening, shaper=shaper)
         return self.overlay
 
     @property

@@ -13,25 +13,19 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining.agreement.requests import knows_agreement
 from peer.metrics.formatting import peer_title
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, is_key_address, place
-from peer.network.wire.counters import Counters
 from peer.network.wire.devices import REPORTS, DeviceReport
 from peer.network.wire.messages import (
     MAX_SHARED,
-    Buffer,
-    Known,
     Members,
     Observe,
-    Observed,
     Reason,
-    Reply,
-    Request,
     ShowDevices,
-    ShownPlan,
     ShowPlan,
     State,
 )
@@ -60,10 +54,6 @@ AT_ONCE = 32
 RECENT = 20
 """Rounds of each peer that a brief observer asks for."""
 _FAILURES = (UnreachableError, ProtocolError, RefusedError)
-
-
-async def _answer_nobody(request: Request) -> tuple[Reply, Sequence[Buffer]]:
-    raise RefusedError(Reason.BAD_REQUEST, f"an observer answers no {request.kind}")
 
 
 @dataclass
@@ -112,13 +102,7 @@ class FederationObserver:
         self._bootstrap = [dial_address(address) for address in bootstrap]
         self._sender = "" if credentials is None else credentials.key.peer
         self._brief = brief
-        self._transport = Transport(
-            listen="127.0.0.1:0",
-            handler=_answer_nobody,
-            counters=Counters(),
-            data=False,
-            credentials=credentials,
-        )
+        self._transport = Transport(data=False, credentials=credentials)
         self._make_overlay: Callable[[], Overlay] | None = None
         self._overlay: Overlay | None = None
         self._toml = ""
@@ -141,9 +125,7 @@ class FederationObserver:
         key = key_in(state)
         observer = cls([], brief=brief)
         observer._sender = key.peer
-        observer._make_overlay = partial(
-            admission.overlay, key, None, handler=_answer_nobody, counters=Counters(), data=False
-        )
+        observer._make_overlay = partial(admission.overlay, key, None, data=False)
         observer._reports = {report.index: report for report in reports_in(state)}
         return observer
 
@@ -195,14 +177,13 @@ class FederationObserver:
 
     async def _ask_for_plan(self, address: str) -> str:
         reply, _ = await self._transport.request(address, ShowPlan(), timeout=TIMEOUT)
-        assert isinstance(reply, ShownPlan)
         return reply.toml
 
     async def run(self) -> None:
         """Follow the federation until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
+        async with background() as start:
             if self._overlay is not None:
-                tasks.create_task(self._overlay.run(), name="overlay")
+                start(self._overlay.run(), "overlay")
             while True:
                 await self.look()
                 await asyncio.sleep(INTERVAL if self.log.is_settled else 0)
@@ -302,7 +283,6 @@ class FederationObserver:
     async def _ask_for_members(self, address: str) -> None:
         """Take in whom a node knows, and what it believes of them. Raises as a request does."""
         reply, _ = await self._transport.request(address, Members(), timeout=TIMEOUT)
-        assert isinstance(reply, Known)
         for update in reply.updates:
             record, index = update.record, update.record.index
             known = self._contacts.get(index)
@@ -366,7 +346,6 @@ class FederationObserver:
                 max_payload=PART,
                 of=contact.peer,
             )
-            assert isinstance(reply, Observed)
             rows = read_lines(b"".join(chunks))
         except UnreachableError:
             contact.silences += 1

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import numpy as np
 
 from peer.errors import ForgedError, ProtocolError, RefusedError
-from peer.network.wire.messages import MAX_UPDATES, Entries, Lookup, Reason, Reply
-from peer.network.wire.vectors import split
+from peer.network.wire.messages import MAX_UPDATES, Entries, Lookup, Reason, split
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -63,17 +62,17 @@ def reply_with(directory: Mapping[int, Entry], request: Lookup) -> tuple[Entries
     owners = (own, *sorted({*others} & {*request.others}))[:MAX_UPDATES]
     proofs = tuple(directory[j].proof for j in owners)
     reply = Entries(round=directory[own].round, owners=owners, proofs=proofs)
-    return reply, [*split(b"".join(directory[j].sketch for j in owners))]
+    return reply, split(b"".join(directory[j].sketch for j in owners))
 
 
 def read_entries(
-    reply: Reply, chunks: Sequence[memoryview], asked: Sequence[int], size: int
+    reply: Entries, chunks: Sequence[memoryview], asked: Sequence[int], size: int
 ) -> dict[int, Entry]:
     """Return the entries of a reply by owner, each sketch of `size` bytes; proofs are not checked.
 
     `asked`: the sender, then the others that it was asked for. Raises ProtocolError.
     """
-    if not (isinstance(reply, Entries) and {asked[0]} <= {*reply.owners} <= {*asked}):
+    if not {asked[0]} <= {*reply.owners} <= {*asked}:
         raise ProtocolError("not the entries that were asked for")
     sketches, count = b"".join(chunks), len(reply.owners)
     if (len(sketches), len(reply.proofs), len({*reply.owners})) != (count * size, count, count):

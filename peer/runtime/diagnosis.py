@@ -29,8 +29,7 @@ from peer.network.security.member_list import ListedCredentials, ticket_key
 from peer.network.security.membership_file import Card, Credentials
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import HostPort, dial_address, is_loopback, parse_address, place
-from peer.network.wire.counters import Counters
-from peer.network.wire.messages import PROTOCOL, Buffer, Reason, Reply, Request, ShownPlan, ShowPlan
+from peer.network.wire.messages import PROTOCOL, ShowPlan
 from peer.plan import Plan
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in
@@ -77,10 +76,6 @@ async def check_network(settings: PeerSettings) -> tuple[list[Finding], Plan | N
         return [Finding.of(KEYS, error), _NO_VERSION, _NO_REACH], None
 
 
-async def _refuse(request: Request) -> tuple[Reply, Sequence[Buffer]]:
-    raise RefusedError(Reason.BAD_REQUEST, f"peer doctor answers no {request.kind}")
-
-
 async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
     ticket, admission, plan = settings.given_ticket(), Admission.of(settings.state), None
     if ticket is not None and (not admission or admission.ticket != ticket_key(ticket.secret).peer):
@@ -90,7 +85,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Plan | 
         assert admission is not None
         key, node = key_in(settings.state), admission.node.peer
         known, keys = [*map(parse_address, admission.addresses)], "this device is the member {}"
-        board = admission.overlay(key, None, handler=_refuse, counters=Counters()).board
+        board = admission.overlay(key, None).board
         known += board.addresses_of(node)
         if text := board.credentials.members.plan:
             plan = Plan.from_toml(text, source="the bootstrap node's plan")
@@ -163,13 +158,9 @@ async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Plan | 
     named = settings.bootstrap[0]
     address = dial_address(named) if credentials is None else credentials.federation.at(named)
     plan = None
-    async with Transport(
-        listen="127.0.0.1:0", handler=_refuse, counters=Counters(), data=False,
-        credentials=credentials,
-    ) as transport:  # fmt: skip
+    async with Transport(data=False, credentials=credentials) as transport:
         try:
             reply, _ = await transport.request(address, ShowPlan(), timeout=RENDEZVOUS_TIMEOUT)
-            assert isinstance(reply, ShownPlan)
             plan = Plan.from_toml(reply.toml, source="the bootstrap node's plan")
         except VersionError as error:
             return [keys, Finding(VERSION, Level.FAILED, str(error)), _NO_REACH], None

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -20,17 +20,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import zmq.asyncio
 
 from peer.base.rng import Purpose, generator
+from peer.base.tasks import Start, background
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema
-from peer.errors import (
-    ModelMismatchError,
-    PanmeshError,
-    PlanChanged,
-    RefusedError,
-    UserError,
-    first_failure,
-)
+from peer.errors import ModelMismatchError, PanmeshError, PlanChanged, UserError
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.joining.enrolment import enrol
@@ -42,6 +36,7 @@ from peer.learning.trial import other_model, try_learner
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import verdict_in
 from peer.network.swarm.swarm import Swarm
+from peer.network.transport.router import refuse, refuse_for_now
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import (
     WILDCARDS,
@@ -55,17 +50,15 @@ from peer.network.wire.address import (
 from peer.network.wire.counters import Counters, Fault
 from peer.network.wire.messages import (
     MAX_UPDATES,
-    Buffer,
     Conclusion,
     Observe,
     Observed,
     PeerRecord,
-    Reason,
-    Reply,
-    Request,
+    Response,
     Stage,
     Status,
     Update,
+    split,
 )
 from peer.plan import Plan
 from peer.plan.history import continued, former_digests
@@ -106,7 +99,6 @@ REMEMBER_INTERVAL = 0.5
 """Seconds between two looks for new peers to remember, at least."""
 
 LearnerFactory = Callable[[Plan, int], Learner]
-Start = Callable[[Coroutine[Any, Any, None], str], None]
 Item = TypeVar("Item")
 
 
@@ -203,13 +195,14 @@ class Peer:
         checkpoint = state.newest()
         before_start = stored_status(state, checkpoint)
         transport = self._transport(identity, credentials)
+        self._counters, transport.router.otherwise = transport.counters, refuse_for_now
         credentials = invited.overlay.credentials if invited else credentials
         # Whoever asks before there is a plan must know who refuses.
         transport.introduce(sender=identity.peer, plan="")
         async with (
             invited.overlay if invited else transport,
             self._discovery(key, credentials, identity, transport) as discovery,
-            _background() as start,
+            background() as start,
         ):
             start(transport.versions.run(), "versions")
             if invited:
@@ -306,6 +299,10 @@ class Peer:
             del checkpoint  # its model is large, and will soon be an old one
         self._rounds = rounds
         contacts.join(swarm)
+        swarm.serve()
+        rounds.serve()
+        transport.router.add(Observe, self._observe)
+        transport.router.otherwise = refuse
         try:
             result = await self._live(swarm, rounds, state)
             if await self._is_raised(transport, plan, index):
@@ -319,19 +316,12 @@ class Peer:
         """Return this peer's transport. An invited device's bootstrap node gets its key address."""
         settings = self._settings
         if self._invited is not None:
-            overlay = self._invited.open(
-                identity.incarnation,
-                handler=self._handle,
-                counters=self._counters,
-                shaper=self._shaper,
-            )
+            overlay = self._invited.open(identity.incarnation, shaper=self._shaper)
             self._settings = settings.model_copy(update={"bootstrap": [overlay.node_address]})
             return overlay.transport
         return Transport(
             listen=settings.listen,
             advertise=self._advertised(),
-            handler=self._handle,
-            counters=self._counters,
             ports=identity.ports,
             context=self._context,
             shaper=self._shaper,
@@ -399,6 +389,7 @@ class Peer:
             elif meets:
                 await agreement.give_way()
         self._agreement = agreement
+        agreement.serve()
         if watch is not None and card is not None:
             make = partial(self._learner, plan, index, budget)
             self._newer_learner = NewData(watch, source, index, card, make, state).learner_after
@@ -416,7 +407,7 @@ class Peer:
     ) -> None:
         """Look for the other peers, and answer them, before there is a swarm."""
         contacts = agreement.contacts
-        contacts.transport.introduce(sender=contacts.own.record.peer, plan=contacts.plan.digest)
+        agreement.serve()
         self._agreement = agreement
         contacts.recall(state.remembered())
         if discovery is not None:
@@ -592,7 +583,7 @@ class Peer:
         self, swarm: Swarm, rounds: GossipRounds | Coordinated, state: StateDirectory
     ) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
-        async with _hint_at_roles(rounds.learner), _background() as start:
+        async with _hint_at_roles(rounds.learner), background() as start:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
             start(self._conclusions.run(), "conclusions")
@@ -650,7 +641,7 @@ class Peer:
                 Fault.CONTENT, topic, f"{login.place} {topic}: {detail}"
             ),
             rng=generator(identity.incarnation, Purpose.TOPOLOGY),
-        )
+        ).connected()
 
     async def _enrol(
         self,
@@ -755,34 +746,13 @@ class Peer:
         """Run long work in a thread, so that the event loop answers pings meanwhile."""
         return await asyncio.get_running_loop().run_in_executor(self._worker, work, *arguments)
 
-    async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer one request. Raises RefusedError."""
-        if self._agreement is not None and (answer := self._agreement.handle(request)):
-            return answer
-        if self._rounds is None or self._journal is None:
-            raise RefusedError(Reason.NOT_YET, "starting")
-        if isinstance(request, Observe):
-            if request.plan != self._rounds.plan.digest:
-                raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self._rounds.plan.digest}")
-            self._observed = True
-            lines = self._journal.after(request.after)
-            left_out = tuple(self._rounds.swarm.left_out()[:MAX_UPDATES])
-            told = Observed(index=self._rounds.index, size=len(lines), left_out=left_out)
-            return told, [lines] if lines else []
-        return await self._rounds.handle(request)
-
-
-@asynccontextmanager
-async def _background() -> AsyncIterator[Start]:
-    """Yield a function that starts a named task. The tasks end with the block, or end it."""
-    tasks: list[asyncio.Task[None]] = []
-    try:
-        async with asyncio.TaskGroup() as group:
-            yield lambda work, name: tasks.append(group.create_task(work, name=name))
-            for task in tasks:
-                task.cancel()
-    except BaseExceptionGroup as failures:
-        raise first_failure(failures) from None
+    def _observe(self, request: Observe) -> Response:
+        assert self._rounds is not None
+        assert self._journal is not None
+        self._observed = True
+        lines = self._journal.after(request.after)
+        left_out = tuple(self._rounds.swarm.left_out()[:MAX_UPDATES])
+        return Observed(index=self._rounds.index, size=len(lines), left_out=left_out), split(lines)
 
 
 @asynccontextmanager

@@ -18,6 +18,7 @@ from prometheus_client import CollectorRegistry, Histogram, ProcessCollector, st
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from peer.base.tasks import background
 from peer.errors import UserError
 from peer.network.wire.address import HostPort
 from peer.runtime.health import Health
@@ -55,12 +56,9 @@ async def metrics_served(address: HostPort, look: Look) -> AsyncIterator[None]:
         ) from None
     log.info("metrics at http://%s:%d/metrics", address.host, server.server_port)
     try:
-        async with asyncio.TaskGroup() as group:
-            watching = group.create_task(_watch(lag), name="loop-lag")
-            try:
-                yield
-            finally:
-                watching.cancel()
+        async with background() as start:
+            start(_watch(lag), "loop-lag")
+            yield
     finally:
         # Off the event loop, which a request that is being answered may be waiting for.
         await asyncio.to_thread(server.shutdown)

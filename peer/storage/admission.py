@@ -15,9 +15,7 @@ from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.membership_file import Card
 from peer.network.transport.emulation import Shaper
-from peer.network.transport.transport import Handler
 from peer.network.wire.address import parse_address
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Digest
 from peer.storage.run_directory import ADMISSION, NODE_KEY
 
@@ -54,8 +52,6 @@ class Admission(Checksummed):
         key: IdentityKey,
         listening: Listening | None,
         *,
-        handler: Handler,
-        counters: Counters,
         data: bool = True,
         shaper: Shaper | None = None,
     ) -> Overlay:
@@ -67,8 +63,6 @@ class Admission(Checksummed):
             ListedCredentials(key, self.node, self.name),
             [*map(parse_address, self.addresses)],
             listening,
-            handler=handler,
-            counters=counters,
             data=data,
             shaper=shaper,
         )

@@ -23,7 +23,6 @@ from bootstrap.server import BootstrapNode
 from peer.cli.commands.checks import _health
 from peer.errors import RefusedError, StateError, UserError
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import (
     Announce,
     Buffer,
@@ -100,7 +99,7 @@ async def asker(node: BootstrapNode, number: int) -> AsyncIterator[Asker]:
     async def refuse(request: Request) -> tuple[Reply, Sequence[Buffer]]:
         raise RefusedError(Reason.BAD_REQUEST)
 
-    async with Transport(listen="127.0.0.1:0", handler=refuse, counters=Counters()) as transport:
+    async with Transport(listen="127.0.0.1:0", handler=refuse) as transport:
         yield Asker(transport, node, number)
 
 

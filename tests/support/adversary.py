@@ -75,6 +75,7 @@ class EvilTransport(Transport):
     def __init__(self, **arguments: Any) -> None:
         super().__init__(**arguments)
         self._misdeed, self._wire = _MISDEED.get(), _WIRE.get()
+        self._server._answer = self._answer
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
@@ -104,16 +105,16 @@ class EvilTransport(Transport):
         try:
             reply: Reply
             try:
-                reply, chunks = await self._handler(request)
+                reply, chunks = await self.router.answer(request)
             except RefusedError as refusal:
                 reply, chunks = Refused(reason=Reason(refusal.reason)), ()
-            stamp = {"id": request.id, "sender": self._sender, "plan": self._plan}
+            stamp = {"id": request.id, "sender": self.sender, "plan": self.plan}
             reply = reply.model_copy(update=stamp)
             for frames in await self._misdeed(request, reply, [bytes(chunk) for chunk in chunks]):
                 await router.send([routing_id, *frames], 5.0)
         finally:
-            self._answering -= 1
-            self._waiting[routing_id] -= 1
+            self._server._answering -= 1
+            self._server._waiting[routing_id] -= 1
 
 
 async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -16,7 +16,6 @@ from peer.network.reach.overlay import Listening, address_of
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card
 from peer.network.wire.address import HostPort, parse_address
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Share, shared
 from simulations.engine import children
 from simulations.running.launcher import UNSEEN, free_port
@@ -93,9 +92,8 @@ class Federation:
         async def answer(_):
             return shared(content)
 
-        overlay = self.admission.overlay(
-            key, Listening(listen, **listening), handler=answer, counters=Counters()
-        )
+        overlay = self.admission.overlay(key, Listening(listen, **listening))
+        overlay.transport.router.otherwise = answer
         task = await self._keep(name, overlay, overlay.run)
         own = lambda: self.admissions.overlay.board.routes_of(key.peer)  # noqa: E731
         await until(lambda: task.done() or (own().relays and (own().direct or listen == HIDDEN)))

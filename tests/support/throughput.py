@@ -24,7 +24,6 @@ from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.security.membership_file import Credentials, found
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import CHUNK, Buffer, Model, Ping, Pong, Pull, Reply, Request
 
 
@@ -38,9 +37,7 @@ def opened(size: int, file: Path | None) -> Transport:
         return Pong(updates=()), ()
 
     credentials = None if file is None else Credentials(IdentityKey.generate(), file)
-    transport = Transport(
-        listen="127.0.0.1:0", handler=handler, counters=Counters(), credentials=credentials
-    )
+    transport = Transport(listen="127.0.0.1:0", handler=handler, credentials=credentials)
     transport.allow(Allowance(*[math.inf] * 4))
     return transport
 

@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
 from peer.joining.agreement.requests import PRESENT_FOR, Roster, introduction, knows_agreement
 from peer.network.swarm import swarm
@@ -81,14 +81,6 @@ class Contact:
         if self.standing is None:
             return self.pending and time.monotonic() < self.answered + patience
         return self.stage is Stage.WAITING or (self.stage is Stage.FIXED and self.attempts < 3)
-
-
-async def wait_for(event: asyncio.Event, seconds: float) -> None:
-    """Wait until an event is set, for at most `seconds`, and clear it."""
-    with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()
-    event.clear()
 
 
 class Contacts:
@@ -259,7 +251,7 @@ class Contacts:
                 break
             else:  # an old answer must not count when this peer leads again
                 contact.standing, contact.pending = None, True
-            await wait_for(contact.wake, pause)
+            await wait_and_clear(contact.wake, pause)
         del self._contacts[contact.address]
 
     async def _ask(self, contact: Contact) -> tuple[Standing | None, bool]:
@@ -272,7 +264,6 @@ class Contacts:
                 return Standing(stage=Stage.AS_BEFORE, joined=True), False
             request = Meet(update=self.own, standing=self.standing)
             met, _ = await self.transport.request(address, request, timeout=patience)
-            assert isinstance(met, Met)
             return self._take(contact, met), False
         except RefusedError as refusal:
             self._misfit(contact, refusal)

@@ -17,29 +17,32 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
 from pydantic import BaseModel, ValidationError
 
 from peer.base.names import shown
+from peer.base.tasks import wait_and_clear
 from peer.data.encoding.merging import merge
 from peer.data.encoding.summary import Summary
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
-from peer.joining.agreement.contacts import Contact, Contacts, wait_for
-from peer.joining.agreement.requests import digest_of, download, is_greeting
+from peer.joining.agreement.contacts import Contact, Contacts
+from peer.joining.agreement.requests import digest_of, download
+from peer.network.transport.router import refuse_for_now
 from peer.network.wire.address import is_key_address, place
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
+    GREETING,
     MAX_SHARED,
-    Buffer,
     Meet,
     Ping,
+    PingRequest,
     Pong,
     Reason,
     Reply,
-    Request,
+    Response,
     Share,
     Stage,
     shared,
@@ -70,7 +73,6 @@ class Agreement:
     def __init__(self, contacts: Contacts) -> None:
         self.contacts = contacts
         self._plan = contacts.plan
-        self._digest = contacts.plan.digest
         self._own = contacts.own.record
         self._summary = self._content = b""
         self._encoding: Encoding | None = None
@@ -109,7 +111,7 @@ class Agreement:
             if time.monotonic() >= due:
                 due = time.monotonic() + REMINDER
                 self._log_waiting()
-            await wait_for(self.contacts.changed, STEP)
+            await wait_and_clear(self.contacts.changed, STEP)
 
     async def give_way(self) -> None:
         """Let peers with tables that are already waiting join before this peer, which has none.
@@ -125,28 +127,33 @@ class Agreement:
             if time.monotonic() >= due:
                 due = time.monotonic() + REMINDER
                 log.warning("waiting for the start: other peers have tables, this peer has none")
-            await wait_for(self.contacts.changed, STEP)
+            await wait_and_clear(self.contacts.changed, STEP)
 
-    def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]] | None:
-        """Answer a request of the agreement; return None for others. Raises RefusedError."""
+    def serve(self) -> None:
+        """Answer the requests of the agreement from now on. The swarm takes over the pings."""
+        transport = self.contacts.transport
+        transport.introduce(sender=self._own.peer, plan=self._plan.digest)
+        transport.router.add(Meet, self.contacts.meet)
+        transport.router.add(Share, self._share)
+        transport.router.add(Ping, self._hear_ping)
+        transport.router.add(PingRequest, self._confirm_greeting)
+
+    def _share(self, request: Share) -> Response:
         standing = self.contacts.standing
-        if standing.joined and not (isinstance(request, Meet | Share) or is_greeting(request)):
-            return None
-        if request.plan != self._digest:
-            raise RefusedError(Reason.PLAN_MISMATCH, f"the plan here is {self._digest}")
-        match request:
-            case Meet():
-                return self.contacts.meet(request), ()
-            case Share() if request.digest == standing.encoding:
-                return shared(self._content)
-            case Share():
-                leads = standing.leader and request.sender == standing.leader
-                if leads and request.digest == standing.summary:
-                    return shared(self._summary)
-                raise RefusedError(Reason.GONE, "nothing to share")
-            case Ping() if request.updates:  # a peer that knows no address finds members so
-                self.contacts.hear(request.updates[0].record)
-        return (Pong(updates=()), ()) if is_greeting(request) else None
+        if request.digest == standing.encoding:
+            return shared(self._content)
+        leads = standing.leader and request.sender == standing.leader
+        if leads and request.digest == standing.summary:
+            return shared(self._summary)
+        raise RefusedError(Reason.GONE, "nothing to share")
+
+    def _hear_ping(self, request: Ping) -> Reply:
+        if request.updates:  # a peer that knows no address finds members so
+            self.contacts.hear(request.updates[0].record)
+        return refuse_for_now(request)
+
+    def _confirm_greeting(self, request: PingRequest) -> Reply:
+        return Pong(updates=()) if request.target == GREETING.target else refuse_for_now(request)
 
     async def _step(self, check: Check) -> None:
         contacts = self.contacts.all()

@@ -5,17 +5,15 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
 
 from peer.errors import ProtocolError, RefusedError
 from peer.network.transport.transport import Transport
 from peer.network.wire.messages import (
+    GREETING,
     MAX_SHARED,
     Meet,
     Met,
-    PingRequest,
     Reason,
-    Request,
     Share,
     Stage,
     Standing,
@@ -23,20 +21,12 @@ from peer.network.wire.messages import (
     fitting,
 )
 
-GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
-"""Asks whether a node knows `Meet`; nobody dials the target. An earlier release counts an unknown
-kind of message as an offence, but only refuses this one."""
 TRANSFER_TIMEOUT = 60.0
 """Seconds for the transfer of a summary or an encoding."""
 FEW = 6
 """Peers that a follower is told of: enough to find the next leader."""
 PRESENT_FOR = 10.0
 """Seconds after its last message for which a peer stays in a `Roster`."""
-
-
-def is_greeting(request: Request) -> bool:
-    """Return whether a request is the `GREETING`, which an empty `Pong` answers."""
-    return isinstance(request, PingRequest) and request.target == GREETING.target
 
 
 async def knows_agreement(transport: Transport, address: str, patience: float) -> bool:

@@ -16,7 +16,6 @@ import logging
 import re
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -24,7 +23,8 @@ from urllib.parse import unquote, urlsplit
 
 from pydantic import SecretStr
 
-from peer.errors import UserError, first_failure
+from peer.base.tasks import background, wait_at_most
+from peer.errors import UserError
 from peer.network.wire.address import is_loopback, parse_address, without_password
 
 if TYPE_CHECKING:
@@ -258,14 +258,11 @@ class Broker:
         """Read and publish until the connection ends. Raises MqttError."""
         self._met = True
         self._due.update(self._held)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._read(client), name="mqtt-read")
-                if not self._echoed.is_set():
-                    tasks.create_task(self._expect_echo(), name="mqtt-echo")
-                await self._talk(client)
-        except BaseExceptionGroup as failures:
-            raise first_failure(failures) from None
+        async with background() as start:
+            start(self._read(client), "mqtt-read")
+            if not self._echoed.is_set():
+                start(self._expect_echo(), "mqtt-echo")
+            await self._talk(client)
 
     async def _read(self, client: aiomqtt.Client) -> None:
         async for message in client.messages:
@@ -298,9 +295,7 @@ class Broker:
     async def _expect_echo(self) -> None:
         """Warn when the broker silently drops messages, as its access control list may say."""
         await self._said.wait()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(PATIENCE):
-                await self._echoed.wait()
+        await wait_at_most(self._echoed, PATIENCE)
         if not self._echoed.is_set():
             log.warning(
                 "the broker %s does not hand on what this client publishes: does its access "

@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from peer.base.tasks import wait_at_most
 from peer.errors import UnreachableError, UserError
 from peer.network.reach import calls
 from peer.network.reach.board import RESERVATIONS, Board, Routes
@@ -255,9 +256,7 @@ class Beacon:
     async def _keep_checking(self) -> None:
         """Find out where this device can be dialled, whenever it has a new address."""
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RECHECK):
-                    await self._check.wait()
+            await wait_at_most(self._check, RECHECK)
             self._check.clear()
             home, dialled = self._home, await self._dial_backs()
             if home is None or home is not self._home or dialled is None:

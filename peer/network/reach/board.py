@@ -10,11 +10,11 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Annotated, Final, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
+from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import ListedCredentials, Statement
@@ -201,9 +201,7 @@ class Board:
 
     async def changed(self, seconds: float) -> None:
         """Wait for a change, for at most `seconds`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._changed.wait()
+        await wait_at_most(self._changed, seconds)
 
     def _put(self, peer: str, routes: Routes, statement: Statement) -> None:
         before = self.routes_of(peer)

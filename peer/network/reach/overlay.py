@@ -12,7 +12,8 @@ from typing import Final, Self
 
 from pydantic import ValidationError
 
-from peer.errors import ProtocolError, RefusedError, UnreachableError, first_failure
+from peer.base.tasks import background
+from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.network.reach.beacon import Beacon
 from peer.network.reach.board import LONGEST_WAIT, Board, News, Routes
 from peer.network.reach.calls import PATIENCE
@@ -22,10 +23,10 @@ from peer.network.reach.relay import Relay, RelayLimits
 from peer.network.security.member_list import ListedCredentials, revoked_error
 from peer.network.security.membership_file import Card
 from peer.network.transport.emulation import Shaper
-from peer.network.transport.transport import Handler, Transport
+from peer.network.transport.transport import Transport
 from peer.network.wire.address import HostPort, key_address
-from peer.network.wire.counters import Counters, Fault
-from peer.network.wire.messages import MAX_SHARED, Buffer, Reason, Reply, Request, Sync, shared
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import MAX_SHARED, Reason, Response, Sync, shared
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ class Overlay:
     """A `transport` that dials members by their keys; an async context manager. Keep `run` running.
 
     `node`: the addresses of the bootstrap node. Without a `listening` this node only observes, and
-    nobody can reach it. `handler`, `counters`, `data` and `shaper` are those of `Transport`.
+    nobody can reach it. `data` and `shaper` are those of `Transport`.
     `on_found` is called when a lost bootstrap node answers again. Entering raises UserError when
     the gateway cannot listen.
     """
@@ -71,12 +72,10 @@ class Overlay:
         node: Sequence[HostPort],
         listening: Listening | None,
         *,
-        handler: Handler,
-        counters: Counters,
         data: bool = True,
         shaper: Shaper | None = None,
     ) -> None:
-        self.credentials, self._listening, self._handler = credentials, listening, handler
+        self.credentials, self._listening = credentials, listening
         self.node_address = address_of(credentials.node)
         self.on_found: Callable[[], None] = lambda: None
         self.trouble = ""
@@ -88,14 +87,9 @@ class Overlay:
             self.relay = Relay(self.gateway, credentials, listening.relay, self._blame)
         self.dialer = Dialer(self.board, self.gateway, self.relay)
         self.transport = Transport(
-            listen="127.0.0.1:0",
-            handler=self._handle,
-            counters=counters,
-            data=data,
-            shaper=shaper,
-            credentials=credentials,
-            dialer=self.dialer,
+            data=data, shaper=shaper, credentials=credentials, dialer=self.dialer
         )
+        self.transport.router.add(Sync, self._answer_sync, any_plan=True)
         self.beacon = None
         self._is_node = listening is not None and credentials.key.peer == credentials.node.peer
         if listening is not None and not self._is_node:
@@ -131,17 +125,14 @@ class Overlay:
 
     async def run(self) -> None:
         """Never returns. Raises UserError when this device is revoked, or runs twice."""
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.dialer.run(), name="retry-direct")
-                if self.beacon is not None:
-                    tasks.create_task(self.beacon.run(), name="beacon")
-                if not self._is_node:
-                    tasks.create_task(self._follow_node(), name="follow-node")
-                    tasks.create_task(self._follow_members(), name="follow-members")
-                await self._expel_the_revoked()
-        except BaseExceptionGroup as failures:
-            raise first_failure(failures) from None
+        async with background() as start:
+            start(self.dialer.run(), "retry-direct")
+            if self.beacon is not None:
+                start(self.beacon.run(), "beacon")
+            if not self._is_node:
+                start(self._follow_node(), "follow-node")
+                start(self._follow_members(), "follow-members")
+            await self._expel_the_revoked()
 
     async def asked(self) -> bool:
         """Wait for the first request to the bootstrap node to end; return whether it answered."""
@@ -181,9 +172,7 @@ class Overlay:
                     self.relay.expel(peer)
             await self.board.changed(RETRY / 2)
 
-    async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        if not isinstance(request, Sync):
-            return await self._handler(request)
+    async def _answer_sync(self, request: Sync) -> Response:
         try:
             news = await self.board.answer(request)
         except ProtocolError as error:

@@ -12,7 +12,7 @@ from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import deserted, place
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import PeerRecord, Ping, Pong, Reason, Reply, State, Update
+from peer.network.wire.messages import PeerRecord, Ping, Pong, Reason, State, Update
 
 DOUBLE_PATIENCE = 60.0
 """Seconds of its life in which a peer without keys ends when it finds that it is a copy."""
@@ -93,7 +93,7 @@ class Duplicates:
 
         Raises UserError when there is one, and this process must end.
         """
-        pong: Reply | None = None
+        pong: Pong | None = None
         try:
             if not await deserted(address, self._probe_timeout):
                 pong, _ = await self._transport.request(
@@ -104,7 +104,7 @@ class Duplicates:
                 return False  # it is starting, and will be asked again
         except (UnreachableError, ProtocolError):
             pass
-        if isinstance(pong, Pong) and pong.updates and self.is_elsewhere(pong.updates[0].record):
+        if pong is not None and pong.updates and self.is_elsewhere(pong.updates[0].record):
             # Where no bootstrap node tells either of them: who lost its ports has come later.
             moved = update is None and not self._published
             self._meet(pong.updates[0].record, named=named, moved=moved)

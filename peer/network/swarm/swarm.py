@@ -16,6 +16,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
+from peer.base.tasks import wait_at_most
 from peer.errors import (
     MisdirectedError,
     ModelMismatchError,
@@ -42,9 +43,9 @@ from peer.network.wire.counters import Fault
 from peer.network.wire.description import describe, open_description, parting
 from peer.network.wire.messages import (
     DISPLACED,
+    GREETING,
     MAX_DESCRIPTION,
     Announce,
-    Buffer,
     Describe,
     Description,
     Done,
@@ -56,14 +57,13 @@ from peer.network.wire.messages import (
     PingRequest,
     Pong,
     Reason,
-    Reply,
-    Request,
+    Response,
     State,
     Status,
     Update,
     fitting,
+    split,
 )
-from peer.network.wire.vectors import split
 from peer.plan import NetworkPlan
 
 if TYPE_CHECKING:
@@ -276,9 +276,7 @@ class Swarm:
 
     async def changed(self, timeout: float) -> None:  # noqa: ASYNC109 - a time-out is no error here
         """Wait until the membership or anyone's status changes, for at most `timeout` seconds."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                await self._changed.wait()
+        await wait_at_most(self._changed, timeout)
 
     def set_status(self, status: Status) -> None:
         """Set this peer's status; the others get it with the next messages."""
@@ -405,27 +403,24 @@ class Swarm:
 
     # What others ask.
 
-    async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer Ping, PingRequest, Members, Describe and Leave. Raises RefusedError."""
-        if request.plan != self._plan:
-            raise RefusedError(Reason.PLAN_MISMATCH, f"the plan here is {self._plan}")
-        match request:
-            case Ping():
-                self._admit(request.sender, request.updates)
-                return Pong(
-                    updates=self._membership.gossip(GOSSIP, to=request.sender),
-                    unanswered=self._membership.unanswered(request.sender),
-                ), ()
-            case PingRequest():
-                return await self._ping_for(request.target), ()
-            case Members():
-                return Known(updates=fitting(self._membership.everyone(to=request.sender))), ()
-            case Describe():
-                return self._describe()
-            case Leave():
-                await self._see_off(request)
-                return Done(), ()
-        raise RefusedError(Reason.BAD_REQUEST, f"no {request.kind} here")
+    def serve(self) -> None:
+        """Answer the other peers from now on."""
+        router = self._transport.router
+        router.add(Ping, self._answer_ping)
+        router.add(PingRequest, self._ping_for)
+        router.add(Members, self._answer_members)
+        router.add(Describe, self._describe)
+        router.add(Leave, self._see_off)
+
+    def _answer_ping(self, request: Ping) -> Pong:
+        self._admit(request.sender, request.updates)
+        return Pong(
+            updates=self._membership.gossip(GOSSIP, to=request.sender),
+            unanswered=self._membership.unanswered(request.sender),
+        )
+
+    def _answer_members(self, request: Members) -> Known:
+        return Known(updates=fitting(self._membership.everyone(to=request.sender)))
 
     def _admit(self, sender: str, updates: Sequence[Update]) -> None:
         """Take in a ping: the sender's update first, then rumours; none from a bootstrap node.
@@ -450,13 +445,13 @@ class Swarm:
         self.hear(updates, sender, liable=record if self._transport.proves_senders else None)
         self._membership.spoke(record, self._clock())
 
-    def _describe(self) -> tuple[Reply, Sequence[Buffer]]:
+    def _describe(self, _: Describe) -> Response:
         if self._description is None:
             raise RefusedError(Reason.GONE, "no schema to show")
         reply = Description(index=self.own.record.index, size=len(self._description))
-        return reply, list(split(memoryview(self._description)))
+        return reply, split(self._description)
 
-    async def _see_off(self, request: Leave) -> None:
+    async def _see_off(self, request: Leave) -> Done:
         """Ask a peer whether it leaves, as a message says: while it leaves it still answers.
 
         Raises RefusedError when the request speaks for another.
@@ -470,9 +465,12 @@ class Swarm:
                 self._membership.unreachable(record.index)
             elif self._membership.is_present(request.sender):
                 raise RefusedError(Reason.BAD_REQUEST, "it has not left")
+        return Done()
 
-    async def _ping_for(self, target: str) -> Pong:
+    async def _ping_for(self, request: PingRequest) -> Pong:
         """Ping a member for another. Raises RefusedError when it is unknown or does not answer."""
+        if (target := request.target) == GREETING.target:
+            return Pong(updates=())
         found = [m.record for m in self.members() if m.record.control == target]
         if not found:
             raise RefusedError(Reason.UNREACHABLE, "not known here")
@@ -613,7 +611,7 @@ class Swarm:
             return None
         except UnreachableError:
             return None
-        if not isinstance(pong, Pong) or not pong.updates:
+        if not pong.updates:
             return None
         if pong.updates[0].record.peer != target.peer:
             return False
@@ -630,7 +628,7 @@ class Swarm:
         pong, _ = await self._transport.request(
             address, Ping(updates=tuple(updates)), timeout=patience, of=of
         )
-        if not isinstance(pong, Pong) or not pong.updates or pong.plan != self._plan:
+        if not pong.updates or pong.plan != self._plan:
             raise ProtocolError(f"{address} answers a ping by an empty or foreign pong")
         own, *others = pong.updates
         if own.record.peer != pong.sender:
@@ -683,19 +681,16 @@ class Swarm:
                 await self._misfit(refusal, f"the {node}", address)
                 pause = min(SLOWEST, pause * GROWTH)
             else:
-                if isinstance(known, Known):
-                    self._joined = True
-                    self._warn(known.unanswered, "the bootstrap node")
-                    self.hear(known.updates, address, named=True)
+                self._joined = True
+                self._warn(known.unanswered, "the bootstrap node")
+                self.hear(known.updates, address, named=True)
                 if lost:
                     log.info("%s found again", node)
                 before, present = present, len(self._membership.living())
                 pause = STEADY if 0 < present == before else QUICK
                 lost = refused = False
             (self._lost.add if lost else self._lost.discard)(address)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(self._jittered(pause)):
-                    await self._is_back.wait()
+            await wait_at_most(self._is_back, self._jittered(pause))
             self._is_back.clear()
 
     async def _seek(self) -> None:
@@ -738,8 +733,7 @@ class Swarm:
             known, _ = await self._transport.request(
                 address, Members(), timeout=RENDEZVOUS_TIMEOUT, of=pong.sender
             )
-            if isinstance(known, Known):
-                self.hear(known.updates, address, liable=self._living_at(address))
+            self.hear(known.updates, address, liable=self._living_at(address))
         except RefusedError as refusal:
             fatal = address in self._given
             await self._misfit(refusal, f"the peer at {address}", address, fatal=fatal)
@@ -816,7 +810,7 @@ class Swarm:
             reply, chunks = await self._transport.request(
                 address, Describe(), timeout=RENDEZVOUS_TIMEOUT, max_payload=MAX_DESCRIPTION
             )
-            if isinstance(reply, Description) and self._schema is not None:
+            if self._schema is not None:
                 theirs = await asyncio.to_thread(open_description, chunks)
                 return parting(theirs, self._schema, reply.index)
         except ProtocolError as error:

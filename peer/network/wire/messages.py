@@ -8,13 +8,17 @@ models) that this module never looks into; `peer.network.wire.vectors` decodes t
 Every request carries an `id` that its reply repeats. Every message, replies and refusals too, names
 its sender by its peer id ("" from a node that is no peer), and carries the digest of the sender's
 plan ("" from one that has no plan yet). Who asks a peer takes an answer from nobody else.
+
+A new message is its classes here, a handler that is added to a `Router`, and a call of
+`Transport.request`. Earlier releases count an unknown kind as an offence, so send it only to nodes
+that know it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import StrEnum
-from typing import Annotated, Any, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, Literal, TypeVar
 
 import msgpack
 from pydantic import (
@@ -22,7 +26,6 @@ from pydantic import (
     ConfigDict,
     Field,
     SerializerFunctionWrapHandler,
-    TypeAdapter,
     ValidationError,
     model_serializer,
 )
@@ -224,21 +227,53 @@ class Standing(_Part):
     binding: bool = False
 
 
-class _Message(_Part):
+class Message(_Part):
+    """What all messages have. A subclass with a `kind` is known to `decode` from then on."""
+
     v: Literal[2] = PROTOCOL
     id: Annotated[int, Field(ge=0, lt=2**32)] = 0
     sender: Annotated[str, Field(pattern=r"^([0-9a-f]{32})?$")] = ""
     plan: Digest = ""
+    if TYPE_CHECKING:  # as a field here, it would change the order of keys on the wire
+        kind: str
+
+    @classmethod
+    def __pydantic_init_subclass__(cls, **_: Any) -> None:
+        kind = cls.model_fields.get("kind")
+        if kind is not None and not issubclass(cls, KINDS.setdefault(kind.default, cls)):
+            raise TypeError(f"another message has the kind {kind.default} already")
 
 
-class Enrol(_Message):
-    """To the bootstrap node: give me the plan and an index (the one I had, if I say it)."""
-
-    kind: Literal["enrol"] = "enrol"
-    index: Index | None = None
+KINDS: Final[dict[str, type[Message]]] = {}
+"""The class of every message, by its kind."""
 
 
-class Enrolled(_Message):
+class Reply(Message):
+    """The answer to a request."""
+
+
+ReplyT = TypeVar("ReplyT", bound=Reply)
+
+
+class Request(Message, Generic[ReplyT]):
+    """A request names its reply: `Request[Pong]` is answered by a `Pong`, or by `Refused`."""
+
+    reply: ClassVar[type[Reply]]
+    is_for_observers: ClassVar[bool] = False
+    """Whether a node without keys answers it only on its own machine, unless it is observable."""
+
+    @classmethod
+    def __pydantic_init_subclass__(cls, **_: Any) -> None:
+        super().__pydantic_init_subclass__()
+        if arguments := cls.__pydantic_generic_metadata__["args"]:
+            cls.reply = arguments[0]
+
+
+Response = tuple[Reply, Sequence[Buffer]]
+"""A reply and its chunks. They are not copied, so they must not change any more."""
+
+
+class Enrolled(Reply):
     """The plan as TOML and the index that is now the sender's."""
 
     kind: Literal["enrolled"] = "enrolled"
@@ -246,20 +281,14 @@ class Enrolled(_Message):
     toml: Annotated[str, Field(max_length=MAX_PLAN)]
 
 
-class Announce(_Message):
-    """To the bootstrap node, now and then: I am here, so far."""
+class Enrol(Request[Enrolled]):
+    """To the bootstrap node: give me the plan and an index (the one I had, if I say it)."""
 
-    kind: Literal["announce"] = "announce"
-    update: Update
-
-
-class Members(_Message):
-    """Ask for those the receiver knows."""
-
-    kind: Literal["members"] = "members"
+    kind: Literal["enrol"] = "enrol"
+    index: Index | None = None
 
 
-class Known(_Message):
+class Known(Reply):
     """The peers that the sender knows: all, or a random draw of as many as fit.
 
     `unanswered`: the receiver's own addresses at which the sender finds nobody.
@@ -270,14 +299,20 @@ class Known(_Message):
     unanswered: Unanswered = ()
 
 
-class Ping(_Message):
-    """Ask for a sign of life; `updates`: gossip, the sender's first (none of a bootstrap node)."""
+class Announce(Request[Known]):
+    """To the bootstrap node, now and then: I am here, so far."""
 
-    kind: Literal["ping"] = "ping"
-    updates: Updates
+    kind: Literal["announce"] = "announce"
+    update: Update
 
 
-class Pong(_Message):
+class Members(Request[Known]):
+    """Ask for those the receiver knows."""
+
+    kind: Literal["members"] = "members"
+
+
+class Pong(Reply):
     """Reply to `Ping`; `updates`: gossip, the sender's own first; `unanswered` as in `Known`."""
 
     kind: Literal["pong"] = "pong"
@@ -285,21 +320,42 @@ class Pong(_Message):
     unanswered: Unanswered = ()
 
 
-class PingRequest(_Message):
+class Ping(Request[Pong]):
+    """Ask for a sign of life; `updates`: gossip, the sender's first (none of a bootstrap node)."""
+
+    kind: Literal["ping"] = "ping"
+    updates: Updates
+
+
+class PingRequest(Request[Pong]):
     """Ping `target` for me; answered by its Pong, or refused as unreachable."""
 
     kind: Literal["ping-request"] = "ping-request"
     target: Address
 
 
-class Leave(_Message):
+class Done(Reply):
+    """Reply to `Leave` and `Conclusion`: noted."""
+
+    kind: Literal["done"] = "done"
+
+
+class Leave(Request[Done]):
     """I am going on purpose: do not suspect me."""
 
     kind: Literal["leave"] = "leave"
     update: Update
 
 
-class Probe(_Message):
+class Sketches(Reply):
+    """Reply to `Probe`: one chunk, the float32 sketches of g and of h, one after the other."""
+
+    kind: Literal["sketches"] = "sketches"
+    round: Round
+    buckets: Annotated[int, Field(ge=1, le=65_536)]
+
+
+class Probe(Request[Sketches]):
     """Send the sketches of g and h of your snapshot of `round`.
 
     `staleness` None takes the newest snapshot; s one of rounds `round - s` to `round` or newer; the
@@ -312,25 +368,7 @@ class Probe(_Message):
     wait: Annotated[float, Field(ge=0, le=60)]
 
 
-class Sketches(_Message):
-    """Reply to `Probe`: one chunk, the float32 sketches of g and of h, one after the other."""
-
-    kind: Literal["sketches"] = "sketches"
-    round: Round
-    buckets: Annotated[int, Field(ge=1, le=65_536)]
-
-
-class Lookup(_Message):
-    """Send your directory entry of `round`, and those of `others` that you have; see `Probe`."""
-
-    kind: Literal["lookup"] = "lookup"
-    round: Round
-    staleness: Annotated[int, Field(ge=0, le=1000)] | None
-    wait: Annotated[float, Field(ge=0, le=60)]
-    others: Indices = ()
-
-
-class Entries(_Message):
+class Entries(Reply):
     """Reply to `Lookup`: chunks that hold the short sketch of each of the `owners`, all of `round`.
 
     The first owner is the sender. `proofs`: each owner's public key and signature, "" without keys.
@@ -342,17 +380,17 @@ class Entries(_Message):
     proofs: Annotated[tuple[Proof, ...], Field(max_length=MAX_UPDATES, strict=False)]
 
 
-class Pull(_Message):
-    """Send your snapshot of `round`: the model, and the local update g with it if asked for."""
+class Lookup(Request[Entries]):
+    """Send your directory entry of `round`, and those of `others` that you have; see `Probe`."""
 
-    kind: Literal["pull"] = "pull"
+    kind: Literal["lookup"] = "lookup"
     round: Round
     staleness: Annotated[int, Field(ge=0, le=1000)] | None
     wait: Annotated[float, Field(ge=0, le=60)]
-    gradient: bool = False
+    others: Indices = ()
 
 
-class Model(_Message):
+class Model(Reply):
     """Reply to `Pull`: chunks that hold the model's `model_bytes`, then g's `gradient_bytes`.
 
     `samples` is the sender's number of training samples, for averages weighted by it.
@@ -365,7 +403,24 @@ class Model(_Message):
     samples: Annotated[int, Field(ge=1, le=2**40)]
 
 
-class Consult(_Message):
+class Pull(Request[Model]):
+    """Send your snapshot of `round`: the model, and the local update g with it if asked for."""
+
+    kind: Literal["pull"] = "pull"
+    round: Round
+    staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+    gradient: bool = False
+
+
+class Summary(Reply):
+    """Reply to `Consult`; `summary` is empty if the sender gives none."""
+
+    kind: Literal["summary"] = "summary"
+    summary: SummaryValues = ()
+
+
+class Consult(Request[Summary]):
     """Send the summary of your blend's candidates, as your snapshot of `round` has it; see `Probe`.
 
     Only plans with a blend have it, and earlier releases refuse those.
@@ -377,14 +432,14 @@ class Consult(_Message):
     wait: Annotated[float, Field(ge=0, le=60)]
 
 
-class Summary(_Message):
-    """Reply to `Consult`; `summary` is empty if the sender gives none."""
+class Reached(Reply):
+    """Reply to `Await`: how far the sender is."""
 
-    kind: Literal["summary"] = "summary"
-    summary: SummaryValues = ()
+    kind: Literal["reached"] = "reached"
+    status: Status
 
 
-class Await(_Message):
+class Await(Request[Reached]):
     """Answer when you have finished `round` (or after `wait` seconds, however far you are)."""
 
     kind: Literal["await"] = "await"
@@ -392,14 +447,7 @@ class Await(_Message):
     wait: Annotated[float, Field(ge=0, le=60)]
 
 
-class Reached(_Message):
-    """Reply to `Await`: how far the sender is."""
-
-    kind: Literal["reached"] = "reached"
-    status: Status
-
-
-class _WithSummary(_Message):
+class _WithSummary(Message):
     summary: SummaryValues = ()
 
     @model_serializer(mode="wrap")
@@ -411,7 +459,21 @@ class _WithSummary(_Message):
         return fields
 
 
-class Report(_WithSummary):
+class Assignment(_WithSummary, Reply):
+    """Reply to `Report`: the receiver's task, None while there is none. `data_port`: where the
+    coordinator serves its models, on the same host.
+
+    A task to close a round has one chunk: for each of the n peers the number of its model, then for
+    each the number of the model that it trained in this round (int32, little-endian, -1: none).
+    That of the last round comes with the peers' pooled `summary`, if they have given any.
+    """
+
+    kind: Literal["assignment"] = "assignment"
+    data_port: Annotated[int, Field(ge=1, le=65_535)]
+    task: Task | None = None
+
+
+class Report(_WithSummary, Request[Assignment]):
     """Tell the coordinator what was done, and ask for the next task.
 
     `size` and `trainable`: numbers of values of the sender's model; `samples`: of its training
@@ -432,30 +494,7 @@ class Report(_WithSummary):
     wait: Annotated[float, Field(ge=0, le=60)] = 0.0
 
 
-class Assignment(_WithSummary):
-    """Reply to `Report`: the receiver's task, None while there is none. `data_port`: where the
-    coordinator serves its models, on the same host.
-
-    A task to close a round has one chunk: for each of the n peers the number of its model, then for
-    each the number of the model that it trained in this round (int32, little-endian, -1: none).
-    That of the last round comes with the peers' pooled `summary`, if they have given any.
-    """
-
-    kind: Literal["assignment"] = "assignment"
-    data_port: Annotated[int, Field(ge=1, le=65_535)]
-    task: Task | None = None
-
-
-class Fetch(_Message):
-    """To the coordinator: send your model `number` of version `round`. From the coordinator: send
-    your result of `round` for model `number`."""
-
-    kind: Literal["fetch"] = "fetch"
-    round: Round
-    number: ModelNumber
-
-
-class Parcel(_Message):
+class Parcel(Reply):
     """Reply to `Fetch`: chunks that hold the `size` bytes of one vector; none of a model that is
     still the initial one."""
 
@@ -465,14 +504,16 @@ class Parcel(_Message):
     size: Annotated[int, Field(ge=0, le=2**40)]
 
 
-class Describe(_Message):
-    """Ask a peer or a bootstrap node for its schema, the meaning of inputs and classes. Peers that
-    are refused for another schema get an answer, too."""
+class Fetch(Request[Parcel]):
+    """To the coordinator: send your model `number` of version `round`. From the coordinator: send
+    your result of `round` for model `number`."""
 
-    kind: Literal["describe"] = "describe"
+    kind: Literal["fetch"] = "fetch"
+    round: Round
+    number: ModelNumber
 
 
-class Description(_Message):
+class Description(Reply):
     """Reply to `Describe`: chunks that hold the canonical JSON of the schema of peer `index`."""
 
     kind: Literal["description"] = "description"
@@ -480,18 +521,14 @@ class Description(_Message):
     size: Annotated[int, Field(ge=1, le=MAX_DESCRIPTION)]
 
 
-class Meet(_Message):
-    """Exchange standings; `update` is the sender's, without a model (None from a coordinator).
+class Describe(Request[Description]):
+    """Ask a peer or a bootstrap node for its schema, the meaning of inputs and classes. Peers that
+    are refused for another schema get an answer, too."""
 
-    Earlier releases do not know this kind: see `peer.joining.agreement.requests.GREETING`.
-    """
-
-    kind: Literal["meet"] = "meet"
-    update: Update | None = None
-    standing: Standing = Standing()
+    kind: Literal["describe"] = "describe"
 
 
-class Met(_Message):
+class Met(Reply):
     """Reply to `Meet`; `updates`: peers that the sender knows, a peer's own first. `present`: how
     many it knows."""
 
@@ -501,43 +538,56 @@ class Met(_Message):
     present: Annotated[int, Field(ge=0, le=MAX_PEERS)]
 
 
-class Share(_Message):
+class Meet(Request[Met]):
+    """Exchange standings; `update` is the sender's, without a model (None from a coordinator).
+
+    Earlier releases do not know this kind: see `GREETING`.
+    """
+
+    kind: Literal["meet"] = "meet"
+    update: Update | None = None
+    standing: Standing = Standing()
+
+
+class Shared(Reply):
+    """Reply to `Share`, `Sync`, `ShowDevices` and `FetchStart`: chunks that hold the content."""
+
+    kind: Literal["shared"] = "shared"
+
+
+class Share(Request[Shared]):
     """Send the summary or the encoding that your standing names by `digest`."""
 
     kind: Literal["share"] = "share"
     digest: Digest
 
 
-class Shared(_Message):
-    """Reply to `Share`, `Sync`, `ShowDevices` and `FetchStart`: chunks that hold the content."""
-
-    kind: Literal["shared"] = "shared"
-
-
-class ShowPlan(_Message):
-    """An observer asks a bootstrap node for the plan, and takes no index."""
-
-    kind: Literal["show-plan"] = "show-plan"
-
-
-class ShownPlan(_Message):
+class ShownPlan(Reply):
     """Reply to `ShowPlan`: the plan as TOML."""
 
     kind: Literal["shown-plan"] = "shown-plan"
     toml: Annotated[str, Field(max_length=MAX_PLAN)]
 
 
-class ShowDevices(_Message):
+class ShowPlan(Request[ShownPlan]):
+    """An observer asks a bootstrap node for the plan, and takes no index."""
+
+    is_for_observers = True
+    kind: Literal["show-plan"] = "show-plan"
+
+
+class ShowDevices(Request[Shared]):
     """An observer asks a bootstrap node for its `peer.network.wire.devices.DeviceReport` of every
     device.
 
     Like the three kinds below, it is only sent to nodes that know `Meet`.
     """
 
+    is_for_observers = True
     kind: Literal["show-devices"] = "show-devices"
 
 
-class Conclusion(_Message):
+class Conclusion(Request[Done]):
     """To the bootstrap node: my verdict after `round`, and whom I learned with."""
 
     kind: Literal["conclusion"] = "conclusion"
@@ -546,7 +596,7 @@ class Conclusion(_Message):
     partners: Indices = ()
 
 
-class Sync(_Message):
+class Sync(Request[Shared]):
     """Take my signed `routes`, and send what is newer than the member list of `serial` and the
     `position` of your `epoch`; wait up to `wait` seconds for it. See `peer.network.reach.board`."""
 
@@ -558,21 +608,14 @@ class Sync(_Message):
     wait: Annotated[float, Field(ge=0, le=60)] = 0.0
 
 
-class FetchStart(_Message):
+class FetchStart(Request[Shared]):
     """To the bootstrap node: send up to `MAX_SHARED` bytes of the model that replaces w_0."""
 
     kind: Literal["fetch-start"] = "fetch-start"
     offset: Annotated[int, Field(ge=0, le=2**40)]
 
 
-class Observe(_Message):
-    """An observer asks a peer for the rows of its rounds after round `after`."""
-
-    kind: Literal["observe"] = "observe"
-    after: Round
-
-
-class Observed(_Message):
+class Observed(Reply):
     """Reply to `Observe`: one chunk, lines as `peer.storage.journal` has them; none if empty.
 
     `left_out`: whom the sender leaves out of exchanges, because of offences.
@@ -584,13 +627,15 @@ class Observed(_Message):
     left_out: Indices = ()
 
 
-class Done(_Message):
-    """Reply to `Leave` and `Conclusion`: noted."""
+class Observe(Request[Observed]):
+    """An observer asks a peer for the rows of its rounds after round `after`."""
 
-    kind: Literal["done"] = "done"
+    is_for_observers = True
+    kind: Literal["observe"] = "observe"
+    after: Round
 
 
-class Refused(_Message):
+class Refused(Reply):
     """The request is not answered, and why; `detail` is printable ASCII, as it ends up in logs."""
 
     kind: Literal["refused"] = "refused"
@@ -598,78 +643,9 @@ class Refused(_Message):
     detail: Annotated[str, Field(pattern=r"^[ -~]{0,300}$")] = ""
 
 
-Request = (
-    Enrol
-    | Announce
-    | Members
-    | Ping
-    | PingRequest
-    | Leave
-    | Probe
-    | Lookup
-    | Pull
-    | Consult
-    | Await
-    | Report
-    | Fetch
-    | Describe
-    | Meet
-    | Share
-    | ShowPlan
-    | ShowDevices
-    | Conclusion
-    | Sync
-    | FetchStart
-    | Observe
-)
-Reply = (
-    Enrolled
-    | Known
-    | Pong
-    | Sketches
-    | Entries
-    | Model
-    | Summary
-    | Reached
-    | Assignment
-    | Parcel
-    | Description
-    | Met
-    | Shared
-    | ShownPlan
-    | Observed
-    | Done
-    | Refused
-)
-Message = Request | Reply
-
-REPLIES: Final[dict[type[Request], type[Reply]]] = {
-    Enrol: Enrolled,
-    Announce: Known,
-    Members: Known,
-    Ping: Pong,
-    PingRequest: Pong,
-    Leave: Done,
-    Probe: Sketches,
-    Lookup: Entries,
-    Pull: Model,
-    Consult: Summary,
-    Await: Reached,
-    Report: Assignment,
-    Fetch: Parcel,
-    Describe: Description,
-    Meet: Met,
-    Share: Shared,
-    ShowPlan: ShownPlan,
-    ShowDevices: Shared,
-    Conclusion: Done,
-    Sync: Shared,
-    FetchStart: Shared,
-    Observe: Observed,
-}
-"""What answers what, beside a refusal."""
-
-_ADAPTER: TypeAdapter[Message] = TypeAdapter(Annotated[Message, Field(discriminator="kind")])
+GREETING: Final = PingRequest(target="tcp://agreement.invalid:0")
+"""Asks whether a node knows `Meet`, which an empty `Pong` confirms; nobody dials the target. An
+earlier release counts an unknown kind of message as an offence, but only refuses this one."""
 
 
 def plan_text(plan: Plan) -> str:
@@ -737,10 +713,12 @@ def decode(header: bytes | memoryview) -> Message:
             raise VersionError(found)
         where = "there" if version < PROTOCOL else "on this machine"
         raise VersionError(f"{found}: upgrade panmesh {where}", version, fields.get("plan"))
+    if not isinstance(kind := fields.get("kind"), str) or kind not in KINDS:
+        raise ProtocolError("an unknown kind of message")
     try:
-        return _ADAPTER.validate_python(fields)
+        return KINDS[kind].model_validate(fields)
     except (ValidationError, RecursionError) as error:
-        raise ProtocolError(_summary(error)) from None
+        raise ProtocolError(f"{kind}: {_summary(error)}") from None
 
 
 def _summary(error: ValidationError | RecursionError) -> str:
@@ -749,11 +727,16 @@ def _summary(error: ValidationError | RecursionError) -> str:
         return "nested too deeply"
     first = error.errors(include_url=False, include_input=False, include_context=False)[0]
     # A place may be a key that the sender made up.
-    place = ".".join(ascii(part)[:20] for part in first["loc"][:4])
+    place = ".".join(ascii(part)[:20] for part in first["loc"][:3])
     return f"{place}: {first['type']}"[:120]
 
 
-def shared(content: bytes) -> tuple[Reply, Sequence[Buffer]]:
-    """Return the answer to a `Share`."""
-    view = memoryview(content)
-    return Shared(), [view[at : at + CHUNK] for at in range(0, len(view), CHUNK)]
+def split(content: Buffer) -> list[memoryview]:
+    """Return views of at most `CHUNK` bytes that make up the content, without copying."""
+    view = memoryview(content).cast("B")
+    return [view[at : at + CHUNK] for at in range(0, len(view), CHUNK)]
+
+
+def shared(content: bytes) -> Response:
+    """Return a `Shared` with its content."""
+    return Shared(), split(content)

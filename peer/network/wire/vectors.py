@@ -7,7 +7,7 @@ Euclidean norm. Nothing larger than the expected vector is ever allocated for th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import numpy as np
@@ -98,13 +98,6 @@ async def receive_vector(
     if size <= INLINE:
         return take_vector(taken, size, precision, norm_limit)
     return await asyncio.to_thread(take_vector, taken, size, precision, norm_limit)
-
-
-def split(buffer: Buffer) -> Iterator[memoryview]:
-    """Yield views of at most `CHUNK` bytes that make up the buffer, without copying."""
-    view = memoryview(buffer).cast("B")
-    for start in range(0, len(view), CHUNK):
-        yield view[start : start + CHUNK]
 
 
 def is_sound(vector: Vector, norm_limit: float) -> bool:

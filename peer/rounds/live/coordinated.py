@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from peer.base.rng import Purpose, generator
@@ -34,19 +34,17 @@ from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
-    Assignment,
-    Buffer,
     Fetch,
     Parcel,
     Reason,
-    Reply,
     Report,
-    Request,
+    Response,
     Status,
     Task,
     Work,
+    split,
 )
-from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, receive_vector, split
+from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, receive_vector
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.final_step import final_model
@@ -132,12 +130,11 @@ class Coordinated:
         self._pause = QUICK
         self._rng = generator(plan.seed, Purpose.TOPOLOGY, index=self.index)
 
-    async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer one request. Raises RefusedError."""
-        if not isinstance(request, Fetch):
-            return await self.swarm.handle(request)
-        if request.plan != self.plan.digest:
-            raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
+    def serve(self) -> None:
+        """Answer the coordinator from now on."""
+        self._transport.router.add(Fetch, self._answer_fetch)
+
+    def _answer_fetch(self, request: Fetch) -> Response:
         if self._coordinator_peer not in (None, request.sender):
             raise RefusedError(Reason.BAD_REQUEST, "only the coordinator may fetch")
         deed = self._deed
@@ -148,7 +145,7 @@ class Coordinated:
         ):
             raise RefusedError(Reason.GONE, f"nothing of round {request.round}")
         parcel = Parcel(round=request.round, number=request.number, size=len(deed.vector))
-        return parcel, list(split(deed.vector))
+        return parcel, split(deed.vector)
 
     async def run(self) -> Result:
         """Do the coordinator's tasks until the plan's last round is closed."""
@@ -259,8 +256,6 @@ class Coordinated:
             timeout=self.plan.network.request_timeout,
             max_payload=8 * self.plan.places,
         )
-        if not isinstance(reply, Assignment):
-            raise ProtocolError("not an assignment")
         data = HostPort(parse_address(self._coordinator).host, reply.data_port)
         self._data = with_key(data.url, key_of(self._coordinator))
         self._coordinator_id = reply.sender
@@ -474,7 +469,7 @@ class Coordinated:
             max_payload=expected,
             of=self._coordinator_id,
         )
-        if not isinstance(reply, Parcel) or (reply.round, reply.number) != (version, number):
+        if (reply.round, reply.number) != (version, number):
             raise ProtocolError("not the model that was asked for")
         if reply.size == 0 and not chunks:
             return None

@@ -10,7 +10,7 @@ unreachable are left out.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -36,7 +36,6 @@ from peer.network.wire.messages import (
     CHUNK,
     MAX_UPDATES,
     Await,
-    Buffer,
     Consult,
     Lookup,
     Model,
@@ -45,15 +44,17 @@ from peer.network.wire.messages import (
     Pull,
     Reached,
     Reason,
-    Reply,
+    ReplyT,
     Request,
+    Response,
     Sketches,
     State,
     Status,
     Summary,
+    split,
 )
 from peer.network.wire.quantisation import dequantise
-from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vector, split
+from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vector
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
@@ -193,43 +194,53 @@ class SnapshotExchange:
         """Return h = w - w_0 [trainable] of a model [e]."""
         return model[: self._trainable] - self._start
 
-    async def serve(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer a probe, a lookup, a pull, a consult or an await. Raises RefusedError."""
-        match request:
-            case Probe():
-                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
-                if snapshot.sketches is None:
-                    raise RefusedError(Reason.BAD_REQUEST, "this plan has no sketches")
-                g, h = snapshot.sketches
-                reply = Sketches(round=snapshot.t, buckets=self._buckets)
-                return reply, [encode_vector(g, "float32"), encode_vector(h, "float32")]
-            case Lookup():
-                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
-                return reply_with(snapshot.directory, request)
-            case Pull():
-                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
-                parts = [snapshot.model]
-                if request.gradient:
-                    if not snapshot.gradient:
-                        raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
-                    parts.append(snapshot.gradient)
-                sizes = [len(part) for part in parts]
-                model = Model(
-                    round=snapshot.t,
-                    model_bytes=sizes[0],
-                    gradient_bytes=sum(sizes[1:]),
-                    samples=self.samples,
-                )
-                return model, [chunk for part in parts for chunk in _chunks(part)]
-            case Consult():
-                snapshot = await self._snapshots.get(request.round, request.staleness, request.wait)
-                return Summary(summary=snapshot.summary), []
-            case Await():
-                await self._snapshots.wait_until(
-                    lambda: self._snapshots.status.finished >= request.round, request.wait
-                )
-                return Reached(status=self._snapshots.status), []
-        raise RefusedError(Reason.BAD_REQUEST, request.kind)
+    def serve(self, on_asked: Callable[[int], None]) -> None:
+        """Answer others from now on; `on_asked` gets the round of every snapshot that they want."""
+        self._on_asked, router = on_asked, self._transport.router
+        router.add(Probe, self._answer_probe)
+        router.add(Lookup, self._answer_lookup)
+        router.add(Pull, self._answer_pull)
+        router.add(Consult, self._answer_consult)
+        router.add(Await, self._answer_await)
+
+    async def _snapshot_for(self, request: Probe | Lookup | Pull | Consult) -> Snapshot:
+        self._on_asked(request.round)
+        return await self._snapshots.get(request.round, request.staleness, request.wait)
+
+    async def _answer_probe(self, request: Probe) -> Response:
+        snapshot = await self._snapshot_for(request)
+        if snapshot.sketches is None:
+            raise RefusedError(Reason.BAD_REQUEST, "this plan has no sketches")
+        reply = Sketches(round=snapshot.t, buckets=self._buckets)
+        return reply, [encode_vector(sketch, "float32") for sketch in snapshot.sketches]
+
+    async def _answer_lookup(self, request: Lookup) -> Response:
+        return reply_with((await self._snapshot_for(request)).directory, request)
+
+    async def _answer_pull(self, request: Pull) -> Response:
+        snapshot = await self._snapshot_for(request)
+        parts = [snapshot.model]
+        if request.gradient:
+            if not snapshot.gradient:
+                raise RefusedError(Reason.BAD_REQUEST, "this plan sends no gradients")
+            parts.append(snapshot.gradient)
+        sizes = [len(part) for part in parts]
+        model = Model(
+            round=snapshot.t,
+            model_bytes=sizes[0],
+            gradient_bytes=sum(sizes[1:]),
+            samples=self.samples,
+        )
+        return model, [chunk for part in parts for chunk in _chunks(part)]
+
+    async def _answer_consult(self, request: Consult) -> Summary:
+        return Summary(summary=(await self._snapshot_for(request)).summary)
+
+    async def _answer_await(self, request: Await) -> Reached:
+        await self._snapshots.wait_until(
+            lambda: self._snapshots.status.finished >= request.round, request.wait
+        )
+        return Reached(status=self._snapshots.status)
 
     async def gather(
         self, indices: Iterable[int], fetch: Callable[[int], Awaitable[Item | None]]
@@ -255,7 +266,7 @@ class SnapshotExchange:
                 Probe(round=t, staleness=self._staleness, wait=self._wait),
                 8 * self._buckets,
             )
-            if not isinstance(reply, Sketches) or reply.buckets != self._buckets:
+            if reply.buckets != self._buckets:
                 raise ProtocolError("not the sketches that were asked for")
             self._check_round(reply.round, t)
             both = await receive_vector(
@@ -272,8 +283,6 @@ class SnapshotExchange:
         async def ask() -> list[Vector]:
             request = Consult(round=t, staleness=self._staleness, wait=self._wait)
             reply, _ = await self._ask(index, "control", request, 0)
-            if not isinstance(reply, Summary):
-                raise ProtocolError("not the summary that was asked for")
             return [] if (summary := from_wire(reply.summary)) is None else [summary]
 
         return await self._persist(index, "pull", ask)
@@ -347,8 +356,6 @@ class SnapshotExchange:
                     Pull(round=t, staleness=staleness, wait=self._wait, gradient=gradient),
                     sum(expected),
                 )
-            if not isinstance(reply, Model):
-                raise ProtocolError("not the model that was asked for")
             if self._plan.quantisation:
                 expected[0] = min(expected[0], reply.model_bytes)
             if [reply.model_bytes, reply.gradient_bytes] != expected:
@@ -433,8 +440,6 @@ class SnapshotExchange:
         """
         try:
             reply, _ = await self._ask(index, "control", Await(round=round_, wait=wait), 0)
-            if not isinstance(reply, Reached):
-                raise ProtocolError("not how far it is")
             if reply.status.reached > self._plan.horizon:
                 raise ProtocolError(f"beyond round {self._plan.horizon}")
         except ProtocolError as error:
@@ -476,8 +481,8 @@ class SnapshotExchange:
         return min(PATIENCE, self._plan.network.request_timeout / 2)
 
     async def _ask(
-        self, index: int, channel: str, request: Request, max_payload: int
-    ) -> tuple[Reply, list[memoryview]]:
+        self, index: int, channel: str, request: Request[ReplyT], max_payload: int
+    ) -> tuple[ReplyT, list[memoryview]]:
         member = self._swarm.member(index)
         if member is None or member.state in (State.DEAD, State.LEFT):
             raise RefusedError(Reason.GONE, "no longer a member")
@@ -616,7 +621,7 @@ class SnapshotExchange:
         return difference > 4 * rounding * scale + 1e-6
 
 
-def _chunks(part: memoryview | Offloaded) -> Iterator[memoryview]:
+def _chunks(part: memoryview | Offloaded) -> Iterable[memoryview]:
     return part.chunks(CHUNK) if isinstance(part, Offloaded) else split(part)
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from peer.base.files.offload import Offloaded, is_large, offload
-from peer.errors import RefusedError, StateError, UserError
+from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
 from peer.learning.blend.weights import to_wire
 from peer.learning.learner import UNTESTED, Vector
@@ -27,18 +27,7 @@ from peer.matching.local import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.metrics.headline import headline_of
-from peer.network.wire.messages import (
-    Await,
-    Buffer,
-    Consult,
-    Lookup,
-    Probe,
-    Pull,
-    Reason,
-    Reply,
-    Request,
-    Status,
-)
+from peer.network.wire.messages import Status
 from peer.plan.periods import OPEN
 from peer.rounds import program, rules
 from peer.rounds.hooks import Hooks
@@ -103,15 +92,9 @@ class GossipRounds:
     def _exported(self) -> Vector:
         return self._work.state.exported
 
-    async def handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        """Answer one request. Raises RefusedError."""
-        if isinstance(request, Probe | Lookup | Pull | Consult | Await):
-            if request.plan != self.plan.digest:
-                raise RefusedError(Reason.PLAN_MISMATCH, f"this is {self.plan.digest}")
-            if not isinstance(request, Await):
-                self._pace.asked_for(request.round)
-            return await self.exchange.serve(request)
-        return await self.swarm.handle(request)
+    def serve(self) -> None:
+        """Answer the other peers from now on."""
+        self.exchange.serve(self._pace.asked_for)
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""

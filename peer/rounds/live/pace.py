@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
+from peer.base.tasks import wait_at_most
 from peer.plan import Plan
 
 LOOK: Final = 0.25
@@ -47,7 +47,5 @@ class Pace:
         while t > self._hurried_until and (left := self._began + self._plan.pace - loop.time()) > 0:
             if self._is_asked.is_set() or is_begun():
                 break
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(left, LOOK)):
-                    await self._is_asked.wait()
+            await wait_at_most(self._is_asked, min(left, LOOK))
         self._began = loop.time()

@@ -25,8 +25,7 @@ from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import IdentityKey
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, with_key
-from peer.network.wire.counters import Counters
-from peer.network.wire.messages import Buffer, Reply, Request, Share, shared
+from peer.network.wire.messages import Share, shared
 from peer.plan import Plan
 from peer.storage.admission import Admission, key_in
 from simulations.running.launcher import UNSEEN, free_port
@@ -106,15 +105,13 @@ async def _send(directory: FederationDirectory, megabytes: int, ports: Any) -> N
     """Answer as two devices, of which one cannot be dialled."""
     content = bytes(megabytes * 10**6)
 
-    async def answer(_: Request) -> tuple[Reply, Sequence[Buffer]]:
-        return shared(content)
-
     async with AsyncExitStack() as entered, asyncio.TaskGroup() as tasks:
         for way, host in _SENDERS.items():
             key = IdentityKey.generate()
             overlay = (await _joined(directory, way, key)).overlay(
-                key, Listening(HostPort(host, 0)), handler=answer, counters=Counters()
+                key, Listening(HostPort(host, 0))
             )
+            overlay.transport.router.add(Share, lambda _: shared(content))
             await entered.enter_async_context(overlay)
             overlay.transport.allow(Allowance(bytes=UNLIMITED, byte_burst=UNLIMITED))
             tasks.create_task(overlay.run())
@@ -126,12 +123,9 @@ async def _receive(
 ) -> dict[str, float]:
     """Return the least seconds of each way. An observer cannot be dialled, so none is reversed."""
 
-    async def answer(_: Request) -> tuple[Reply, Sequence[Buffer]]:
-        return shared(b"")
-
     admission = Admission.of(directory.path)
     assert admission is not None
-    overlay = admission.overlay(key_in(directory.path), None, handler=answer, counters=Counters())
+    overlay = admission.overlay(key_in(directory.path), None)
     async with overlay, asyncio.TaskGroup() as tasks:
         running = tasks.create_task(overlay.run())
         async with asyncio.timeout(PATIENCE):

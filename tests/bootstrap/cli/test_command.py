@@ -18,7 +18,6 @@ import pytest
 
 from bootstrap.cli.main import main
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Buffer, Enrol, Enrolled
 
 
@@ -62,7 +61,7 @@ async def ask_index(where: str, peer: str) -> int:
     async def nobody(*_: object) -> tuple[Enrolled, list[Buffer]]:
         raise AssertionError
 
-    async with Transport(listen="127.0.0.1:0", handler=nobody, counters=Counters()) as transport:
+    async with Transport(listen="127.0.0.1:0", handler=nobody) as transport:
         transport.introduce(sender=peer, plan="")
         reply, _ = await transport.request(where, Enrol(), timeout=5)
     assert isinstance(reply, Enrolled)

@@ -21,7 +21,6 @@ from bootstrap.server import BootstrapNode
 from peer.errors import RefusedError, StateError, UserError
 from peer.learning.learner import Vector
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import (
     Announce,
     Assignment,
@@ -174,9 +173,7 @@ class Puppet:
 @asynccontextmanager
 async def puppet(node: BootstrapNode, number: int) -> AsyncIterator[Puppet]:
     made = Puppet(node, number)
-    async with Transport(
-        listen="127.0.0.1:0", handler=made._handle, counters=Counters()
-    ) as made.transport:
+    async with Transport(listen="127.0.0.1:0", handler=made._handle) as made.transport:
         made.transport.introduce(sender=made.peer, plan="")
         await made.enrol()
         yield made
@@ -440,7 +437,7 @@ async def test_the_overdue_do_not_keep_those_who_deliver_waiting() -> None:
         await quick.close()
         # All five are overdue. Now they say that they have trained, and never hand it over.
         for peer in slow:
-            peer.transport._handler = never
+            peer.transport.router.otherwise = never
             await peer.report(await peer.task(Work.TRAIN))
         await asyncio.wait_for(first.wait(), 30)
         # Neither the round's deadline nor that of a request passes in this test.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
@@ -18,9 +18,10 @@ from peer.joining.agreement import contacts, protocol, requests
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.network.swarm import swarm
+from peer.network.transport.router import Router
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters, Fault
-from peer.network.wire.messages import Buffer, PeerRecord, Reason, Reply, Request, Stage
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import PeerRecord, Reason, Reply, Request, Response, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 
@@ -45,9 +46,8 @@ class Site:
 
     def __init__(self) -> None:
         self.peer = secrets.token_hex(16)
-        self.transport = Transport(
-            listen="127.0.0.1:0", handler=self._handle, counters=Counters(), data=False
-        )
+        self.transport = Transport(listen="127.0.0.1:0", handler=self._refuse, data=False)
+        self.transport.router.answer = self._noted
         self.outcome: asyncio.Future[Encoding | None] = asyncio.Future()
         self.listening, self._begun = asyncio.Event(), asyncio.Event()
         self.refusal, self.fits = Reason.NOT_YET, True
@@ -63,17 +63,18 @@ class Site:
             peer=self.peer, index=index, control=self.address, data=self.address, incarnation=1,
             first_round=0, model="",
         )  # fmt: skip
-        self.transport.introduce(sender=self.peer, plan=plan.digest)
         self.contacts = Contacts(self.transport, plan, record, **named)
         self.agreement = Agreement(self.contacts)
         self.agreement.offer(own or summary(index))
+        self.agreement.serve()
         self._begun.set()
 
-    async def _handle(self, request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        self.asked.append(request.kind)
-        if self._begun.is_set() and (answer := self.agreement.handle(request)):
-            return answer
+    def _refuse(self, request: Request) -> Reply:
         raise RefusedError(self.refusal)
+
+    async def _noted(self, request: Request) -> Response:
+        self.asked.append(request.kind)
+        return await Router.answer(self.transport.router, request)
 
     async def _check(self, _: Encoding) -> None:
         if not self.fits:

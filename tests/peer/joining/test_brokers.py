@@ -116,7 +116,7 @@ async def test_a_newcomer_takes_no_held_index_if_retained_claims_are_missing(
 
     server.start()
     try:
-        async with client(server.login, "holders") as holders, newcomer:
+        async with client(server.login, "holders") as holders, newcomer.connected():
             await say_claims(holders, 0)
             claiming = asyncio.create_task(newcomer.claim(plan, None))
             if fault != "none":

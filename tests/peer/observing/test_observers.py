@@ -13,7 +13,6 @@ import pytest
 from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.network.transport.transport import Transport
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import (
     Buffer,
     Known,
@@ -174,7 +173,8 @@ async def test_a_lying_peer_is_seen_and_not_believed(told: bytes, rounds: list[i
                 return answers(told)()
         raise AssertionError(request)
 
-    node = Transport(listen="127.0.0.1:0", handler=handle, counters=Counters(), data=False)
+    node = Transport(listen="127.0.0.1:0", handler=handle, data=False)
+    node.router.add(ShowPlan, handle, any_plan=True)
     async with node:
         node.introduce(sender=f"{0:032x}", plan=PLAN.digest)
         async with FederationObserver([node.control.removeprefix("tcp://")]) as observer:

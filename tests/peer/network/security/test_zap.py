@@ -19,11 +19,12 @@ from peer.network.security.identity import CurveKeys, IdentityKey
 from peer.network.security.membership_file import Card, Credentials, MembershipFile, found, rewrite
 from peer.network.security.zap import METADATA
 from peer.network.swarm.reputation import Reputation
-from peer.network.transport import transport as module
+from peer.network.transport import server as module
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, key_of
 from peer.network.wire.counters import Counters, Fault
 from peer.network.wire.messages import (
+    CHUNK,
     Buffer,
     Model,
     PeerRecord,
@@ -62,7 +63,7 @@ async def whoami(request: Request) -> tuple[Reply, Sequence[Buffer]]:
 async def member(file: Path, key: IdentityKey | None = None) -> AsyncIterator[Transport]:
     credentials = Credentials(key or IdentityKey.generate(), file)
     async with Transport(
-        listen="127.0.0.1:0", handler=whoami, counters=Counters(), credentials=credentials
+        listen="127.0.0.1:0", handler=whoami, credentials=credentials
     ) as transport:
         yield transport
 
@@ -185,6 +186,7 @@ async def test_nothing_of_a_stranger_reaches_the_decoder(
         return decode(header)
 
     monkeypatch.setattr(module, "decode", counting)
+    monkeypatch.setattr("peer.network.transport.client.decode", counting)
     header = encode(Ping(updates=(), sender="a" * 32))
     async with member(file) as one, member(file) as other:
         credentials = Credentials(IdentityKey.generate(), file)
@@ -212,10 +214,7 @@ async def test_nothing_of_a_stranger_reaches_the_decoder(
 
 
 async def test_who_has_no_keys_is_told_that_it_needs_them(file: Path) -> None:
-    async with (
-        member(file) as one,
-        Transport(listen="127.0.0.1:0", handler=whoami, counters=Counters()) as keyless,
-    ):
+    async with member(file) as one, Transport(listen="127.0.0.1:0", handler=whoami) as keyless:
         keyless.introduce(sender="a" * 32, plan="")
         await until_told(keyless, plain(one.control), "does not encrypt, or this one does not")
 
@@ -223,7 +222,7 @@ async def test_who_has_no_keys_is_told_that_it_needs_them(file: Path) -> None:
 async def test_without_keys_who_breaks_off_a_handshake_is_only_unreachable() -> None:
     """It has died, or has been stopped: nothing is wrong with its keys."""
     async with (
-        Transport(listen="127.0.0.1:0", handler=whoami, counters=Counters()) as keyless,
+        Transport(listen="127.0.0.1:0", handler=whoami) as keyless,
         await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as dying,
     ):
         port = dying.sockets[0].getsockname()[1]
@@ -313,9 +312,7 @@ async def test_a_listed_peer_that_is_revoked_cannot_connect(tmp_path: Path) -> N
     async with member(file, bootstrap) as one:
         credentials = Credentials(key, old)
         rewrite(file, MembershipFile.load(file).without(key.peer))
-        async with Transport(
-            listen="127.0.0.1:0", handler=whoami, counters=Counters(), credentials=credentials
-        ) as late:
+        async with Transport(listen="127.0.0.1:0", handler=whoami, credentials=credentials) as late:
             await until_refused(late, one.control)
             refusal = await until_told(late, one.control, "does not admit")
             assert isinstance(refusal, NotAdmittedError)
@@ -353,28 +350,24 @@ async def test_a_mistake_while_deciding_costs_one_connection(
 
 async def test_models_arrive_whole(file: Path) -> None:
     """Eight megabytes in chunks, and back comes what was sent."""
-    chunks = [bytes([number]) * module.CHUNK for number in range(8)]
+    chunks = [bytes([number]) * CHUNK for number in range(8)]
 
     async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        return Model(round=1, model_bytes=8 * module.CHUNK, samples=1), chunks
+        return Model(round=1, model_bytes=8 * CHUNK, samples=1), chunks
 
     credentials = Credentials(IdentityKey.generate(), file)
     async with (
-        Transport(
-            listen="127.0.0.1:0", handler=handler, counters=Counters(), credentials=credentials
-        ) as one,
+        Transport(listen="127.0.0.1:0", handler=handler, credentials=credentials) as one,
         member(file) as other,
     ):
         pull = Pull(round=1, staleness=0, wait=0)
-        _, received = await other.request(
-            one.data, pull, timeout=PATIENCE, max_payload=8 * module.CHUNK
-        )
+        _, received = await other.request(one.data, pull, timeout=PATIENCE, max_payload=8 * CHUNK)
         assert [bytes(chunk) for chunk in received] == chunks
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:0", "192.0.2.1:0"])
 async def test_nobody_listens_to_strangers_unasked(listen: str) -> None:
-    transport = Transport(listen=listen, handler=whoami, counters=Counters())
+    transport = Transport(listen=listen, handler=whoami)
     with pytest.raises(UserError, match="without keys"):
         async with transport:
             pass
@@ -420,7 +413,7 @@ async def test_a_handshake_that_breaks_after_its_link_has_ended_blocks_nothing(
         with socket.create_server(("127.0.0.1", 0)) as listener, monkeypatch.context() as patch:
             listener.setblocking(False)
             silent = f"{server.control.rpartition(':')[0]}:{listener.getsockname()[1]}"
-            link, context = await client._link(silent), client._context
+            link, context = await client._client._link(silent), client.context
             connection, _ = await loop.sock_accept(listener)
             with connection, context.socket(zmq.PUSH) as push, context.socket(zmq.PULL) as pull:
                 push.linger = 0

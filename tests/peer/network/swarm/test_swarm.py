@@ -23,7 +23,6 @@ from peer.network.swarm import swarm as module
 from peer.network.swarm.swarm import Swarm, _Contact
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import place
-from peer.network.wire.counters import Counters
 from peer.network.wire.messages import (
     Await,
     Buffer,
@@ -114,16 +113,7 @@ async def node(
     settings: NetworkPlan = FAST,
     context: zmq.asyncio.Context | None = None,
 ) -> AsyncIterator[Node]:
-    swarm: Swarm | None = None
-
-    async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
-        if swarm is None:
-            raise RefusedError(Reason.NOT_YET)
-        return await swarm.handle(request)
-
-    async with Wire(
-        listen="127.0.0.1:0", handler=handler, counters=Counters(), context=context
-    ) as transport:
+    async with Wire(context=context) as transport:
         own = PeerRecord(
             peer=peer or peer_id(index),
             index=index,
@@ -146,6 +136,7 @@ async def node(
             formerly=formerly,
             rng=np.random.default_rng(index),
         )
+        swarm.serve()
         made = Node(swarm, transport, asyncio.create_task(swarm.run()))
         try:
             yield made
@@ -509,7 +500,7 @@ async def test_odd_peer_does_not_end_one_that_has_joined() -> None:
         async def refuse(request: Request) -> tuple[Reply, Sequence[Buffer]]:
             raise RefusedError(Reason.PLAN_MISMATCH)
 
-        async with Transport(listen="127.0.0.1:0", handler=refuse, counters=Counters()) as odd:
+        async with Transport(listen="127.0.0.1:0", handler=refuse) as odd:
             first.swarm._given.add(odd.control)
             await first.swarm._exchange_views(odd.control)
             assert not first.running.done()
@@ -520,7 +511,7 @@ async def test_odd_one_that_no_person_named_does_not_end_a_peer_that_comes_back(
     async def refuse(request: Request) -> tuple[Reply, Sequence[Buffer]]:
         raise RefusedError(Reason.PLAN_MISMATCH)
 
-    async with Transport(listen="127.0.0.1:0", handler=refuse, counters=Counters()) as odd:
+    async with Transport(listen="127.0.0.1:0", handler=refuse) as odd:
         async with node(1) as once:
             record = update_of(once).record.model_copy(update={"control": odd.control})
         async with node(0, remembered=[record]) as back:
@@ -604,7 +595,7 @@ async def answering(answers: Callable[[Request, PeerRecord], Reply]) -> AsyncIte
     async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
         return answers(request, record), ()
 
-    async with Transport(listen="127.0.0.1:0", handler=handler, counters=Counters()) as transport:
+    async with Transport(listen="127.0.0.1:0", handler=handler) as transport:
         transport.introduce(sender=peer_id(1), plan="c" * 32)
         record = PeerRecord(
             peer=peer_id(1),
@@ -700,7 +691,7 @@ async def plain() -> AsyncIterator[Transport]:
     async def refuse(request: Request) -> tuple[Reply, Sequence[Buffer]]:
         raise RefusedError(Reason.NOT_YET)
 
-    async with Transport(listen="127.0.0.1:0", handler=refuse, counters=Counters()) as transport:
+    async with Transport(listen="127.0.0.1:0", handler=refuse) as transport:
         yield transport
 
 
@@ -754,10 +745,7 @@ async def test_pong_of_another_federation_is_an_error() -> None:
     async def handler(request: Request) -> tuple[Reply, Sequence[Buffer]]:
         return (Known(updates=()) if isinstance(request, Members) else Pong(updates=())), ()
 
-    async with (
-        Transport(listen="127.0.0.1:0", handler=handler, counters=Counters()) as odd,
-        node(0) as first,
-    ):
+    async with Transport(listen="127.0.0.1:0", handler=handler) as odd, node(0) as first:
         with pytest.raises(ProtocolError, match="empty or foreign"):
             await first.swarm._ping(odd.control, (update_of(first),), 5, of=None)
 

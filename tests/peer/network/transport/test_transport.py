@@ -19,10 +19,12 @@ import zmq.asyncio
 
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network.security.limits import Allowance
-from peer.network.transport import transport as module
+from peer.network.transport import client as asking_side
+from peer.network.transport import endpoint
+from peer.network.transport import server as answering_side
 from peer.network.transport.channel import Channel
-from peer.network.transport.transport import Handler, Transport
-from peer.network.wire.counters import Counters
+from peer.network.transport.router import Handler
+from peer.network.transport.transport import Transport
 from peer.network.wire.messages import (
     CHUNK,
     Await,
@@ -38,8 +40,9 @@ from peer.network.wire.messages import (
     Request,
     Status,
     encode,
+    split,
 )
-from peer.network.wire.vectors import decode_vector, encode_vector, split
+from peer.network.wire.vectors import decode_vector, encode_vector
 from simulations.running.launcher import free_port
 
 PING = Ping(updates=())
@@ -85,7 +88,7 @@ def pull(t: int = 1) -> Pull:
 async def opened(
     handler: Handler = answer, listen: str = "127.0.0.1:0"
 ) -> AsyncIterator[Transport]:
-    async with Transport(listen=listen, handler=handler, counters=Counters()) as transport:
+    async with Transport(listen=listen, handler=handler) as transport:
         yield transport
 
 
@@ -129,6 +132,7 @@ async def test_reply_is_matched_and_stamped() -> None:
 
     async with pair(handler) as (server, client):
         server.introduce(sender="c" * 32, plan="d" * 32)
+        server.router.plan = ""  # only the stamps matter here
         reply, chunks = await client.request(server.control, PING, timeout=5)
         assert isinstance(reply, Pong)
         assert (reply.sender, reply.plan, chunks) == ("c" * 32, "d" * 32, [])
@@ -160,10 +164,7 @@ class Slow:
 @asynccontextmanager
 async def over(network: Slow) -> AsyncIterator[tuple[Transport, Transport]]:
     common: dict[str, Any] = {"listen": "127.0.0.1:0", "handler": answer, "shaper": network}
-    async with (
-        Transport(**common, counters=Counters()) as server,
-        Transport(**common, counters=Counters()) as client,
-    ):
+    async with Transport(**common) as server, Transport(**common) as client:
         client.introduce(sender="a" * 32, plan="b" * 32)
         yield server, client
 
@@ -349,7 +350,7 @@ async def test_one_sender_cannot_take_all_places() -> None:
     async with pair(held := Held()) as (server, client), opened() as other:
         many = [
             asyncio.create_task(client.request(server.control, Await(round=i, wait=0), timeout=5))
-            for i in range(module.MAX_WAITING_PER_SENDER + 5)
+            for i in range(answering_side.MAX_WAITING_PER_SENDER + 5)
         ]
         await eventually(lambda: len(held.rounds) + sum(t.done() for t in many) == len(many))
         await other.request(server.control, PING, timeout=5)
@@ -388,7 +389,7 @@ async def test_who_asks_for_too_much_is_told_so(
 
 
 async def test_flood_of_requests_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_WAITING", 8)
+    monkeypatch.setattr(answering_side, "MAX_WAITING", 8)
     async with pair(held := Held()) as (server, client):
         many = [
             asyncio.create_task(client.request(server.control, Await(round=i, wait=0), timeout=5))
@@ -455,9 +456,9 @@ async def test_reply_of_nonsense_fails_the_request() -> None:
 
 
 async def test_slow_reader_blocks_nobody_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SEND_PATIENCE", 0.5)
+    monkeypatch.setattr(answering_side, "SEND_PATIENCE", 0.5)
     async with pair() as (server, client), raw_dealer(server.data, 1) as dealer:
-        for number in range(module.MAX_WAITING_PER_SENDER):
+        for number in range(answering_side.MAX_WAITING_PER_SENDER):
             await dealer.send(encode(pull(number)))
         for _ in range(10):
             reply, _ = await client.request(server.data, pull(), timeout=2, max_payload=4_000_000)
@@ -507,7 +508,7 @@ async def test_forgetting_an_address_ends_requests_on_what_was_its_connection() 
 async def test_a_connection_is_given_up_while_a_message_arrives(
     begun: bool, more: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    most_frames, receive = module._Link.most_frames, Channel._receive
+    most_frames, receive = asking_side._Link.most_frames, Channel._receive
     with zmq.asyncio.Context() as context:
         router = context.socket(zmq.ROUTER)
         port = router.bind_to_random_port("tcp://127.0.0.1")
@@ -520,13 +521,13 @@ async def test_a_connection_is_given_up_while_a_message_arrives(
                     client.forget(address)
                 receive(channel)
 
-            def given_up(link: module._Link) -> int:
+            def given_up(link: asking_side._Link) -> int:
                 """Called when the first frame was taken."""
                 asyncio.get_running_loop().call_soon(client.forget, address)
                 return most_frames(link)
 
             if begun:
-                monkeypatch.setattr(module._Link, "most_frames", given_up)
+                monkeypatch.setattr(asking_side._Link, "most_frames", given_up)
             else:
                 monkeypatch.setattr(Channel, "_receive", forgotten)
             asking = asyncio.create_task(client.request(address, PING, timeout=30))
@@ -545,7 +546,7 @@ async def test_a_connection_that_finds_no_sockets_is_none(
     free: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with opened() as server:
-        monkeypatch.setattr(module, "MAX_SOCKETS", 2 + free)  # two are there that listen
+        monkeypatch.setattr(endpoint, "MAX_SOCKETS", 2 + free)  # two are there that listen
         async with opened() as client:
             if free < 3:  # one that asks, and the two ends of what observes it
                 for _ in range(3):
@@ -557,7 +558,7 @@ async def test_a_connection_that_finds_no_sockets_is_none(
 
 
 async def test_idle_connections_are_closed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "IDLE_LINK", 0.2)
+    monkeypatch.setattr(asking_side, "IDLE_LINK", 0.2)
     async with pair() as (server, client):
         await client.request(server.control, PING, timeout=5)
         before = open_files()
@@ -566,7 +567,7 @@ async def test_idle_connections_are_closed(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 async def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "MAX_LINKS", 2)
+    monkeypatch.setattr(asking_side, "MAX_LINKS", 2)
     async with opened() as client, opened() as a, opened() as b, opened() as c:
         for _ in range(3):
             for server in (a, b, c):
@@ -617,7 +618,7 @@ async def test_many_transports_share_a_context() -> None:
 
             async def one() -> None:
                 async with Transport(
-                    listen="127.0.0.1:0", handler=answer, counters=Counters(), context=context
+                    listen="127.0.0.1:0", handler=answer, context=context
                 ) as transport:
                     addresses.append(transport.control)
                     await ready.wait()
@@ -641,9 +642,7 @@ async def test_port_in_use_is_a_persons_mistake() -> None:
 
 async def test_advertised_addresses(unused_port: int) -> None:
     async def addresses(listen: str, advertise: str | None) -> tuple[str, str]:
-        async with Transport(
-            listen=listen, advertise=advertise, handler=answer, counters=Counters()
-        ) as transport:
+        async with Transport(listen=listen, advertise=advertise, handler=answer) as transport:
             return transport.control, transport.data
 
     control, data = await addresses(f"127.0.0.1:{unused_port}", None)
@@ -673,7 +672,7 @@ async def test_ports_of_before_are_taken_again_if_they_are_free() -> None:
         raise RefusedError(Reason.NOT_YET)
 
     def listening(ports: Sequence[int] = ()) -> Transport:
-        return Transport(listen="127.0.0.1:0", handler=nobody, counters=Counters(), ports=ports)
+        return Transport(listen="127.0.0.1:0", handler=nobody, ports=ports)
 
     # Not ports of the system's choice, which any other process may get once they are free.
     async with listening((free_port(), free_port())) as first:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from peer.errors import ProtocolError
-from peer.network.wire.messages import CHUNK
+from peer.network.wire.messages import CHUNK, split
 from peer.network.wire.vectors import (
     BLOCK,
     INLINE,
@@ -21,7 +21,6 @@ from peer.network.wire.vectors import (
     encode_vector,
     is_sound,
     receive_vector,
-    split,
 )
 
 PRECISIONS: list[Precision] = ["float32", "float16", "bfloat16"]

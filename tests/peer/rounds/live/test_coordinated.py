@@ -303,7 +303,7 @@ async def test_the_limit_on_bytes_fits_the_models(
     """Where nobody knows the models yet hardly a byte is allowed; where all do, all that it takes:
     what a peer asks for in a round must not keep it from being heard."""
     tiny = partial(Allowance, bytes=0.01, byte_burst=1.0)
-    monkeypatch.setattr("peer.network.transport.transport.Allowance", tiny)
+    monkeypatch.setattr("peer.network.transport.server.Allowance", tiny)
     plan = small(method, rounds=2)
     async with coordinated_federation(plan, tmp_path) as made:
         await made.open()

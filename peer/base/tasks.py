@@ -1,0 +1,49 @@
+"""Asyncio tasks that run beside a block of code, and waiting with a time limit."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from peer.errors import first_failure
+
+Start = Callable[[Coroutine[Any, Any, object], str], asyncio.Task[Any]]
+"""Starts a coroutine as a task with a name."""
+
+
+@asynccontextmanager
+async def background() -> AsyncIterator[Start]:
+    """Yield a function that starts tasks, which are cancelled when the block ends.
+
+    A task that fails ends the block. The error is raised by itself, not in an exception group.
+    """
+    running: set[asyncio.Task[Any]] = set()
+
+    def start(work: Coroutine[Any, Any, object], name: str) -> asyncio.Task[Any]:
+        task = group.create_task(work, name=name)
+        running.add(task)
+        task.add_done_callback(running.discard)
+        return task
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            yield start
+            for task in running:
+                task.cancel()
+    except BaseExceptionGroup as failures:
+        raise first_failure(failures) from None
+
+
+async def wait_at_most(event: asyncio.Event, seconds: float | None) -> None:
+    """Wait until an event is set, or for `seconds` if that is sooner; None sets no limit."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
+
+
+async def wait_and_clear(event: asyncio.Event, seconds: float | None) -> None:
+    """Wait as `wait_at_most` does, and clear the event for the next time."""
+    await wait_at_most(event, seconds)
+    event.clear()

@@ -1,0 +1,349 @@
+"""The asking side of a transport: one connection for each address, and the replies on it."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+from collections import OrderedDict
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
+
+import zmq
+import zmq.asyncio
+
+from peer.errors import (
+    MisdirectedError,
+    NotAdmittedError,
+    ProtocolError,
+    RefusedError,
+    SilentError,
+    UnreachableError,
+    UserError,
+    VersionError,
+)
+from peer.network.security.zap import NOT_ADMITTED, complaint, level_of, observe, present
+from peer.network.transport.channel import Channel
+from peer.network.wire.address import HostPort, is_key_address, key_of, parse_address, shown_address
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import CHUNK, Reason, Refused, Reply, Request, decode, encode
+
+if TYPE_CHECKING:
+    pass
+
+from peer.network.transport.endpoint import FRAME_MARGIN, HANDSHAKE, Endpoint
+
+MAX_LINKS = 512
+"""Connections to others that are kept open; the least recently used is closed first."""
+IDLE_LINK = 120.0
+"""Seconds after which an unused connection is closed."""
+
+
+class Tunnel(Protocol):
+    """A way to a key address, as the local `url` at which ZeroMQ connects."""
+
+    url: str
+    opened: float
+    ended: asyncio.Event
+    is_broken: bool
+
+
+class Dialer(Protocol):
+    """What a transport needs of `peer.network.reach.dialer.Dialer`."""
+
+    def attach(self, ports: Sequence[int]) -> str: ...
+    def has_reached(self, address: str) -> bool: ...
+    async def open(self, address: str) -> Tunnel: ...
+
+
+@dataclass
+class _Pending:
+    """A request without its reply yet; `of` is the id of who must answer, None for anybody."""
+
+    expected: type[Reply]
+    max_payload: int
+    of: str | None
+    reply: asyncio.Future[tuple[Reply, list[memoryview]]]
+
+
+@dataclass(eq=False)
+class _Link:
+    """The connection to one address; `heard` and `used` are the times of its last traffic."""
+
+    address: str
+    channel: Channel
+    used: float
+    monitor: zmq.asyncio.Socket | None = None
+    heard: float = -math.inf
+    pending: dict[int, _Pending] = field(default_factory=dict)
+    tunnel: Tunnel | None = None
+
+    @property
+    def socket(self) -> zmq.Socket[bytes]:
+        """Its DEALER."""
+        return self.channel.socket
+
+    def most_frames(self) -> int:
+        """Return how many frames a reply can have, given what was asked for."""
+        payload = max((pending.max_payload for pending in self.pending.values()), default=0)
+        return 1 + _most_chunks(payload)
+
+    def fail(self, error: Exception) -> None:
+        """Give all who wait on this connection an error."""
+        for pending in self.pending.values():
+            if not pending.reply.done():
+                pending.reply.set_exception(error)
+
+
+class Client:
+    """Sends the requests of an endpoint; `dialer` opens the ways to key addresses."""
+
+    def __init__(self, endpoint: Endpoint, dialer: Dialer | None) -> None:
+        self._endpoint, self._dialer = endpoint, dialer
+        self._ids = itertools.cycle(range(2**32))
+        self._opening: dict[str, asyncio.Future[UnreachableError | None]] = {}
+        self._links: OrderedDict[str, _Link] = OrderedDict()
+        self._retired: set[_Link] = set()
+        """Connections that are used no more, and are closed as soon as nobody waits on them."""
+        self._is_closing = False
+
+    async def request(
+        self, address: str, request: Request[Any], seconds: float, max_payload: int, of: str | None
+    ) -> tuple[Reply, list[memoryview]]:
+        """See `Transport.request`."""
+        if self._endpoint.credentials is not None:
+            self._endpoint.credentials.check()
+        loop = asyncio.get_running_loop()
+        started = loop.time()
+        number = next(self._ids)
+        header = encode(request, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
+        pending = _Pending(request.reply, max_payload, of, loop.create_future())
+        # A request that is cancelled when its reply fails leaves an error that nobody looks at.
+        pending.reply.add_done_callback(lambda reply: reply.cancelled() or reply.exception())
+        link: _Link | None = None
+        try:
+            async with asyncio.timeout(seconds):
+                link = await self._link(address)
+                link.pending[number] = pending
+                link.used = started
+                leaves = self._endpoint.shaper is None or await self._endpoint.shaper.leave(
+                    address, 0
+                )
+                if leaves and await link.channel.send([header], seconds, until=pending.reply.done):
+                    self._endpoint.counters.sent(request.kind, len(header), 0)
+                reply, chunks = await pending.reply
+                payload = sum(map(len, chunks))
+                if self._endpoint.shaper and not await self._endpoint.shaper.arrive(
+                    address, payload
+                ):
+                    raise TimeoutError
+        except TimeoutError:
+            why, silence = "", f"no answer from {shown_address(address)} within {seconds:.3g} s"
+            if link is not None and link.heard < started:
+                why = self._complaint(link)
+                # On a long way through a relay, a ping ends before the handshake does.
+                if why or link.tunnel is None or loop.time() > link.tunnel.opened + HANDSHAKE:
+                    self._retire(link)
+            if link is not None and link.heard < started and not why:
+                raise SilentError(silence) from None
+            failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
+            raise failure(f"{silence}: {why}" if why else silence) from None
+        finally:
+            if link is not None:
+                link.pending.pop(number, None)
+                if link in self._retired:
+                    self._retire(link)
+        if isinstance(reply, Refused):
+            raise RefusedError(reply.reason, reply.detail)
+        return reply, chunks
+
+    def forget(self, address: str) -> None:
+        """Close the connections to `address`; requests on them become unreachable."""
+        for link in [*self._links.values(), *self._retired]:
+            if link.address == address:
+                link.fail(UnreachableError(f"{shown_address(address)} was given up"))
+                self._retire(link)
+
+    def close(self) -> None:
+        """Fail the requests that wait, and refuse further ones."""
+        for link in [*self._links.values(), *self._retired]:
+            link.fail(UnreachableError("the transport is closed"))
+        self._is_closing = True
+
+    async def _link(self, address: str) -> _Link:
+        """Return the connection to `address`, made now if need be."""
+        if self._is_closing:
+            raise UnreachableError("the transport is closed")
+        if self._dialer is not None and is_key_address(address):
+            await self._open_tunnel(self._dialer, address)
+        elif address not in self._links:
+            keyless = key_of(address) is None
+            if keyless is not (self._endpoint.credentials is None):
+                raise UnreachableError(f"{address} {'has no key' if keyless else 'has a key'}")
+            if is_key_address(address):
+                raise UnreachableError(f"only invited devices find {shown_address(address)}")
+            try:
+                target = parse_address(address)
+                host = await self._endpoint.resolve(target.host, "dial")
+            except UserError as error:
+                raise UnreachableError(error.message) from None
+            # While the name was looked up another request may have made the connection.
+            if address not in self._links:
+                self._add_link(address, HostPort(host, target.port).url)
+        self._links.move_to_end(address)
+        return self._links[address]
+
+    def _add_link(self, address: str, url: str) -> _Link:
+        while len(self._links) >= MAX_LINKS:
+            self._retire(next(iter(self._links.values())))
+        link = self._links[address] = self._connect(address, url)
+        collect = link.channel.serve(partial(self._collect, link), link.most_frames)
+        self._endpoint.spawn(collect, f"collect-{address}")
+        return link
+
+    async def _open_tunnel(self, dialer: Dialer, address: str) -> None:
+        """See to a link to a key address. The search for a way outlives a request that times out.
+
+        Raises UnreachableError.
+        """
+        if (link := self._links.get(address)) is not None:
+            if link.tunnel is None or not link.tunnel.ended.is_set():
+                return
+            self._retire(link)  # `_keep_tunnel` has not had its turn yet
+        if address not in self._opening:
+            self._opening[address] = asyncio.get_running_loop().create_future()
+            self._endpoint.spawn(self._keep_tunnel(dialer, address), f"tunnel-{address}")
+        failure = await asyncio.shield(self._opening[address])
+        if failure is not None:
+            raise type(failure)(str(failure))
+        if address not in self._links:
+            raise UnreachableError(f"the way to {shown_address(address)} broke")
+
+    async def _keep_tunnel(self, dialer: Dialer, address: str) -> None:
+        failure: UnreachableError | None = None
+        try:
+            tunnel = await dialer.open(address)
+            link = self._add_link(address, tunnel.url)
+        except UnreachableError as error:
+            failure = error
+            return
+        finally:
+            self._opening.pop(address).set_result(failure)
+        link.tunnel = tunnel
+        await tunnel.ended.wait()
+        if tunnel.is_broken:
+            link.fail(UnreachableError(f"the way to {shown_address(address)} broke"))
+        self._retire(link)
+
+    def _connect(self, address: str, url: str) -> _Link:
+        """Return a new connection. Raises UnreachableError when too many files are open."""
+        with ExitStack() as undone:
+            try:
+                dealer = self._endpoint.socket(zmq.DEALER)
+                undone.callback(self._endpoint.close, dealer)
+                dealer.set(zmq.IMMEDIATE, 1)
+                dealer.set(zmq.IPV6, "[" in url)
+                dealer.set(zmq.MAXMSGSIZE, CHUNK + FRAME_MARGIN)
+                dealer.set(zmq.LINGER, 0)
+                dealer.set(zmq.SNDHWM, 64)
+                key = key_of(address)
+                if self._endpoint.credentials is not None and key is not None:
+                    present(self._endpoint.credentials, dealer, key)
+                monitor = observe(dealer, encrypted=self._endpoint.credentials is not None)
+            except zmq.ZMQError as error:
+                raise UnreachableError(f"no connection: {error.strerror}") from None
+            undone.pop_all()
+        self._endpoint.adopt(monitor)
+        dealer.connect(url)
+        now = asyncio.get_running_loop().time()
+        return _Link(address, self._endpoint.channels[dealer], used=now, monitor=monitor)
+
+    def _collect(self, link: _Link, frames: list[zmq.Frame]) -> None:
+        if link.monitor is not None and self._endpoint.credentials is None:
+            # It does not encrypt either, and so for good: one socket less.
+            link.socket.disable_monitor()
+            self._endpoint.close(link.monitor)
+            link.monitor = None
+        link.heard = asyncio.get_running_loop().time()
+        self._deliver(link, frames[0].buffer, [chunk.buffer for chunk in frames[1:]])
+
+    def _deliver(self, link: _Link, header: memoryview, chunks: list[memoryview]) -> None:
+        """Hand one reply to the request that waits for it."""
+        try:
+            reply = decode(header)
+            if not isinstance(reply, Reply):
+                raise ProtocolError(f"{reply.kind} is not a reply")
+        except ProtocolError as error:
+            # It cannot be told whose reply this was meant to be: trust none of this connection's.
+            self._endpoint.counters.fault(Fault.BAD_REPLY)
+            if isinstance(error, VersionError):
+                who = f"the node at {link.address}"
+                self._endpoint.versions.note(error, who, link.heard, dialled=True)
+            link.fail(error)
+            return
+        if not reply.sender or reply.sender != self._endpoint.sender:
+            self._endpoint.versions.understood()
+        payload = sum(map(len, chunks))
+        self._endpoint.counters.received(reply.kind, len(header), payload)
+        if isinstance(reply, Refused) and reply.reason is Reason.NOT_ADMITTED:
+            # Nothing that is asked on this connection is even read there.
+            told = f"{shown_address(link.address)}: {NOT_ADMITTED}"
+            self._endpoint.blame(Fault.HANDSHAKE, (link.address, NOT_ADMITTED), told)
+            link.fail(NotAdmittedError(told))
+            self._retire(link)
+            return
+        pending = link.pending.get(reply.id)
+        if pending is None or pending.reply.done():
+            self._endpoint.counters.fault(Fault.LATE)
+            return
+        if pending.of not in (None, reply.sender):
+            pending.reply.set_exception(MisdirectedError(link.address, reply.sender))
+            return
+        try:
+            if not isinstance(reply, pending.expected | Refused):
+                raise ProtocolError(f"{reply.kind} instead of {pending.expected.__name__}")
+            limit = 0 if isinstance(reply, Refused) else pending.max_payload
+            if payload > limit or len(chunks) > _most_chunks(limit):
+                raise ProtocolError(f"{len(chunks)} chunks of {payload} bytes, at most {limit}")
+        except ProtocolError as error:
+            self._endpoint.counters.fault(Fault.BAD_REPLY)
+            pending.reply.set_exception(error)
+            return
+        pending.reply.set_result((reply, chunks))
+
+    def _retire(self, link: _Link) -> None:
+        """Use `link` no more, and close it once nobody waits on it."""
+        if self._links.get(link.address) is link:
+            del self._links[link.address]
+        if link.pending:
+            self._retired.add(link)
+        else:
+            self._retired.discard(link)
+            self._endpoint.close(link.socket)
+            if link.monitor is not None:
+                self._endpoint.close(link.monitor)
+
+    def _complaint(self, link: _Link) -> str:
+        """Return why nothing was heard on a connection, as far as its handshake tells."""
+        why = complaint(link.monitor) if link.monitor is not None else ""
+        if why:
+            culprit, detail = (link.address, why), f"{shown_address(link.address)}: {why}"
+            self._endpoint.blame(Fault.HANDSHAKE, culprit, detail, level=level_of(why))
+        return why
+
+    async def close_idle(self) -> None:
+        """Close the connections that are not used any more; never returns."""
+        while True:
+            await asyncio.sleep(IDLE_LINK / 4)
+            oldest = asyncio.get_running_loop().time() - IDLE_LINK
+            for link in list(self._links.values()):
+                if link.used < oldest and not link.pending:
+                    self._retire(link)
+
+
+def _most_chunks(payload: int) -> int:
+    """Return how many chunks may carry `payload` bytes, in two vectors."""
+    return payload // CHUNK + 2 if payload else 0

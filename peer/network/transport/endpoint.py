@@ -1,0 +1,160 @@
+"""What the asking and the answering side of a transport share: identity, sockets, tasks, faults."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, Self
+
+import zmq
+import zmq.asyncio
+
+from peer.errors import UserError
+from peer.network.transport.channel import Channel
+from peer.network.transport.emulation import Shaper
+from peer.network.transport.versions import VersionWatch
+from peer.network.wire.address import is_ip, resolve
+from peer.network.wire.counters import Counters, Fault
+
+if TYPE_CHECKING:
+    from peer.network.security.membership_file import Credentials
+
+log = logging.getLogger(__name__)
+
+MAX_LOGGED = 1024
+"""Senders whose faults are logged (once each) before faults are only counted."""
+MAX_SOCKETS = 16_384
+"""Sockets that one ZeroMQ context may hold: several transports can share it."""
+FRAME_MARGIN: Final = 1024
+HANDSHAKE: Final = 3.0
+"""Seconds that ZeroMQ's handshake may take."""
+
+
+class Endpoint:
+    """The base of `Transport`, whose docstring explains the arguments.
+
+    `sender` and `plan` go with every message. `judge` is given the proved id of a sender that sends
+    what no honest peer does, and a line about it.
+    """
+
+    def __init__(
+        self,
+        credentials: Credentials | None,
+        context: zmq.asyncio.Context | None,
+        shaper: Shaper | None,
+    ) -> None:
+        self.credentials, self.shaper = credentials, shaper
+        self.sender = "" if credentials is None else credentials.key.peer
+        self.plan = ""
+        self.counters = Counters()
+        self.versions = VersionWatch()
+        self.judge: Callable[[str, str], None] | None = None
+        self.channels: dict[zmq.Socket[Any], Channel] = {}
+        self._shared_context = None if credentials is not None else context
+        self._open: set[zmq.Socket[Any]] = set()
+        self._running: set[asyncio.Task[None]] = set()
+        self._logged: set[object] = set()
+
+    @property
+    def proves_senders(self) -> bool:
+        """Whether it is proved who a request is from, and who answers at an address."""
+        return self.credentials is not None
+
+    async def __aenter__(self) -> Self:
+        self.context = self._shared_context or zmq.asyncio.Context()
+        self.context.set(zmq.MAX_SOCKETS, MAX_SOCKETS)
+        self._resolver = ThreadPoolExecutor(2, thread_name_prefix="resolve")
+        self._tasks = await asyncio.TaskGroup().__aenter__()
+        return self
+
+    async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
+        for task in self._running:
+            task.cancel()
+        try:
+            # An error of the body goes on as it is, not in a group. A cancellation may be the
+            # group's own, because a receiver failed: the group must see it.
+            if isinstance(error, asyncio.CancelledError):
+                await self._tasks.__aexit__(type(error), error, None)
+            else:
+                await self._tasks.__aexit__(None, None, None)
+        finally:
+            self._close_sockets()
+
+    def blame(
+        self, fault: Fault, culprit: object, detail: str, *, level: int = logging.WARNING
+    ) -> None:
+        """Count a fault, and log it unless something of the same culprit was logged before."""
+        self.counters.fault(fault)
+        if culprit not in self._logged and len(self._logged) < MAX_LOGGED:
+            self._logged.add(culprit)
+            log.log(level, "%s: %s (further ones are counted, not logged)", fault, detail)
+
+    def socket(self, kind: int) -> zmq.Socket[bytes]:
+        """Return a new socket with the options of all; `channels` has its traffic."""
+        created: zmq.Socket[bytes] = zmq.Socket(self.context, kind)
+        self._open.add(created)
+        self.channels[created] = Channel(created)
+        created.set(zmq.RCVHWM, 4)
+        created.set(zmq.HANDSHAKE_IVL, round(1000 * HANDSHAKE))
+        created.set(zmq.RECONNECT_IVL, 100)
+        created.set(zmq.RECONNECT_IVL_MAX, 5_000)
+        created.set(zmq.TCP_KEEPALIVE, 1)
+        created.set(zmq.TCP_KEEPALIVE_IDLE, 15)
+        created.set(zmq.TCP_KEEPALIVE_INTVL, 5)
+        created.set(zmq.TCP_KEEPALIVE_CNT, 3)
+        # Milliseconds for which sent bytes may go unacknowledged.
+        created.set(zmq.TCP_MAXRT, 30_000)
+        return created
+
+    def adopt(self, socket: zmq.Socket[Any]) -> None:
+        """Close a socket that was made elsewhere together with the others."""
+        self._open.add(socket)
+
+    def close(self, socket: zmq.Socket[Any]) -> None:
+        """Close a socket; its receiver ends with it."""
+        self._open.discard(socket)
+        if (channel := self.channels.pop(socket, None)) is not None:
+            channel.stop()
+        _unmonitor(socket)
+        socket.close()
+
+    def _close_sockets(self) -> None:
+        for socket in self._open:  # before any of their monitors is closed
+            _unmonitor(socket)
+        for socket in list(self._open):
+            self.close(socket)
+        self._resolver.shutdown(wait=False, cancel_futures=True)
+        if self._shared_context is None:
+            self.context.term()
+
+    async def resolve(self, host: str, purpose: str) -> str:
+        """Return the IP address of a host. Raises UserError when there is none."""
+        if is_ip(host):
+            return host
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._resolver, resolve, host)
+        except (OSError, UnicodeError) as error:
+            raise UserError(
+                f"cannot {purpose} {host}: no IP address ({getattr(error, 'strerror', error)})",
+                "check the host's name",
+            ) from None
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        """Start a task that ends with this endpoint at the latest."""
+        task = self._tasks.create_task(work, name=name)
+        self._running.add(task)
+        task.add_done_callback(self._running.discard)
+
+
+def _unmonitor(socket: zmq.Socket[Any]) -> None:
+    """End a socket's reports, which must come before its monitor is closed.
+
+    libzmq ends a connection after `close` has returned, and may report a broken handshake
+    meanwhile. A report to a closed monitor blocks the I/O thread, and so all sockets, for ever.
+    """
+    with suppress(zmq.ZMQError):
+        if not socket.closed:
+            socket.disable_monitor()
