@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from bootstrap.registry.results import Results
 from bootstrap.server import BootstrapNode
-from peer.metrics.formatting import duration, filled, ratio, round_of, site_cell, site_name
+from peer.metrics.formatting import columns_of, duration, ratio, round_of, site_cell, site_name
 from peer.metrics.headline import scores_in
 from peer.network.wire.address import place
 from peer.network.wire.devices import DeviceReport
@@ -61,36 +61,29 @@ def _render(node: BootstrapNode) -> Group:
     present = sum(log.presence(i) is Presence.JOINING for i in log.peers if i not in registered)
     present += sum(entry.present for entry in registered.values())
     title = f"{log.name} at {place(node.address)}: {present} of {len(log.members)} present"
-    headings = {"peer": overview.peer_heading(log), "score": log.headline.title}
+    listed = status_text.peer_table(rows, overview.titles(log), ("address", "path"))
     return Group(
-        *(Text(line, "bold red") for line in overview.problems(log)),
-        Text(title),
-        *([status_text.table(rows, headings, ("address", "path"))] if rows else []),
-        *status_text.gain(log),
-        *status_text.partners(log),
+        *status_text.problems(log), Text(title), *listed, *status_text.gain_and_partners(log)
     )
 
 
 def print_results(results: Results, reports: Sequence[DeviceReport] = ()) -> None:
     """Print what came out: a table on a terminal, lines of text elsewhere; then the verdicts."""
-    from peer.views import status_text
+    from peer.views import status_text, terminal
 
     log = log_of(results.plan, reports)
-    verdicts = [*status_text.gain(log), *status_text.partners(log)] if log.verdicts() else []
+    verdicts = status_text.gain_and_partners(log) if log.verdicts() else []
     if not sys.stdout.isatty():
         print("\n".join(result_lines(results, reports)), flush=True)
         status_text.print_parts(verdicts)
         return
     import rich
-    from rich.table import Table
     from rich.text import Text
 
     title, headings, rows = _cells(results, log)
-    table = Table()
-    for heading in headings:
-        table.add_column(heading, justify="right", overflow="fold")
-    for number, row in enumerate(rows, start=1):
-        table.add_row(*map(Text, row), end_section=number == len(rows) - 2)
+    table = terminal.table(rows, headings)
+    if len(rows) > 2:
+        table.rows[-3].end_section = True  # above the mean and the worst
     # The console of a live table, too, if there is one: this appears above it.
     console = rich.get_console()
     for part in (Text(title), table, *verdicts, *map(Text, _where_verdicts_are(log))):
@@ -101,8 +94,9 @@ def result_lines(results: Results, reports: Sequence[DeviceReport] = ()) -> list
     """Return the results as lines of text."""
     log = log_of(results.plan, reports)
     title, headings, rows = _cells(results, log)
-    widths = [max(map(len, column)) for column in zip(headings, *rows, strict=True)]
-    table = ["  ".join(map(str.rjust, row, widths)).rstrip() for row in (headings, *rows)]
+    lines = [[row[key] for key in headings] for row in (headings, *rows)]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    table = ["  ".join(map(str.rjust, line, widths)).rstrip() for line in lines]
     return [title, *table, *_where_verdicts_are(log)]
 
 
@@ -112,7 +106,9 @@ def _where_verdicts_are(log: FederationLog) -> list[str]:
     return [pointer] if log.plan.has_verdict and not log.verdicts() else []
 
 
-def _cells(results: Results, log: FederationLog) -> tuple[str, list[str], list[list[str]]]:
+def _cells(
+    results: Results, log: FederationLog
+) -> tuple[str, dict[str, str], list[dict[str, str]]]:
     """Return a title, the headings, and rows of each peer, of the mean and of the worst.
 
     There is a column of precision only when a peer has told its own, and one of states only when a
@@ -141,6 +137,5 @@ def _cells(results: Results, log: FederationLog) -> tuple[str, list[str], list[l
     blank = dict.fromkeys(("peer", "site", "state", "round"), "")
     rows.append(blank | {"peer": "mean"} | figures(mean, summary["precision"]))
     rows.append(blank | {"peer": "worst"} | figures(worst, min(results.precisions, default=None)))
-    keys = filled(rows, ("site", "state", "precision"))
-    titles = {"score": headline.title, "site": overview.peer_heading(log)}
-    return title, [titles.get(key, key) for key in keys], [[row[k] for k in keys] for row in rows]
+    titles = {"score": headline.title, "site": overview.titles(log)["peer"]}
+    return title, columns_of(rows, titles, ("site", "state", "precision")), rows

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 import numpy as np
 import tomli_w
 from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
@@ -26,9 +24,11 @@ from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
+from peer.views import terminal
 
 MOST_SHOWN = 500
 """Columns that are listed."""
+_HEADINGS = {"name": "column", "becomes": "becomes", "leaves": "leaves the device"}
 
 
 def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_json: bool) -> None:
@@ -55,12 +55,9 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
     )
     print(printable(f"{site.table.source}: {len(site.table):,} rows; {written}".rstrip("; "), 400))
     print(f"task: {task} ({reason})")
-    table = Table(box=None, pad_edge=False)
-    for heading in ("column", "becomes", "leaves the device"):
-        table.add_column(heading, overflow="fold")
-    for line in _lines(data, encoding):
-        table.add_row(*map(Text, line))
-    Console(width=None if sys.stdout.isatty() else 160).print(table)
+    rows = [dict(zip(_HEADINGS, line, strict=True)) for line in _lines(data, encoding)]
+    listed = terminal.table(rows, _HEADINGS, left=_HEADINGS, box=None, pad_edge=False)
+    Console(width=None if sys.stdout.isatty() else 160).print(listed)
     if (more := len(site.table.header) - MOST_SHOWN) > 0:
         print(f"and {more:,} more columns: --json lists all")
     print(

@@ -1,4 +1,4 @@
-"""What an observer shows: a live table, one shot of a table, or the page; and a plan published."""
+"""Run observers for a live table, a single look or the page; and publish a plan at a broker."""
 
 from __future__ import annotations
 
@@ -7,21 +7,13 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from rich.console import Group
-from rich.text import Text
-
 from peer.errors import UserError, first_failure
-from peer.metrics.formatting import human_bytes, rounds_of
-from peer.observing import overview
-from peer.observing.federation_log import Event, FederationLog
-from peer.observing.presence import Presence
+from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.views import status_text
-from peer.views.terminal import LiveView
 
 if TYPE_CHECKING:
     from peer.network.mqtt.client import Login
@@ -67,65 +59,17 @@ async def _hearing(observers: Sequence[Any]) -> AsyncIterator[list[FederationLog
             raise first_failure(failures) from None
 
 
-class WatchView(LiveView):
-    """A federation that others run: redrawn on a terminal, elsewhere a line for each event."""
-
-    def __init__(self, log: FederationLog) -> None:
-        super().__init__()
-        self._log, self._version = log, -1
-        self._shown = Group()
-        self._told: Event | None = None
-
-    def first_line(self) -> str:
-        plan = self._log.plan
-        who = f"{plan.n} peers" if plan.n else plan.name
-        return f"watching {who}: {plan.method} on {plan.data}, {rounds_of(plan)}"
-
-    def last_line(self) -> str:
-        log, told = self._log, self._log.summary()
-        return (
-            f"{told['states'][Presence.FINISHED]} of {len(log.members)} peers finished: "
-            f"{log.headline.text(told['score_mean'])}, {human_bytes(told['wire_sent'])} sent"
-        )
-
-    def update(self) -> None:
-        """Show what the log has now."""
-        log = self._log
-        if log.version == self._version:
-            return
-        self._version = log.version
-        if self.live:
-            # Made here: the thread that draws must not go through a log that changes.
-            self._shown = Group(
-                *status_text.health(log),
-                Text(),
-                *status_text.health_table(log, _WORDS),
-                *status_text.gain(log),
-                *status_text.partners(log),
-            )
-            return
-        for event in [*takewhile(lambda own: own is not self._told, reversed(log.events))][::-1]:
-            print(overview.event_line(log, event), flush=True)
-            self._told = event
-
-    def _render(self) -> Group:
-        return self._shown
-
-
 async def watch(observer: Observer) -> None:
     """Show the federation on the terminal until all its members have finished their last round."""
     async with _hearing([observer]) as (log,):
-        with WatchView(log) as view:
+        with status_text.WatchView(log) as view:
             is_live = view.live
             while not log.is_over:
                 view.update()
                 await asyncio.sleep(_LOOK)
             view.update()
     if not is_live:
-        status_text.print_parts([*status_text.gain(log), *status_text.partners(log)])
-
-
-_WORDS = {Presence.ALIVE: "running", Presence.DEAD: "gone"}
+        status_text.print_parts(status_text.gain_and_partners(log))
 
 
 async def show_page(

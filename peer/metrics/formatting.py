@@ -96,10 +96,15 @@ def site_cell(plan: Plan, index: int) -> str:
     return site_name(plan, index) if plan.has_names else ""
 
 
-def filled(rows: Sequence[Mapping[str, object]], optional: Collection[str]) -> list[str]:
-    """Return the keys of a table's rows, without the `optional` ones that hold no value."""
-    return [
-        key
+def columns_of(
+    rows: Sequence[Mapping[str, object]], titles: Mapping[str, str], optional: Collection[str]
+) -> dict[str, str]:
+    """Return a table's headings by the keys of its rows: the key itself, unless `titles` has one.
+
+    An `optional` column is left out if it holds no value.
+    """
+    return {
+        key: titles.get(key, key)
         for key in (rows[0] if rows else ())
         if key not in optional or any(str(row[key]) not in ("", "-") for row in rows)
-    ]
+    }

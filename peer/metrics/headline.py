@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
-from peer.metrics.formatting import percent, significant
+from peer.metrics.formatting import human_bytes, percent, ratio, significant
 from peer.metrics.verdict import MAX_SCORE
 
 if TYPE_CHECKING:
@@ -199,6 +199,22 @@ def balanced_beside(plan: Plan, row: MetricRow) -> float | None:
     """Return the balanced accuracy to show beside a headline of accuracy, which hides that a rare
     class is missed. None with any other headline, and where the row has none."""
     return BALANCED_ACCURACY.of(row) if headline_of(plan).is_accuracy else None
+
+
+def row_cells(plan: Plan, row: MetricRow | None) -> dict[str, str]:
+    """Return the figures of a peer's round as a table shows them; a dash where there is none."""
+    headline = headline_of(plan)
+    return {
+        "cluster": "-" if row is None or row.cluster is None else str(row.cluster),
+        "round": str(row.t) if row else "-",
+        "score": headline.format(headline.of(row) if row else None),
+        "balanced": percent(balanced_beside(plan, row) if row else None),
+        "bag": "-" if row is None or row.bag_size is None else str(row.bag_size),
+        "precision": ratio(row.precision if row else None),
+        "recall": ratio(row.recall if row else None),
+        "sent": human_bytes(row.wire_sent) if row else "-",
+        "received": human_bytes(row.wire_received) if row else "-",
+    }
 
 
 def mean_reported(plan: Plan, statuses: Iterable[Reported]) -> str:

@@ -136,22 +136,8 @@ def precision_and_recall(
     a coordinator a bag may be empty, of a peer that is alone with its model.
     """
     judged = bag if traits_of(method).is_central else (bag or neighbours)
-    return _of_bag(judged, index, clusters)
-
-
-def precision(bag: Collection[int], index: int, clusters: Sequence[int]) -> float | None:
-    """Return the `precision` of a bag, see `precision_and_recall_of_counts`."""
-    return _of_bag(bag, index, clusters)["precision"]
-
-
-def recall(bag: Collection[int], index: int, clusters: Sequence[int]) -> float | None:
-    """Return the `recall` of a bag, see `precision_and_recall_of_counts`."""
-    return _of_bag(bag, index, clusters)["recall"]
-
-
-def _of_bag(bag: Collection[int], index: int, clusters: Sequence[int]) -> dict[str, float | None]:
     known = clusters if isinstance(clusters, TrueClusters) else TrueClusters(clusters)
-    members = Counter(known[j] for j in bag)
+    members = Counter(known[j] for j in judged)
     members[known[index]] += 1
     return precision_and_recall_of_counts(members, index, known)
 

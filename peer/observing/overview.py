@@ -11,15 +11,12 @@ from peer.metrics import verdict_text
 from peer.metrics.formatting import (
     clock_time,
     duration,
-    human_bytes,
     peer_names,
     peer_title,
-    percent,
-    ratio,
     round_of,
     site_name,
 )
-from peer.metrics.headline import balanced_beside
+from peer.metrics.headline import row_cells
 from peer.metrics.verdict_figures import count_verdicts
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import GONE, Presence
@@ -61,21 +58,16 @@ def problems(log: FederationLog) -> list[str]:
 
 def health_cells(log: FederationLog, index: int) -> dict[str, str]:
     """Return a peer's line of a table; a dash where there is nothing."""
-    seen, row = log.sighting(index), log.last(index)
-    has_cluster = row is not None and row.cluster is not None and not log.plan.partition.names
+    seen, cells = log.sighting(index), row_cells(log.plan, log.last(index))
     return {
         "peer": site_name(log.plan, index),
         "state": str(seen.presence),
         "since": "-" if seen.since is None else clock_time(seen.since),
-        "cluster": str(row.cluster) if row is not None and has_cluster else "-",
+        **cells,
+        "cluster": "-" if log.plan.partition.names else cells["cluster"],
+        # Others may have reported a later round than that of the last row.
         "round": str(seen.round or "-"),
         "score": log.headline.format(seen.score),
-        "balanced": percent(balanced_beside(log.plan, row) if row else None),
-        "bag": "-" if row is None or row.bag_size is None else str(row.bag_size),
-        "precision": ratio(row.precision if row else None),
-        "recall": ratio(row.recall if row else None),
-        "sent": "-" if row is None else human_bytes(row.wire_sent),
-        "received": "-" if row is None else human_bytes(row.wire_received),
         "path": "-" if seen.presence in GONE else seen.path or "-",
         "wrong": log.wrong(index),
     }
@@ -86,9 +78,10 @@ def event_line(log: FederationLog, event: Event) -> str:
     return f"{clock_time(event.time)}  {peer_title(log.plan, event.peer)} {event.text}"
 
 
-def peer_heading(log: FederationLog) -> str:
-    """Return what a table calls its peers."""
-    return "device" if log.plan.devices else "site" if log.plan.has_names else "peer"
+def titles(log: FederationLog) -> dict[str, str]:
+    """Return the headings of the columns `peer` and `score`."""
+    peer = "device" if log.plan.devices else "site" if log.plan.has_names else "peer"
+    return {"peer": peer, "score": log.headline.title}
 
 
 def gain_line(log: FederationLog) -> str:

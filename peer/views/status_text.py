@@ -5,16 +5,18 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Mapping, Sequence
+from itertools import takewhile
 
-from rich.console import Console, RenderableType
+from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
 from peer.metrics import verdict_text
-from peer.metrics.formatting import CLUSTER_COLOURS, filled, site_name
+from peer.metrics.formatting import columns_of, human_bytes, rounds_of, site_name
 from peer.observing import overview
-from peer.observing.federation_log import FederationLog
+from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import Presence
+from peer.views.terminal import LiveView, cluster_mark, table
 
 NAME_WIDTH = 19
 _HEALTH = ("peer", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "path")
@@ -26,6 +28,7 @@ _GAIN = {
 }
 _WORDY = ("peer", "cluster", "state", "path", "address", "outcome", "difference")
 """The columns that are aligned to the left."""
+_LIVE_WORDS = {Presence.ALIVE: "running", Presence.DEAD: "gone"}
 STYLES: Mapping[str, str] = {
     Presence.DEAD: "bold red",
     Presence.SUSPECT: "yellow",
@@ -41,7 +44,7 @@ def print_status(log: FederationLog, *, as_json: bool) -> bool:
     if as_json:
         print(json.dumps(log.summary(), indent=2))
     else:
-        print_parts([*health(log), Text(), *health_table(log), *gain(log), *partners(log)])
+        print_parts(_status(log, {}))
     return log.is_healthy
 
 
@@ -52,33 +55,38 @@ def print_parts(parts: Sequence[RenderableType]) -> None:
         console.print(part)
 
 
-def health(log: FederationLog) -> list[RenderableType]:
-    """Return what is wrong, and a line on the whole."""
-    lines: list[RenderableType] = [Text(line, "bold red") for line in overview.problems(log)]
+def _status(log: FederationLog, words: Mapping[Presence, str]) -> list[RenderableType]:
+    """Return all that is shown of a federation; `words` replace the names of states."""
+    parts = problems(log)
     if log.trouble and log.is_over:
-        lines.insert(0, Text(log.trouble))
-    return [*lines, Text(f"{log.name} ({log.plan.method}): {overview.state_line(log)}")]
-
-
-def health_table(
-    log: FederationLog, words: Mapping[Presence, str] | None = None
-) -> list[RenderableType]:
-    """Return a table with a line for each peer; `words` replace the names of states."""
+        parts.insert(0, Text(log.trouble))
+    parts += [Text(f"{log.name} ({log.plan.method}): {overview.state_line(log)}"), Text()]
     rows = []
     for index in log.peers:
         cells, presence = overview.health_cells(log, index), log.presence(index)
         row: dict[str, str | Text] = {key: cells[key] for key in _HEALTH}
         row["peer"] = site_name(log.plan, index, NAME_WIDTH)
-        if cells["cluster"] != "-":
-            colour = CLUSTER_COLOURS[int(cells["cluster"]) % len(CLUSTER_COLOURS)]
-            row["cluster"] = Text(f"■ {cells['cluster']}", colour)
-        row["state"] = Text((words or {}).get(presence, presence), STYLES.get(presence, ""))
+        row["cluster"] = cluster_mark(cells["cluster"])
+        row["state"] = Text(words.get(presence, presence), STYLES.get(presence, ""))
         rows.append(row)
-    headings = {"peer": overview.peer_heading(log), "score": log.headline.title}
-    return [table(rows, headings, overview.OPTIONAL)] if rows else []
+    listed = peer_table(rows, overview.titles(log), overview.OPTIONAL)
+    return [*parts, *listed, *gain_and_partners(log)]
 
 
-def gain(log: FederationLog) -> list[RenderableType]:
+def problems(log: FederationLog) -> list[RenderableType]:
+    """Return a red line for each thing that is wrong."""
+    return [Text(line, "bold red") for line in overview.problems(log)]
+
+
+def gain_and_partners(log: FederationLog) -> list[RenderableType]:
+    """Return the verdicts, and who learns with whom unless a single verdict has said so."""
+    lines = overview.partner_lines(log)
+    if not lines or len(lines) == len(log.verdicts()) == 1:
+        return _gain(log)
+    return [*_gain(log), Text(), *map(Text, lines)]
+
+
+def _gain(log: FederationLog) -> list[RenderableType]:
     """Return the verdicts: all of a single one, else a line each."""
     verdicts = log.verdicts()
     if len(verdicts) == 1:
@@ -94,33 +102,55 @@ def gain(log: FederationLog) -> list[RenderableType]:
         row["alone"] = log.headline.format(told.verdict.alone)
         row["round"] = "" if log.plan.until is None else str(log.sighting(told.index).verdict_round)
         rows.append(row)
-    headings = _GAIN | {"peer": overview.peer_heading(log)}
-    listed = [table(rows, headings, ("round",))] if rows else []
+    listed = peer_table(rows, _GAIN | overview.titles(log), ("round",))
     return [Text(), Text(f"Verdict: {line}" if rows else line.capitalize()), *listed]
 
 
-def partners(log: FederationLog) -> list[RenderableType]:
-    """Return who learns with whom, unless a single verdict has said so."""
-    lines = overview.partner_lines(log)
-    if not lines or len(lines) == len(log.verdicts()) == 1:
+def peer_table(
+    rows: Sequence[Mapping[str, str | Text]], titles: Mapping[str, str], optional: Sequence[str]
+) -> list[Table]:
+    """Return a table in which only names and addresses are broken to fit; none without rows."""
+    if not (headings := columns_of(rows, titles, optional)):
         return []
-    return [Text(), *map(Text, lines)]
+    look = {"box": None, "padding": (0, 1 if len(headings) > 8 else 2, 0, 0), "pad_edge": False}
+    unbroken = headings.keys() - {"peer", "address"}
+    return [table(rows, headings, left=_WORDY, unbroken=unbroken, **look)]
 
 
-def table(
-    rows: Sequence[Mapping[str, str | Text]], headings: Mapping[str, str], optional: Sequence[str]
-) -> Table:
-    """Return a table of rows in which only names are broken to fit; cells are never markup."""
-    keys = filled(rows, optional)
-    made = Table(box=None, padding=(0, 1 if len(keys) > 8 else 2, 0, 0), pad_edge=False)
-    for key in keys:
-        made.add_column(
-            Text(headings.get(key, key)),
-            justify="left" if key in _WORDY else "right",
-            no_wrap=key not in ("peer", "address"),
-            overflow="fold",
+class WatchView(LiveView):
+    """A federation that others run: redrawn on a terminal, elsewhere a line for each event."""
+
+    def __init__(self, log: FederationLog) -> None:
+        super().__init__()
+        self._log, self._version = log, -1
+        self._shown = Group()
+        self._printed: Event | None = None
+
+    def first_line(self) -> str:
+        plan = self._log.plan
+        who = f"{plan.n} peers" if plan.n else plan.name
+        return f"watching {who}: {plan.method} on {plan.data}, {rounds_of(plan)}"
+
+    def last_line(self) -> str:
+        log, summary = self._log, self._log.summary()
+        return (
+            f"{summary['states'][Presence.FINISHED]} of {len(log.members)} peers finished: "
+            f"{log.headline.text(summary['score_mean'])}, {human_bytes(summary['wire_sent'])} sent"
         )
-    for row in rows:
-        cells = (row[key] for key in keys)
-        made.add_row(*(Text(cell) if isinstance(cell, str) else cell for cell in cells))
-    return made
+
+    def update(self) -> None:
+        """Show what the log has now."""
+        log = self._log
+        if log.version == self._version:
+            return
+        self._version = log.version
+        if self.live:
+            # Made here: the thread that draws must not go through a log that changes.
+            self._shown = Group(*_status(log, _LIVE_WORDS))
+            return
+        for event in [*takewhile(lambda own: own is not self._printed, reversed(log.events))][::-1]:
+            print(overview.event_line(log, event), flush=True)
+            self._printed = event
+
+    def _render(self) -> Group:
+        return self._shown

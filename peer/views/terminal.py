@@ -1,7 +1,7 @@
 """What a person sees of a running peer or federation: a line, one live line, or a live table.
 
 Live views are for terminals only; elsewhere there are a few plain lines, so that the output of a
-service or a test stays readable. Rich is imported when a live view is made.
+service or a test stays readable. Rich is imported when a live view or a table is made.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from __future__ import annotations
 import logging
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Self, TextIO
+from typing import TYPE_CHECKING, Any, Self, TextIO
 
 from peer.base.progress import bars, drawn_by_view
 from peer.metrics.formatting import (
     CLUSTER_COLOURS,
-    filled,
+    columns_of,
     human_bytes,
     peer_title,
     percent,
@@ -25,12 +25,12 @@ from peer.metrics.formatting import (
     rounds_of,
     site_cell,
 )
-from peer.metrics.headline import BALANCED_ACCURACY, balanced_beside, headline_of
+from peer.metrics.headline import BALANCED_ACCURACY, balanced_beside, headline_of, row_cells
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 
 if TYPE_CHECKING:
-    from rich.console import RenderableType
+    from rich.console import JustifyMethod, RenderableType
     from rich.live import Live
     from rich.table import Table
     from rich.text import Text
@@ -41,10 +41,43 @@ LINE_SECONDS = 10.0
 """Seconds after which a peer without a live view has something to tell of its rounds again."""
 LINES = 10
 """Lines about its rounds that a peer tells at least, if it runs as many."""
-_COLUMNS = (
-    "peer", "site", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "received",
-    "state",
-)  # fmt: skip
+_FIGURES = ("cluster", "round", "score", "balanced", "bag", "precision", "sent", "received")
+_STYLES = {"killed": "red", "failed": "red", "finished": "green"}
+
+
+def table(
+    rows: Sequence[Mapping[str, str | Text]],
+    headings: Mapping[str, str],
+    *,
+    left: Collection[str] = (),
+    unbroken: Collection[str] = (),
+    **look: Any,
+) -> Table:
+    """Return a table with a column for each key of `headings`. No cell is taken for markup.
+
+    Columns are aligned to the right unless they are in `left`, and are folded to fit the terminal
+    unless they are `unbroken`. `look` are arguments of rich's `Table`.
+    """
+    from rich.table import Table
+    from rich.text import Text
+
+    made = Table(**look)
+    for key, heading in headings.items():
+        side: JustifyMethod = "left" if key in left else "right"
+        made.add_column(Text(heading), justify=side, no_wrap=key in unbroken, overflow="fold")
+    for row in rows:
+        cells = (row[key] for key in headings)
+        made.add_row(*(Text(cell) if isinstance(cell, str) else cell for cell in cells))
+    return made
+
+
+def cluster_mark(cell: str) -> Text:
+    """Return the cell of a cluster with a square of its colour; a dash stays a dash."""
+    from rich.text import Text
+
+    if cell == "-":
+        return Text(cell)
+    return Text(f"■ {cell}", CLUSTER_COLOURS[int(cell) % len(CLUSTER_COLOURS)])
 
 
 class LiveView:
@@ -206,53 +239,35 @@ class FederationView(LiveView):
 
     def _render(self) -> Table:
         from rich import box
-        from rich.table import Table
 
-        total = self._totals()
-        table = Table(
+        plan, totals = self._plan, self._totals()
+        rows = [self._cells(index) for index in range(plan.n)]
+        optional = ("site", "cluster", "balanced", "precision")
+        headings = columns_of(rows, {"score": self._headline.title}, optional)
+        made = table(
+            rows,
+            headings,
+            left=("site", "cluster", "state"),
             box=box.SIMPLE_HEAD,
-            padding=(0, 1, 0, 0),
+            padding=(0, 0 if "balanced" in headings else 1, 0, 0),  # to fit 80 columns
             show_footer=True,
             title_style="bold",
-            title=f"{self._plan.method} on {self._plan.data}, {rounds_of(self._plan)}",
+            title=f"{plan.method} on {plan.data}, {rounds_of(plan)}",
             title_justify="left",
         )
-        rows = [self._cells(index) for index in range(self._plan.n)]
-        keys = filled(rows, ("site", "cluster", "balanced", "precision"))
-        if "balanced" in keys:
-            table.padding = (0, 0, 0, 0)  # to fit 80 columns
-        for key in keys:
-            table.add_column(
-                self._headline.title if key == "score" else key,
-                total.get(key, ""),
-                justify="left" if key in ("site", "cluster", "state") else "right",
-                overflow="fold" if key == "site" else "ellipsis",
-            )
-        for row in rows:
-            table.add_row(*(row[key] for key in keys))
-        return table
+        for key, column in zip(headings, made.columns, strict=True):
+            column.footer = totals.get(key, "")
+            column.overflow = "fold" if key == "site" else "ellipsis"
+        return made
 
     def _cells(self, index: int) -> dict[str, str | Text]:
         from rich.text import Text
 
-        state = self._states.get(index, "starting")
-        row = self._rows.get(index)
-        cells: dict[str, str | Text] = dict.fromkeys(_COLUMNS, "")
-        cells |= {"peer": str(index), "site": Text(site_cell(self._plan, index))}
+        state, row = self._states.get(index, "starting"), self._rows.get(index)
+        cells: dict[str, str | Text] = {"peer": str(index), "site": site_cell(self._plan, index)}
         if row is None:
-            return cells | {"state": Text(state, style="dim")}
-        mark = Text("-")
-        if row.cluster is not None:
-            mark = Text(f"■ {row.cluster}", CLUSTER_COLOURS[row.cluster % len(CLUSTER_COLOURS)])
-        style = {"killed": "red", "failed": "red", "finished": "green"}.get(state, "")
-        return cells | {
-            "cluster": mark,
-            "round": str(row.t),
-            "score": self._headline.format(self._headline.of(row)),
-            "balanced": percent(balanced_beside(self._plan, row)),
-            "bag": "-" if row.bag_size is None else str(row.bag_size),
-            "precision": ratio(row.precision),
-            "sent": human_bytes(row.wire_sent),
-            "received": human_bytes(row.wire_received),
-            "state": Text(state, style=style),
-        }
+            return {**cells, **dict.fromkeys(_FIGURES, ""), "state": Text(state, "dim")}
+        figures = row_cells(self._plan, row)
+        cells |= {key: figures[key] for key in _FIGURES}
+        cells["cluster"] = cluster_mark(figures["cluster"])
+        return cells | {"state": Text(state, _STYLES.get(state, ""))}

@@ -17,7 +17,7 @@ from rich.table import Table
 from rich.text import Text
 
 from peer.base.files.atomic import write_atomically
-from peer.metrics.formatting import CLUSTER_COLOURS, filled, human_bytes, ratio
+from peer.metrics.formatting import CLUSTER_COLOURS, columns_of, human_bytes, ratio
 from peer.metrics.headline import common_headline
 from peer.plan.methods import VARIANTS
 from simulations.reports.figures.single_run import METHOD_COLOURS, MUTED, STYLE, score_axis
@@ -36,7 +36,7 @@ def terminal_table(
     table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), title_justify="left")
     for label in labels[0] if labels else ():
         table.add_column(label, no_wrap=label == "method")
-    keys = filled(figures, {key for own in figures for key in own} - {"score"})
+    keys = columns_of(figures, {}, {key for own in figures for key in own} - {"score"})
     for key in keys:
         table.add_column(score if key == "score" else key, justify="right", no_wrap=True)
     for texts, own in zip(labels, figures, strict=True):

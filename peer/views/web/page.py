@@ -12,10 +12,9 @@ from peer.metrics.formatting import peer_title
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.views.web import charts
-from peer.views.web.health import Health
 from peer.views.web.parts import Lines, heading, show_chart
 from peer.views.web.peer_page import PeerPage
-from peer.views.web.verdicts import VerdictTable
+from peer.views.web.status import Health, VerdictTable
 
 REFRESH = 1.0
 """Seconds between two updates of a page."""

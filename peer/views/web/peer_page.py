@@ -6,12 +6,13 @@ from collections.abc import Sequence
 
 from nicegui import ui
 
+from peer.metrics import verdict_text
 from peer.metrics.formatting import round_of, site_name
 from peer.metrics.rows import MetricRow
+from peer.metrics.verdict_figures import PeerVerdict
 from peer.observing.federation_log import FederationLog
 from peer.views.web import charts
 from peer.views.web.parts import show_chart
-from peer.views.web.verdicts import VerdictList
 
 SHOWN_ROUNDS = 500
 _DRAWN = ("similarities", "gaussians")
@@ -30,7 +31,7 @@ class PeerPage:
         ]
         with ui.element("main").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
             self._facts = ui.label().classes("text-base lg:col-span-2").props("role=status")
-            self._verdict = VerdictList(log, index)
+            self._verdict = _VerdictList(log, index)
             self._curves = ui.echart(charts.peer_options(log, index)).classes("w-full h-72")
             self._curves.props('role=img aria-label="figures over rounds"')
             self._similarities = ui.echart({}).classes("w-full h-72")
@@ -71,6 +72,31 @@ class PeerPage:
             "seconds": f"{row.seconds.round:.2f}",
             "notes": notes_text(row),
         }
+
+
+class _VerdictList:
+    """All of one peer's verdict."""
+
+    def __init__(self, log: FederationLog, index: int) -> None:
+        self._log, self._index = log, index
+        self._shown: PeerVerdict | None = None
+        with ui.element("div").classes("min-w-0 lg:col-span-2") as self._box:
+            self._list = ui.element("dl").classes("grid grid-cols-[auto_1fr] gap-x-4")
+        self._box.visible = False
+
+    def draw(self) -> None:
+        """Show what the log has now."""
+        told = self._log.verdict_of(self._index)
+        if told == self._shown:
+            return
+        self._shown, self._box.visible = told, told is not None
+        self._list.clear()
+        with self._list:
+            for name, text in verdict_text.details(self._log.plan, told) if told else ():
+                with ui.element("dt"):
+                    ui.label(name)
+                with ui.element("dd").classes("font-medium"):
+                    ui.label(text)
 
 
 def notes_text(row: MetricRow) -> str:

@@ -16,7 +16,7 @@ from bootstrap.registry.results import RESULTS, Results
 from peer.errors import ProtocolError
 from peer.learning.learner import UNTESTED, Scores
 from peer.metrics.headline import headline_of, mean_reported, score_fields
-from peer.metrics.rows import MetricRow, precision, recall
+from peer.metrics.rows import MetricRow
 from peer.network.wire.messages import (
     MAX_HEADER,
     PeerRecord,
@@ -38,6 +38,7 @@ from peer.storage.run_directory import read_metrics
 from peer.views.terminal import FederationView, PeerView, round_line
 from peer.views.tracking.tracker import figures_of_round
 from peer.views.web import charts
+from tests.peer.metrics.test_rows import precision, recall
 from tests.support.site_runs import NAMES, site_plan, site_rows
 
 PLAN = site_plan()

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -8,13 +9,19 @@ from hypothesis import strategies as st
 from peer.metrics.rows import (
     TrueClusters,
     clusters_found,
-    precision,
     precision_and_recall,
     precision_and_recall_of_counts,
-    recall,
 )
 
 CLUSTERS = [0, 1, 0, 1, 0, 1]
+
+
+def precision(bag: Collection[int], index: int, clusters: list[int]) -> float | None:
+    return precision_and_recall("panm-loss", bag, (), index, clusters)["precision"]
+
+
+def recall(bag: Collection[int], index: int, clusters: list[int]) -> float | None:
+    return precision_and_recall("panm-loss", bag, (), index, clusters)["recall"]
 
 
 def test_precision_is_the_share_of_the_bag() -> None:
