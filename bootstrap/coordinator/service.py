@@ -39,7 +39,6 @@ from bootstrap.methods.exchanges import (
 )
 from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
-from peer.learning.blend.weights import from_wire, to_wire
 from peer.learning.learner import Vector
 from peer.metrics.formatting import round_of
 from peer.network.security.limits import Allowance
@@ -67,6 +66,7 @@ from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import PATIENCE
+from peer.rounds.summary_messages import from_wire, to_wire
 
 log = logging.getLogger(__name__)
 
@@ -181,7 +181,7 @@ class Coordinator:
         client = Client(record.peer, request.samples, status.finished)
         self._decisions.report(record.index, client)
         try:
-            self._summaries.take(record.index, status.finished, from_wire(request.summary))
+            self._summaries.take(record.index, status.finished, from_wire(request))
         except ProtocolError as error:
             self._transport.blame(Fault.CONTENT, "summary", f"peer {record.index}: {error}")
         self._take_answer(record, request)
@@ -195,7 +195,7 @@ class Coordinator:
         if task is not None and task.work is Work.CLOSE:
             chunks, pooled = tuple(split(self._assignment)), self._summaries.pooled(task.round)
         port = self._transport.ports[-1]
-        return Assignment(data_port=port, task=task, summary=to_wire(pooled)), chunks
+        return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
 
     async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""

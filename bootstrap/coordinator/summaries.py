@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from peer.learning.blend.weights import pool
-from peer.learning.learner import Vector
+from peer.learning.blend.summary import ErrorSummary, pool
 from peer.plan import Plan
 
 
@@ -12,10 +11,10 @@ class Summaries:
 
     def __init__(self, plan: Plan) -> None:
         self._periods = plan.periods
-        self._given: dict[int, Vector] = {}
-        self._pooled: Vector | None = None
+        self._given: dict[int, ErrorSummary] = {}
+        self._pooled: ErrorSummary | None = None
 
-    def take(self, index: int, finished: int, summary: Vector | None) -> None:
+    def take(self, index: int, finished: int, summary: ErrorSummary | None) -> None:
         """Note the summary of a peer that has `finished` so many rounds.
 
         One that comes after a peer's last round would reach only those who are slower.
@@ -23,7 +22,7 @@ class Summaries:
         if summary is not None and finished < self._periods.last:
             self._given[index], self._pooled = summary, None
 
-    def pooled(self, t: int) -> Vector | None:
+    def pooled(self, t: int) -> ErrorSummary | None:
         """Return what goes with the task to close round t."""
         ends = self._periods.ends(t)
         if ends and self._pooled is None:

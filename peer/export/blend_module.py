@@ -52,18 +52,18 @@ class _Shifted(nn.Module):
 
 
 class _Fitted(nn.Module):
-    """Inputs [m, inputs] -> the scores [m, k] of a linear model or of trees."""
+    """Inputs [m, inputs] -> the scores [m, k] of an estimator."""
 
     def __init__(self, estimator: Estimator) -> None:
         super().__init__()
-        self._kind = type(estimator)
+        self._kind, self._names = type(estimator), [*estimator._asdict()]
         for name, array in estimator._asdict().items():
             # ONNX takes int64 for indices. The prefix keeps clear of a module's own attributes.
             wide = array.astype(np.int64 if array.dtype.kind == "i" else np.float32)
             self.register_buffer(f"fitted_{name}", torch.from_numpy(wide))
 
     def forward(self, x: Tensor) -> Tensor:
-        estimator = self._kind(*(getattr(self, f"fitted_{name}") for name in self._kind._fields))
+        estimator = self._kind(*(getattr(self, f"fitted_{name}") for name in self._names))
         scores: Tensor = estimator.scores(x, torch)
         return scores
 

@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler, model_serializer
 
 MAX_SCORE = 1e100
 """Largest size of a score: sums and squares of many stay finite."""
@@ -15,8 +15,8 @@ Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
 Outcome = Literal["gain", "loss", "unclear", "too few rows"]
 """unclear: the interval includes 0."""
-OWN_PARTS = frozenset({"network", "linear", "trees"})
-"""The parts of a blend that a peer has trained alone."""
+_OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
+"""The own parts of release 4d309dc, whose verdicts do not list them."""
 
 
 class Verdict(BaseModel):
@@ -31,12 +31,22 @@ class Verdict(BaseModel):
     rows: int = Field(ge=0, le=2**40, description="number of test rows")
     federated: Score | None = Field(description="score of the exported model")
     alone: Score | None = Field(description="score of the best model alone")
-    alone_model: PartName = Field(description="its kind: network, linear or trees")
+    alone_model: PartName = Field(description="its kind, such as network, linear or trees")
     interval: tuple[Score, Score] | None = None
     maximise: bool = Field(default=True, description="whether a larger score is better")
     parts: dict[PartName, Annotated[float, Field(ge=0, le=1)]] = Field(
         default_factory=dict, max_length=16, description="weights of the blend; empty without one"
     )
+    own_parts: frozenset[PartName] = Field(
+        default=_OWN_BY_DEFAULT, max_length=32, description="the parts that are trained alone"
+    )
+
+    @model_serializer(mode="wrap")
+    def _without_default_parts(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        fields: dict[str, Any] = serialise(self) | {"own_parts": sorted(self.own_parts)}
+        if self.own_parts == _OWN_BY_DEFAULT:
+            del fields["own_parts"]
+        return fields
 
     @property
     def difference(self) -> float | None:

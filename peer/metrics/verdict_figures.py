@@ -12,7 +12,7 @@ from statistics import fmean
 from typing import Any, get_args
 
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.metrics.verdict import OWN_PARTS, Outcome, Verdict
+from peer.metrics.verdict import Outcome, Verdict
 from peer.plan import Plan
 
 
@@ -43,7 +43,7 @@ class PeerVerdict:
 def is_own_only(verdict: Verdict) -> bool:
     """Return whether the exported model is a blend of models that were all trained alone."""
     used = {name for name, weight in verdict.parts.items() if weight > 0}
-    return bool(used) and used <= OWN_PARTS
+    return bool(used) and used <= verdict.own_parts
 
 
 def partners_in(plan: Plan, choice: TopologyRow) -> tuple[int, ...]:

@@ -11,7 +11,7 @@ from typing import Any
 
 from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import Headline, headline_of
-from peer.metrics.verdict import OWN_PARTS, Outcome, Verdict
+from peer.metrics.verdict import Outcome, Verdict
 from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, is_own_only
 from peer.plan import Plan
 
@@ -157,6 +157,6 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
 
 
 def _blend(verdict: Verdict) -> str:
-    parts = sorted(verdict.parts.items(), key=lambda part: -part[1])
-    named = [f"{100 * w:.0f} % {'own ' * (name in OWN_PARTS)}{name}" for name, w in parts if w > 0]
+    parts, own = sorted(verdict.parts.items(), key=lambda part: -part[1]), verdict.own_parts
+    named = [f"{100 * w:.0f} % {'own ' * (name in own)}{name}" for name, w in parts if w > 0]
     return ", ".join(named) or "-"

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from peer.learning.blend.access import concluded
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.network.wire.vectors import is_sound
@@ -51,7 +52,7 @@ def final_steps(plan: Plan, t: int, advice: Advice) -> list[Step]:
 
 
 def final_model(
-    plan: Plan, t: int, learner: Learner, model: Vector, pooled: Vector | None = None
+    plan: Plan, t: int, learner: Learner, model: Vector, pooled: ErrorSummary | None = None
 ) -> Vector:
     """Return what the `final_steps` make of a coordinator's `model` [e] of round t, and the
     summary that it has `pooled`."""

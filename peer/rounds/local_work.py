@@ -10,6 +10,7 @@ from typing import Any
 from peer.aggregation import defence
 from peer.aggregation.mean import with_own_statistics
 from peer.learning.blend.access import can_finish, reopen, summary_of
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.plan import Plan
@@ -119,10 +120,10 @@ class LocalWork:
         held = self.learner.held_losses if self._holds_out or validates else losses
         return PulledModels([*models], [], self._models.__getitem__, losses, held)
 
-    def consulted(self, summaries: Mapping[int, Vector | None]) -> list[Vector]:
+    def consulted(self, summaries: Mapping[int, ErrorSummary | None]) -> list[ErrorSummary | None]:
         """Return the answer to `Consult`, of the others' summaries."""
         every = {**summaries, self.index: summary_of(self.learner)}
-        return [own for j in sorted(every) if (own := every[j]) is not None]
+        return [every[j] for j in sorted(every)]
 
     def _mix(self, t: int, choice: Choice) -> None:
         plan, state = self.plan, self.state

@@ -13,7 +13,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from peer.base.rng import Purpose, generator
-from peer.learning.blend.weights import CONSULTED, Advice, pool
+from peer.learning.blend.summary import pool
+from peer.learning.blend.weights import CONSULTED, Advice
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
 from peer.matching.local import Local
@@ -134,7 +135,7 @@ class Personalise(NamedTuple):
 
 
 class Consult(NamedTuple):
-    """Answer: the summaries of this peer and of those `peers` that give one, by rising index."""
+    """Answer: the summaries of this peer and of `peers`, by rising index; some may be None."""
 
     t: int
     peers: list[int]

@@ -19,7 +19,7 @@ from peer.aggregation.robust import norm
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.partition import Array, Labels, Poison
 from peer.errors import UserError
-from peer.learning.blend.weights import matrix_of
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import LocalState, Vector, take_tensors
 from peer.matching.selection import draw
 from peer.plan import Plan
@@ -394,7 +394,9 @@ class Threat:
                 if i in there
             }
 
-    def summaries(self, plan: Plan, honest: Sequence[Vector | None]) -> list[Vector | None]:
+    def summaries(
+        self, plan: Plan, honest: Sequence[ErrorSummary | None]
+    ) -> list[ErrorSummary | None]:
         """Return the summaries that the n peers give out for blends, of their `honest` ones."""
         liars = set(self.attackers(plan))
         return [
@@ -402,12 +404,12 @@ class Threat:
         ]
 
 
-def false_summary(summary: Vector) -> Vector:
+def false_summary(summary: ErrorSummary) -> ErrorSummary:
     """Return a summary of a million rows by which the worst candidate never errs, and all others
     err a hundred times as much as it does."""
-    errors = matrix_of(summary).diagonal()
+    errors = summary.products.diagonal()
     claimed = np.where(np.arange(len(errors)) == errors.argmax(), 0.0, 100 * errors.max())
-    return np.array([1e6, *np.diag(claimed).ravel()], dtype=np.float32)
+    return ErrorSummary.of(summary.names, 1e6, np.diag(claimed))
 
 
 def backdoor_success(

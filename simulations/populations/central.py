@@ -15,7 +15,7 @@ from bootstrap.methods.cfl import Attempt
 from bootstrap.methods.exchanges import Answers, Exchange, Weights, drive, new_method
 from peer.errors import UserError
 from peer.learning.blend.access import summary_of
-from peer.learning.blend.weights import pool
+from peer.learning.blend.summary import ErrorSummary, pool
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -255,11 +255,11 @@ class CentralPopulation(Population):
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}
         return [self._row(i, assignment, attempts.get(i), scores[i]) for i in everyone]
 
-    def _pooled(self) -> Vector | None:
-        told = [*map(summary_of, self.clients.learners)]
+    def _pooled(self) -> ErrorSummary | None:
+        summaries = [*map(summary_of, self.clients.learners)]
         if isinstance(self.clients, ClientsUnderAttack):
-            told = self.clients.threat.summaries(self.plan, told)
-        return pool(own for own in told if own is not None)
+            summaries = self.clients.threat.summaries(self.plan, summaries)
+        return pool(summaries)
 
     def _answer(self, exchange: Exchange) -> Answers:
         """Return what every peer makes of its task."""

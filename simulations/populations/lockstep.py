@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import LocalState, Manifest, Scores, Vector, columns_of
 from peer.matching.base import MatcherSettings
 from peer.matching.indices import others
@@ -93,14 +94,14 @@ class Lockstep(Population):
         """Return what peer i has spent of epsilon, None without privacy."""
 
     def _consulted(
-        self, requests: Sequence[Consult], honest: list[Vector | None], threat: Threat | None = None
-    ) -> list[list[Vector]]:
+        self,
+        requests: Sequence[Consult],
+        honest: list[ErrorSummary | None],
+        threat: Threat | None = None,
+    ) -> list[list[ErrorSummary | None]]:
         """Return the answers to `Consult`, of all peers' own summaries."""
-        told = honest if threat is None else threat.summaries(self.plan, honest)
-        return [
-            [own for j in sorted((i, *request.peers)) if (own := told[j]) is not None]
-            for i, request in enumerate(requests)
-        ]
+        given = honest if threat is None else threat.summaries(self.plan, honest)
+        return [[given[j] for j in sorted((i, *own.peers))] for i, own in enumerate(requests)]
 
     def _row(self, i: int, end: Evaluate, scores: Scores | None, payload: rules.Payload) -> Row:
         bag = self.matchers[i].bag

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
@@ -34,7 +35,7 @@ def can_finish(learner: Learner) -> bool:
     return isinstance(learner, Proxy) or finishing_in(learner) is not None
 
 
-def summary_of(learner: Learner) -> Vector | None:
+def summary_of(learner: Learner) -> ErrorSummary | None:
     """Return the summary that a learner's peer gives out, if it has one."""
     if isinstance(learner, Proxy):
         return learner.at_learner(summary_of)

@@ -1,4 +1,4 @@
-"""The best model that a site can make of its table alone: network, linear model or trees.
+"""The best model that a site can make of its table alone: the network, or one of its estimators.
 
 Verdicts and `simulate sites` compare with the same one. No test row enters the choice.
 """
@@ -14,14 +14,14 @@ import numpy as np
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend.estimators import LINEAR, MOST_ROWS, TREES, fit_estimator, scores_of
+from peer.learning.blend.candidates import LINEAR, NETWORK, own_estimators
+from peer.learning.blend.estimators import MOST_ROWS, scores_of
 from peer.learning.learner import Learner, Vector
 from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import CLASSIFICATION
 from peer.plan import FinalPlan, Plan
 from peer.plan.methods import ALONE
 
-NETWORK = "network"
 FOLDS = 3
 _FEW_SITES = 40
 """[choice] With more sites one fold is held out, not each in turn: their errors average out."""
@@ -81,7 +81,7 @@ def _scores_alone(
     """Return the scores [m, k] that a model of this kind gives inputs x [m, inputs], after peer
     `index` has trained it on `data` alone."""
     if kind != NETWORK:
-        return scores_of(fit_estimator(kind, plan, index, data), x)
+        return scores_of(own_estimators(plan)[kind].fit(plan, index, data), x)
     learner: Any = make(plan_alone(plan), data)
     model = trained(learner, plan, learner.initial(), range(1, last_round(plan) + 1))
     return network_scores(learner.outputs(model, x), classifies=data.train_y.dtype.kind != "f")
@@ -95,7 +95,7 @@ def best_kind(plan: Plan, index: int, data: PeerData, make: MakeLearner) -> str:
     # Neighbours in time are alike, so a split by time holds out blocks of rows.
     order = generator(plan.seed, Purpose.HELD_OUT, index=index).permutation(count)[:MOST_ROWS]
     folds = np.array_split(np.sort(order) if plan.table.split_by_time else order, FOLDS)
-    errors = dict.fromkeys((LINEAR, TREES, NETWORK), 0.0)
+    errors = dict.fromkeys((*own_estimators(plan), NETWORK), 0.0)
     for held in folds if plan.n <= _FEW_SITES else folds[-1:]:
         part = part_of(data, np.setdiff1d(order, held))
         for kind in errors:

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from inspect import signature
 from typing import NamedTuple, Self
 
 import numpy as np
 
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.alone import NETWORK, network_scores
-from peer.learning.blend.estimators import KINDS, LINEAR, TREES, Estimator, scores_of
+from peer.learning.blend.alone import network_scores
+from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate
+from peer.learning.blend.estimators import Estimator, scores_of
 from peer.learning.learner import FINAL, LocalState, Manifest, Vector
 
-FEDERATED, LIGHT, HEAVY = "federated", "tuned-lightly", "tuned-heavily"
-CANDIDATES = (FEDERATED, LIGHT, NETWORK, HEAVY, LINEAR, TREES)
-"""In the order of summaries; the last three are for tables only."""
 PREFIX = f"{FINAL}blend/"
 _SHARE = "share"
 LEAST_PROBABLE = 1e-30
@@ -90,13 +89,13 @@ class Blend:
             raise ValueError("the weights of a blend are positive, and sum to 1")
         parts: dict[str, Part] = {}
         for name in weights:
-            own = within(f"{name}/", stored)
-            if name not in KINDS:
+            own, entry = within(f"{name}/", stored), CANDIDATES[name]
+            if isinstance(entry, NetworkCandidate):
                 parts[name] = Network.of(own, manifest) if own else None
-            elif own.keys() != set(KINDS[name]._fields) or len(shape) != 1:
+            elif own.keys() != signature(entry.model).parameters.keys() or len(shape) != 1:
                 raise ValueError(f"the tensors of the part {name} are not those of one")
             else:
-                parts[name] = estimator = KINDS[name](**own)
+                parts[name] = estimator = entry.model(**own)
                 estimator.check(shape[0], k)
         return cls(weights, parts)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import numpy as np
 
@@ -11,6 +11,7 @@ from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array
 from peer.errors import UserError
+from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.learner import UNTESTED, Scores, columns_of
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, HUBER, REGRESSION, loss_units
@@ -81,6 +82,12 @@ def compare(
         interval=_interval(plan, index, labels, difference),
         maximise=headline.maximise,
     )
+
+
+def with_parts(verdict: Verdict, shares: Mapping[str, float]) -> Verdict:
+    """Return the verdict with the weights of a blend, and with which of its parts are own ones."""
+    own = verdict.own_parts | {name for name in shares if CANDIDATES[name].is_own}
+    return verdict.model_copy(update={"parts": shares, "own_parts": own})
 
 
 def _interval(

@@ -1,13 +1,14 @@
 """A site's own linear model and trees: fitted by scikit-learn, and kept as plain arrays.
 
 So they are stored without pickle, and one definition predicts with numpy and in a torch export.
-Their scores are probabilities [m, classes], or standardised numbers [m, 1].
 """
 
 from __future__ import annotations
 
 import warnings
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -17,13 +18,30 @@ from peer.data.dataset.partition import PeerData
 from peer.learning.training.scoring import class_weights
 from peer.plan import Plan
 
-LINEAR, TREES = "linear", "trees"
 MOST_ROWS = 20_000
 """Rows of one tree at most."""
 _MOST_CELLS = 200_000
 """The same of rows times classes: scikit-learn keeps all class shares at every node."""
 _ABSENT = -1e4
 """Logit of a class that the site has never seen."""
+
+
+class Estimator(Protocol):
+    """A fitted model of a table: a `NamedTuple` of arrays, each stored under its field's name.
+
+    In an export the arrays are torch tensors, of int64 or float32.
+    """
+
+    def _asdict(self) -> dict[str, Any]: ...
+
+    def scores(self, x: Any, xp: Any) -> Any:
+        """Return probabilities [m, classes], or standardised numbers [m, 1], of inputs [m, inputs].
+        `xp` is numpy or torch: use only what both have, and branch on no value and not on m."""
+        ...
+
+    def check(self, inputs: int, k: int) -> None:
+        """Raise ValueError unless arrays from a file are a model of so many inputs and outputs."""
+        ...
 
 
 class Linear(NamedTuple):
@@ -86,35 +104,34 @@ class Forest(NamedTuple):
                 raise ValueError(f"trees whose {name} lead nowhere")
 
 
-Estimator = Linear | Forest
-KINDS: dict[str, type[Linear] | type[Forest]] = {LINEAR: Linear, TREES: Forest}
-
-
 def scores_of(estimator: Estimator, x: Array) -> Array:
     """Return an estimator's scores [m, k] of inputs [m, inputs], in float64."""
     parts = np.array_split(x, 1 + len(x) // 1000)  # the leaves' values are [m, trees, k]
     return np.concatenate([estimator.scores(part.astype(np.float64), np) for part in parts])
 
 
-def fit_estimator(kind: str, plan: Plan, index: int, data: PeerData) -> Estimator:
-    """Return the `LINEAR` model or the 100 extra `TREES` of the training rows of peer `index`.
-
-    Ridge regression chooses its penalty by leaving one out. Classes have the plan's weights.
-    """
+@contextmanager
+def _quietly() -> Iterator[None]:
+    """Fit without scikit-learn's warnings about small sites, and without its slow checks."""
     from sklearn import config_context
     from sklearn.exceptions import ConvergenceWarning
 
-    weights = class_weights(plan, data)
-    by_row = None if weights is None else weights[data.train_y]
     with warnings.catch_warnings(), config_context(skip_parameter_validation=True):
         warnings.simplefilter("ignore", ConvergenceWarning)
         warnings.filterwarnings("ignore", "The number of unique classes")
-        if kind == LINEAR:
-            return _linear(data, by_row)
-        return _forest(data, by_row, integer_seed(plan.seed, Purpose.ESTIMATOR, index=index))
+        yield
 
 
-def _linear(data: PeerData, by_row: Array | None) -> Linear:
+def row_weights(plan: Plan, data: PeerData) -> Array | None:
+    """Return the plan's class weight of each training row [m]; None if all rows count alike."""
+    weights = class_weights(plan, data)
+    return None if weights is None else weights[data.train_y]
+
+
+@_quietly()
+def fit_linear(plan: Plan, _index: int, data: PeerData) -> Linear:
+    """Return the linear model of the training rows. Ridge regression chooses its penalty by leaving
+    one out."""
     from sklearn.linear_model import LogisticRegression, RidgeCV
 
     x, y = data.train_x, data.train_y
@@ -127,21 +144,23 @@ def _linear(data: PeerData, by_row: Array | None) -> Linear:
     weight, bias = np.zeros((x.shape[1], data.classes)), np.full(data.classes, _ABSENT)
     bias[y] = 0.0
     if np.ptp(y):
-        model = LogisticRegression(max_iter=300).fit(x, y, sample_weight=by_row)
-        told = model.classes_[-len(model.coef_) :]  # of two classes, the first has the logit 0
-        weight[:, told], bias[told] = model.coef_.T, model.intercept_
+        model = LogisticRegression(max_iter=300).fit(x, y, sample_weight=row_weights(plan, data))
+        fitted = model.classes_[-len(model.coef_) :]  # of two classes, the first has the logit 0
+        weight[:, fitted], bias[fitted] = model.coef_.T, model.intercept_
     return Linear(weight, bias)
 
 
-def _forest(data: PeerData, by_row: Array | None, seed: int) -> Forest:
+@_quietly()
+def fit_forest(plan: Plan, index: int, data: PeerData) -> Forest:
+    """Return 100 extra trees of the training rows of peer `index`."""
     from sklearn.ensemble import ExtraTreesClassifier, ExtraTreesRegressor
 
     classifies = data.train_y.dtype.kind != "f"
     most = min(MOST_ROWS, _MOST_CELLS // len(np.unique(data.train_y)) if classifies else MOST_ROWS)
     sampled = {"bootstrap": True, "max_samples": most} if len(data.train_y) > most else {}
     model = (ExtraTreesClassifier if classifies else ExtraTreesRegressor)(
-        random_state=seed, **sampled
-    ).fit(data.train_x, data.train_y, sample_weight=by_row)
+        random_state=integer_seed(plan.seed, Purpose.ESTIMATOR, index=index), **sampled
+    ).fit(data.train_x, data.train_y, sample_weight=row_weights(plan, data))
     trees = [own.tree_ for own in model.estimators_]
     sizes = [tree.node_count for tree in trees]
     roots = np.cumsum([0, *sizes[:-1]])

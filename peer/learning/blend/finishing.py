@@ -22,20 +22,20 @@ from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend import alone, comparison, weights
-from peer.learning.blend.alone import NETWORK, MakeLearner
-from peer.learning.blend.blend import (
+from peer.learning.blend.alone import MakeLearner
+from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Network, Part
+from peer.learning.blend.candidates import (
     CANDIDATES,
     FEDERATED,
-    HEAVY,
-    LEAST_PROBABLE,
-    LIGHT,
-    PREFIX,
-    Blend,
-    Network,
-    Part,
+    NETWORK,
+    EstimatorCandidate,
+    NetworkCandidate,
+    candidates_of,
+    own_estimators,
 )
-from peer.learning.blend.estimators import KINDS, MOST_ROWS, fit_estimator, scores_of
+from peer.learning.blend.estimators import MOST_ROWS, scores_of
 from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
+from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
 from peer.learning.learner import (
     MAKING,
     LocalState,
@@ -50,7 +50,7 @@ from peer.learning.learner import (
 from peer.learning.training.schedule import validation
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
-from peer.metrics.verdict import OWN_PARTS, Verdict
+from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -61,10 +61,8 @@ log = logging.getLogger(__name__)
 
 WIDEST = 2000
 """Inputs of the widest table that gets a linear model and trees."""
-TUNING = {LIGHT: 1, HEAVY: 8}
-"""[choice] Length of the tuning, in rounds of the plan."""
 TUNING_RATE = 0.3
-"""[choice] Its learning rate, as a share of that of round 1."""
+"""[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
 
 
 def is_table(shape: tuple[int, ...], task: Task, *, text: bool) -> bool:
@@ -100,7 +98,7 @@ class Finishing:
             data.coded or unread(data.train_x)
         )
         self._tracks = tracks(plan, is_table=self._is_table)
-        self._candidates = CANDIDATES if self._is_table else CANDIDATES[:3]
+        self._candidates = candidates_of(plan, is_table=self._is_table)
         self._initial_integers = self._integers()
         self._is_rolling = False
         self._estimators: dict[tuple[str, str], Part] = {}
@@ -119,16 +117,15 @@ class Finishing:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
         self._train_alone(self._plan.validated_until)
         federated = Network(model, self._integers())
-        parts = (self._candidate(name, federated, TRIAL) for name in self._candidates)
-        errors = [np.empty((0, 1))] * len(self._candidates)
-        if len(self._validation):
-            errors = [*map(self._validation_errors, parts)]
-        self.progress.summary = weights.summarise(errors)
+        errors = dict.fromkeys(self._candidates, np.empty((0, 1)))
+        for name in self._candidates if len(self._validation) else ():
+            errors[name] = self._validation_errors(self._candidate(name, federated, TRIAL))
+        self.progress.summary = summarise(errors)
 
-    def summary(self) -> Vector | None:
+    def summary(self) -> ErrorSummary | None:
         """Return the summary that other peers may have; None before `weigh`, and of few rows."""
         own = self.progress.summary
-        return own if own is not None and own[0] >= weights.LEAST_SHARED else None
+        return own if own is not None and own.rows >= LEAST_SHARED else None
 
     def conclude(self, model: Vector, advice: weights.Advice, t: int | None = None) -> Vector:
         """Make the blend and the verdict, as far as the plan asks for them, of the federated
@@ -146,7 +143,7 @@ class Finishing:
             shares = self._shares(federated, advice)
             model = self._blend(federated, shares)
         if plan.has_verdict:
-            progress.verdict = self._verdict(model).model_copy(update={"parts": shares})
+            progress.verdict = comparison.with_parts(self._verdict(model), shares)
         self._is_rolling = plan.rolls
         if t >= plan.last:
             progress.networks, progress.rounds = {}, {}
@@ -154,23 +151,26 @@ class Finishing:
 
     def _shares(self, federated: Network, advice: weights.Advice) -> dict[str, float]:
         """Return the positive weights of the candidates, by name."""
-        own, pooled, names = self.progress.summary, advice.pooled, self._candidates
+        own, pooled = self.progress.summary, advice.pooled
         assert own is not None
+        # A checkpoint of another release may have measured other candidates.
+        names = [name for name in self._candidates if name in own.names]
+        own, entries = own.only(names), [CANDIDATES[name] for name in names]
         own_only = advice.own_only or self._is_spoiled(federated, own)
-        allowed = [at for at, name in enumerate(names) if name in OWN_PARTS or not own_only]
+        allowed = [at for at, entry in enumerate(entries) if entry.is_own or not own_only]
         if not own_only and self.summary() is None:
             # The others' own models have had more rows: their errors tell nothing of this peer's.
-            allowed = [at for at, name in enumerate(names) if name not in OWN_PARTS]
+            allowed = [at for at, entry in enumerate(entries) if not entry.is_own]
         if self._plan.final.single_network:
-            networks = [at for at in allowed if names[at] not in KINDS]
+            networks = [at for at in allowed if isinstance(entries[at], NetworkCandidate)]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}
         found = weights.blend_weights(own, pooled, allowed).tolist()
         return {name: share for name, share in zip(names, found, strict=True) if share}
 
-    def _is_spoiled(self, federated: Network, summary: Vector) -> bool:
+    def _is_spoiled(self, federated: Network, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
         has since been trained on them."""
-        before = len(self._validation) * weights.matrix_of(summary)[0, 0]
+        before = len(self._validation) * summary.only([FEDERATED]).products[0, 0]
         return weights.is_far_worse(np.square(self._validation_errors(federated)).sum(), before)
 
     def _blend(self, federated: Network, shares: Mapping[str, float]) -> Vector:
@@ -187,17 +187,18 @@ class Finishing:
 
     def _candidate(self, name: str, federated: Network, track: str) -> Part:
         """Return a candidate that has learned from the samples that the `track` has."""
-        plan, data = self._tracks[track].plan, self._data
-        if name in KINDS:
+        entry, plan, data = CANDIDATES[name], self._tracks[track].plan, self._data
+        if isinstance(entry, EstimatorCandidate):
             if track == TRIAL:
                 data = alone.part_of(data, np.setdiff1d(np.arange(self.samples), self._validation))
             kept = self._estimators if self._plan.until is not None else {}
             if (name, track) not in kept:
-                kept[name, track] = fit_estimator(name, plan, self._index, data)
+                kept[name, track] = entry.fit(plan, self._index, data)
             return kept[name, track]
-        if name not in TUNING:
-            return federated if name == FEDERATED else self._network(track)
-        training, times = plan.training, TUNING[name]
+        network = self._network(track) if entry.is_own else federated
+        if not entry.tuning:
+            return network
+        training, times = plan.training, entry.tuning
         tuning = {
             "lr": TUNING_RATE * training.lr,
             "lr_decay": 1.0,
@@ -205,7 +206,7 @@ class Finishing:
             "steps": training.steps and times * training.steps,
         }
         plan = plan.model_copy(update={"training": training.model_copy(update=tuning)})
-        return self._trained(federated, plan, range(1, 2))
+        return self._trained(network, plan, range(1, 2))
 
     def _verdict(self, model: Vector) -> Verdict:
         plan, index, data = self._plan, self._index, self._data
@@ -217,7 +218,7 @@ class Finishing:
         if kind == NETWORK:
             theirs = self._network_outputs(self._network(OWN), data.test_x)
         else:
-            theirs = scores_of(fit_estimator(kind, plan, index, data), data.test_x)
+            theirs = scores_of(own_estimators(plan)[kind].fit(plan, index, data), data.test_x)
             theirs = np.log(theirs.clip(LEAST_PROBABLE)) if self._classifies else theirs
         ours = self.outputs(model, data.test_x)
         return comparison.compare(self._scorer, index, data.test_y, ours, theirs, kind=kind)

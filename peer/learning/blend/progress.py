@@ -9,7 +9,8 @@ import numpy as np
 
 from peer.learning.blend.alone import last_round, plan_alone
 from peer.learning.blend.blend import Blend, Network, under, within
-from peer.learning.learner import MAKING, LocalState, Manifest, Vector
+from peer.learning.blend.summary import ErrorSummary
+from peer.learning.learner import MAKING, LocalState, Manifest
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan
 
@@ -50,7 +51,7 @@ class Progress:
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
-    summary: Vector | None = None
+    summary: ErrorSummary | None = None
     blend: Blend | None = None
     verdict: Verdict | None = None
 
@@ -72,7 +73,8 @@ class Progress:
             making |= under(f"{name}/", network.tensors(manifest))
             making[f"{name}.rounds"] = np.array([self.rounds[name]])
         if self.summary is not None:
-            making["summary"] = self.summary
+            making["summary"], named = self.summary.split()
+            making |= under("summary/", named)
         if self.verdict is not None:
             making["verdict"] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
         return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(manifest))
@@ -85,6 +87,8 @@ class Progress:
         names = [name for name in (OWN, TRIAL) if f"{name}.rounds" in making]
         self.networks = {name: Network.of(within(f"{name}/", making), manifest) for name in names}
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
-        self.summary, text = making.get("summary"), making.get("verdict")
+        values, text = making.get("summary"), making.get("verdict")
+        named = within("summary/", making)
+        self.summary = None if values is None else ErrorSummary.joined(values, named)
         self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
         self.blend = Blend.of(state, manifest, shape, k)

@@ -31,7 +31,7 @@ from pydantic import (
 )
 
 from peer.errors import ProtocolError, UserError, VersionError
-from peer.metrics.verdict import MAX_SCORE, Verdict
+from peer.metrics.verdict import MAX_SCORE, PartName, Verdict
 from peer.plan import Plan
 from peer.plan.tables.common import MAX_PEERS
 
@@ -68,10 +68,14 @@ Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
 Indices = Annotated[tuple[Index, ...], Field(max_length=MAX_UPDATES, strict=False)]
 Proof = Annotated[str, Field(pattern=r"^([0-9a-f]{192})?$")]
 Round = Annotated[int, Field(ge=0, le=10**9)]
-SummaryValues = Annotated[
-    tuple[Annotated[float, Field(ge=-1e30, le=1e30)], ...], Field(max_length=37, strict=False)
+_Product = Annotated[float, Field(ge=-1e30, le=1e30)]
+SummaryValues = Annotated[tuple[_Product, ...], Field(max_length=37, strict=False)]
+"""The part of a blend's summary that every release reads: that of the first six candidates."""
+NamedProducts = Annotated[
+    dict[PartName, Annotated[tuple[_Product, ...], Field(max_length=6 + 32, strict=False)]],
+    Field(max_length=32),
 ]
-"""A summary of `peer.learning.blend.weights`, of six candidates at most."""
+"""The part of up to 32 further candidates. `peer.rounds.summary_messages` says who gets it."""
 
 
 class Reason(StrEnum):
@@ -413,11 +417,26 @@ class Pull(Request[Model]):
     gradient: bool = False
 
 
-class Summary(Reply):
+class _WithSummary(Message):
+    summary: SummaryValues = ()
+    named: NamedProducts | None = None
+
+    @model_serializer(mode="wrap")
+    def _without_empty_keys(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        fields: dict[str, Any] = serialise(self)
+        if self.named is None:  # release 4d309dc refuses the key
+            fields.pop("named", None)
+        if isinstance(self, Summary):  # in this reply the key has always been there, and last
+            fields["summary"] = fields.pop("summary")
+        elif not self.summary:  # release 5db6c07 refuses the key
+            fields.pop("summary", None)
+        return fields
+
+
+class Summary(_WithSummary, Reply):
     """Reply to `Consult`; `summary` is empty if the sender gives none."""
 
     kind: Literal["summary"] = "summary"
-    summary: SummaryValues = ()
 
 
 class Consult(Request[Summary]):
@@ -445,18 +464,6 @@ class Await(Request[Reached]):
     kind: Literal["await"] = "await"
     round: Round
     wait: Annotated[float, Field(ge=0, le=60)]
-
-
-class _WithSummary(Message):
-    summary: SummaryValues = ()
-
-    @model_serializer(mode="wrap")
-    def _without_empty_summary(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        # Release 5db6c07 refuses the key.
-        fields: dict[str, Any] = serialise(self)
-        if not self.summary:
-            fields.pop("summary", None)
-        return fields
 
 
 class Assignment(_WithSummary, Reply):

@@ -27,13 +27,14 @@ from peer.errors import (
     UserError,
 )
 from peer.learning.blend.access import as_finished_by, reopen, summary_of
-from peer.learning.blend.weights import from_wire, to_wire
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import UNTESTED, Scores, Vector, local_state, restore
 from peer.metrics.headline import headline_of
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
+    Assignment,
     Fetch,
     Parcel,
     Reason,
@@ -54,6 +55,7 @@ from peer.rounds.live.snapshots import PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.rounds.rules import faded, has_diverged
+from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.peer_state import PeerState
 from peer.storage.recorder import Stopwatch
@@ -120,7 +122,8 @@ class Coordinated:
         self._model = self._initial
         self._scores = UNTESTED
         self._assignment = ClusterAssignment({})
-        self._pooled: Vector | None = None
+        self._pooled: ErrorSummary | None = None
+        self._last_reply: Assignment | None = None
         self._deed: _Deed | None = None
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
@@ -239,6 +242,8 @@ class Coordinated:
     async def _report(self, wait: float) -> Task | None:
         """Report to the coordinator and return its task. Raises like a request."""
         deed, manifest = self._deed, self.learner.manifest
+        # After a failure the coordinator may have been restarted with another release.
+        last_reply, self._last_reply = self._last_reply, None
         reply, chunks = await self._transport.request(
             self._coordinator,
             Report(
@@ -250,22 +255,22 @@ class Coordinated:
                 done=deed.task if deed is not None else None,
                 choice=deed.choice if deed is not None else None,
                 failed=deed is not None and deed.choice is None and deed.vector is None,
-                wait=wait,
-                summary=to_wire(summary_of(self.learner)),
+                wait=marked_wait(self.plan, wait),
+                **to_wire(summary_of(self.learner), last_reply),
             ),
             timeout=self.plan.network.request_timeout,
             max_payload=8 * self.plan.places,
         )
         data = HostPort(parse_address(self._coordinator).host, reply.data_port)
         self._data = with_key(data.url, key_of(self._coordinator))
-        self._coordinator_id = reply.sender
+        self._coordinator_id, self._last_reply = reply.sender, reply
         if reply.task is not None:
             self._check(reply.task)
             if reply.task.work is Work.CLOSE:
                 assignment = ClusterAssignment.decode(chunks, self.plan.places)
                 if assignment.places.get(self.index) != reply.task.model:
                     raise ProtocolError("an assignment that contradicts the task")
-                self._assignment, self._pooled = assignment, from_wire(reply.summary)
+                self._assignment, self._pooled = assignment, from_wire(reply)
         return reply.task
 
     def _check(self, task: Task) -> None:

@@ -23,7 +23,7 @@ from peer.aggregation.robust import norm
 from peer.base.files.offload import Offloaded, offload
 from peer.base.rng import Purpose, generator
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
-from peer.learning.blend.weights import from_wire
+from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence
 from peer.matching.similarity import GradientEvidence
@@ -59,6 +59,7 @@ from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
 from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
+from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -234,7 +235,8 @@ class SnapshotExchange:
         return model, [chunk for part in parts for chunk in _chunks(part)]
 
     async def _answer_consult(self, request: Consult) -> Summary:
-        return Summary(summary=(await self._snapshot_for(request)).summary)
+        snapshot = await self._snapshot_for(request)
+        return Summary(**to_wire(snapshot.summary, request))
 
     async def _answer_await(self, request: Await) -> Reached:
         await self._snapshots.wait_until(
@@ -277,13 +279,14 @@ class SnapshotExchange:
 
         return await self._persist(index, "probe", ask)
 
-    async def consult(self, index: int, t: int) -> list[Vector] | None:
+    async def consult(self, index: int, t: int) -> list[ErrorSummary] | None:
         """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""
 
-        async def ask() -> list[Vector]:
-            request = Consult(round=t, staleness=self._staleness, wait=self._wait)
+        async def ask() -> list[ErrorSummary]:
+            wait = marked_wait(self._plan, self._wait)
+            request = Consult(round=t, staleness=self._staleness, wait=wait)
             reply, _ = await self._ask(index, "control", request, 0)
-            return [] if (summary := from_wire(reply.summary)) is None else [summary]
+            return [] if (summary := from_wire(reply)) is None else [summary]
 
         return await self._persist(index, "pull", ask)
 

@@ -20,7 +20,6 @@ import numpy as np
 from peer.base.files.offload import Offloaded, is_large, offload
 from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
-from peer.learning.blend.weights import to_wire
 from peer.learning.learner import UNTESTED, Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.local import Local
@@ -317,7 +316,7 @@ class GossipRounds:
         if self._forge is not None and (forged := self._forge(t, before, shown)) is not shown:
             shown, encoded = self._work.as_sent(t, before, forged)
         snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
-        return replace(snapshot, summary=to_wire(summary_of(self.learner))), own
+        return replace(snapshot, summary=summary_of(self.learner)), own
 
     async def _pull(
         self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]

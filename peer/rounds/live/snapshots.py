@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from peer.base.files.offload import Offloaded
 from peer.errors import RefusedError
+from peer.learning.blend.summary import ErrorSummary
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Reason, Status
 from peer.rounds.directory import Entry
@@ -27,7 +28,7 @@ class Snapshot:
     `model` is w^{t-1/2} [e] in the wire's precision. `gradient` is g [trainable] in the wire's
     precision for exact evidence, else empty; `sketches` are those of g and h for sketched evidence,
     else None. `directory` has the entries of round `t` that this peer has, its own first. `summary`
-    is that of its blend's candidates, empty without one.
+    is that of its blend's candidates, if it gives one.
     """
 
     t: int
@@ -35,7 +36,7 @@ class Snapshot:
     gradient: memoryview | Offloaded
     sketches: GradientEvidence | None
     directory: dict[int, Entry] = field(default_factory=dict)
-    summary: tuple[float, ...] = ()
+    summary: ErrorSummary | None = None
 
 
 class SnapshotStore:

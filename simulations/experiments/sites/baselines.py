@@ -15,7 +15,8 @@ from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import PeerData, deal
 from peer.learning.blend.alone import best_kind
-from peer.learning.blend.estimators import KINDS, LINEAR, fit_estimator, scores_of
+from peer.learning.blend.candidates import own_estimators
+from peer.learning.blend.estimators import fit_linear, scores_of
 from peer.learning.build import prepare
 from peer.learning.learner import Learner
 from peer.learning.training.scoring import class_weights
@@ -28,8 +29,8 @@ _MOST_BINS = 255
 def alone(
     plan: Plan, dataset: Dataset, index: int, x: Array, model: str | None = None
 ) -> tuple[dict[str, Array], str]:
-    """Return the scores that a site's linear model and trees give inputs x [m, width], and which of
-    these two and the network is best on held-out training rows (Brier score, or squared error)."""
+    """Return the scores that a site's own estimators give inputs x [m, width], and which of
+    these and the network is best on held-out training rows (Brier score, or squared error)."""
     data = deal(dataset, plan, index, own=False)
 
     def make(alone: Plan, part: PeerData) -> Learner:
@@ -39,7 +40,8 @@ def alone(
         )  # fmt: skip
         return prepare(alone, index, dataset=own, model=model)[0]
 
-    scores = {kind: scores_of(fit_estimator(kind, plan, index, data), x) for kind in KINDS}
+    entries = own_estimators(plan).items()
+    scores = {kind: scores_of(entry.fit(plan, index, data), x) for kind, entry in entries}
     if data.target is not None:
         scores = {kind: unscaled(own[:, 0], data.target) for kind, own in scores.items()}
     return scores, best_kind(plan, index, data, make)
@@ -54,7 +56,7 @@ def pooled(plan: Plan, dataset: Dataset) -> Array:
     if dataset.base is not None:
         x, y = dataset.train_x, dataset.train_y
         rows = PeerData(x, y, x[:0], y[:0], dataset.classes, dataset.shape, dataset.class_names)
-        scores = scores_of(fit_estimator(LINEAR, plan, 0, rows), dataset.test_x)
+        scores = scores_of(fit_linear(plan, 0, rows), dataset.test_x)
         return scores if dataset.target is None else unscaled(scores[:, 0], dataset.target)
     assert dataset.train_group is not None and dataset.test_group is not None
     x = np.column_stack([dataset.train_group, dataset.train_x])

@@ -16,8 +16,8 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.data.loading.loading import data_key
 from peer.data.tables.table import Dialect
 from peer.export.model import model_of_tensors
-from peer.learning.blend.alone import NETWORK, plan_alone
-from peer.learning.blend.estimators import LINEAR, TREES
+from peer.learning.blend.alone import plan_alone
+from peer.learning.blend.candidates import CANDIDATES, NETWORK, own_estimators
 from peer.learning.build import prepare, provide
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
@@ -30,9 +30,8 @@ from simulations.running.run import ComputeOptions, PopulationMaker, changed, ru
 from simulations.running.study import CELLS
 
 BEST, POOLED, POOLED_LINEAR = "best-alone", "pooled-boosting", "pooled-linear"
-OWN_MODELS = {
-    NETWORK: ALONE, LINEAR: "local-linear", TREES: "local-trees",
-}  # fmt: skip
+OWN_MODELS = {kind: f"local-{kind}" for kind, entry in CANDIDATES.items() if entry.is_own}
+OWN_MODELS[NETWORK] = ALONE
 """The name, among the methods, of each kind of model that a site trains alone."""
 _EVALUATIONS = 10
 _PARTS = 6
@@ -108,7 +107,7 @@ def run_trial(
         done(name, len(jobs))
     by_peer = {name: found[name] for name in methods}
     if own := [site for name in parts for site in found[name]]:
-        for kind in (LINEAR, TREES):
+        for kind in own_estimators(trial.plan):
             by_peer[OWN_MODELS[kind]] = [scores[kind] for scores, _ in own]
         trial.chosen = [kind for _, kind in own]
         by_peer[BEST] = [by_peer[OWN_MODELS[kind]][i] for i, kind in enumerate(trial.chosen)]

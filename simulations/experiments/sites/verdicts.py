@@ -6,7 +6,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
-from peer.learning.blend.comparison import compare
+from peer.learning.blend.comparison import compare, with_parts
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import task_for
 from peer.metrics.rows import MetricRow
@@ -33,7 +33,6 @@ def verdicts_of(trial: Trial) -> VerdictTable | None:
         own = np.flatnonzero(data.test_group == index)
         pair = outputs(plan.method, own), outputs(BEST, own)
         verdict = compare(scorer, index, data.test_y[own], *pair, kind=kind)
-        parts = shares_of(trial.tensors(plan.method, index))
-        verdict = verdict.model_copy(update={"parts": parts})
+        verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
     return verdict_table(plan, rows, read_topology(trial.folder(plan.method)))

@@ -13,7 +13,8 @@ from peer import Plan, load_model
 from peer.errors import UserError
 from peer.learning.blend import weights
 from peer.learning.blend.access import concluded, summary_of
-from peer.learning.blend.blend import CANDIDATES
+from peer.learning.blend.candidates import CANDIDATES
+from peer.learning.blend.summary import UNNAMED, ErrorSummary
 from peer.learning.build import make_learner, rebuild
 from peer.learning.learner import local_state
 from peer.learning.training.schedule import epoch_orders, validation
@@ -165,7 +166,7 @@ def test_a_model_that_was_spoiled_after_the_weighing_gets_no_weight():
     model = learner.initial()
     for t in range(1, 17):
         model = learner.fit(model, t)
-    advice = weights.Advice(np.array([300, *np.diag([0.0, 1, 1]).ravel()], dtype=np.float32))
+    advice = weights.Advice(ErrorSummary.of(UNNAMED[:3], 300, np.diag([0.0, 1, 1])))
     assert summary_of(learner) is not None
     scores = learner.evaluate(concluded(learner, -model, advice))
     assert (scores.verdict.parts, scores.verdict.difference) == ({"network": 1}, 0)

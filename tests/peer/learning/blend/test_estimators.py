@@ -10,15 +10,17 @@ from sklearn.linear_model import LogisticRegression, RidgeCV
 
 from peer import Plan
 from peer.base.rng import Purpose, integer_seed
-from peer.learning.blend.estimators import KINDS, fit_estimator, scores_of
+from peer.learning.blend.candidates import CANDIDATES, own_estimators
+from peer.learning.blend.estimators import scores_of
 from tests.peer.learning.blend.made_up import site
 
 PLAN = Plan(n=2)
+KINDS = own_estimators(PLAN)
 SEED = integer_seed(0, Purpose.ESTIMATOR, index=1)
 
 
 @pytest.mark.parametrize("classes", [0, 2, 3])
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", ["linear", "trees"])
 def test_they_predict_as_scikit_learn(kind, classes):
     data = site(1, classes=classes)
     theirs = {
@@ -29,7 +31,7 @@ def test_they_predict_as_scikit_learn(kind, classes):
     }[kind, bool(classes)].fit(data.train_x, data.train_y)
     x = np.concatenate([data.test_x, data.train_x])
     expected = theirs.predict_proba(x) if classes else theirs.predict(x)[:, None]
-    ours = fit_estimator(kind, PLAN, 1, data)
+    ours = CANDIDATES[kind].fit(PLAN, 1, data)
     np.testing.assert_allclose(scores_of(ours, x), expected, atol=1e-5)
     in_torch = type(ours)(*(torch.from_numpy(part) for part in ours))
     found = in_torch.scores(torch.from_numpy(x).double(), torch)
@@ -43,14 +45,14 @@ def test_they_predict_as_scikit_learn(kind, classes):
 def test_a_class_that_the_site_lacks_is_never_predicted(kind, present):
     data = site(2)
     data = replace(data, train_y=np.array(present)[data.train_y % len(present)], classes=5)
-    scores = scores_of(fit_estimator(kind, PLAN, 0, data), data.test_x)
+    scores = scores_of(CANDIDATES[kind].fit(PLAN, 0, data), data.test_x)
     np.testing.assert_allclose(scores[:, present].sum(axis=1), 1)
 
 
 @pytest.mark.parametrize("name", ["roots", "feature", "left", "right", "leaf"])
 @pytest.mark.parametrize("value", [-1, 10**6])
 def test_trees_that_lead_nowhere_are_refused(name, value):
-    trees = fit_estimator("trees", PLAN, 0, site(3, train=10))
+    trees = CANDIDATES["trees"].fit(PLAN, 0, site(3, train=10))
     getattr(trees, name)[0] = value
     with pytest.raises(ValueError, match=name):
         trees.check(4, 3)

@@ -4,22 +4,18 @@ import numpy as np
 import pytest
 
 from peer.errors import ProtocolError
-from peer.learning.blend.weights import (
-    LEAST_WEIGHT,
-    best_of,
-    blend_weights,
-    from_wire,
-    pool,
-    summarise,
-    to_wire,
-)
+from peer.learning.blend.summary import UNNAMED, ErrorSummary, pool, summarise
+from peer.learning.blend.weights import LEAST_WEIGHT, best_of, blend_weights
+from peer.network.wire.messages import Summary
+from peer.rounds.summary_messages import from_wire, to_wire
 from simulations.populations.attacks import false_summary
 
 ALL = range(4)
 
 
 def summary(rng, rows, spreads=(2.0, 2.0, 1.0, 0.3)):
-    return summarise([rng.normal(scale=spread, size=(rows, 1)) for spread in spreads])
+    errors = [rng.normal(scale=spread, size=(rows, 1)) for spread in spreads]
+    return summarise(dict(zip(UNNAMED, errors, strict=False)))
 
 
 def test_independent_errors_are_weighed_by_their_precision():
@@ -44,7 +40,7 @@ def test_without_evidence_the_federated_model_is_all():
 def test_candidates_that_hardly_differ_yet_leave_it_to_the_federated_ones():
     rng = np.random.default_rng(0)
     common = rng.normal(size=(60, 1))
-    own = summarise([common + 1e-3 * rng.normal(size=(60, 1)) for _ in ALL])
+    own = summarise({name: common + 1e-3 * rng.normal(size=(60, 1)) for name in UNNAMED[:4]})
     np.testing.assert_allclose(blend_weights(own, None, ALL), [0.5, 0.5, 0, 0], atol=0.02)
 
 
@@ -69,7 +65,7 @@ def test_a_fifth_of_liars_hardly_moves_the_weights(seed, scale):
     honest = [summary(rng, 12) for _ in range(20)]
     lies = [false_summary(own) for own in honest[16:]]
     for lie in lies:
-        lie[1:] *= scale
+        lie.values[1:] *= scale
     expected = blend_weights(honest[0], pool(honest), ALL)
     found = blend_weights(honest[0], pool(honest[:16] + lies), ALL)
     assert found[3] >= min(0.6, expected[3])
@@ -77,13 +73,13 @@ def test_a_fifth_of_liars_hardly_moves_the_weights(seed, scale):
 
 def test_impossible_summaries_are_dropped():
     good = summary(np.random.default_rng(0), 5)
-    assert np.array_equal(from_wire(to_wire(good)), good)
-    assert from_wire(to_wire(None)) is None
-    negative, askew, few = good.copy(), good.copy(), good.copy()
+    assert np.array_equal(from_wire(Summary(**to_wire(good, None))).values, good.values)
+    assert from_wire(Summary(**to_wire(None, None))) is None
+    negative, askew, few = (good.values.copy() for _ in range(3))
     negative[1], askew[2], few[0] = -5, 7, 1
-    for bad in (negative, askew, few, good[:-1], good * np.nan, good[:1]):
-        assert pool([bad]) is None
+    for bad in (negative, askew, few, good.values[:-1], good.values * np.nan, good.values[:1]):
+        assert pool([ErrorSummary(good.names, bad)]) is None
         with pytest.raises(ProtocolError):
-            from_wire(to_wire(bad))
+            from_wire(Summary.model_construct(summary=tuple(bad.tolist())))
     smaller = summary(np.random.default_rng(0), 5, (1, 1))
-    assert pool([good, smaller, good]).size == good.size
+    assert pool([good, smaller, good]).names == good.names

@@ -1,0 +1,141 @@
+"""Summaries of the candidates' errors, and their robust mean over many peers.
+
+With residuals r_c of each candidate c on a peer's validation rows, the squared error of weights a
+is a' G a, where G_cd = r_c . r_d. A summary is G per row, and the number of rows. Peers exchange
+summaries, so that one with six validation rows need not decide by these alone.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.learning.learner import Vector
+
+Matrix = npt.NDArray[np.float64]
+
+UNNAMED = ("federated", "tuned-lightly", "network", "tuned-heavily", "linear", "trees")
+"""The candidates of release 4d309dc. Messages and checkpoints list these by position, and any
+other by its name. This is a format, so it does not follow the table of candidates."""
+LEAST_SHARED = 3
+"""[choice] Validation rows from which on a summary leaves the peer."""
+RADIUS = 3.0
+"""[choice] In distances from the median summary that 70 % of all keep."""
+
+
+@dataclass(frozen=True, eq=False)
+class ErrorSummary:
+    """The errors of c candidates: their `names`, and as `values` [1 + c c] the number of rows and
+    then G per row. Drivers pass it on without looking inside."""
+
+    names: tuple[str, ...]
+    values: Vector
+
+    @classmethod
+    def of(cls, names: Iterable[str], rows: float, products: Matrix) -> Self:
+        """Return the summary of so many `rows`, whose G per row is `products` [c, c]."""
+        return cls(tuple(names), np.array([rows, *products.ravel()], dtype=np.float32))
+
+    @property
+    def rows(self) -> float:
+        """The number of validation rows."""
+        return float(self.values[0])
+
+    @property
+    def products(self) -> Matrix:
+        """G per row [c, c]."""
+        return self.values[1:].astype(np.float64).reshape(len(self.names), -1)
+
+    @property
+    def unnamed(self) -> tuple[str, ...]:
+        """The first candidates, as far as they are the `UNNAMED` ones. Sites that differ in these
+        have different kinds of data, so their errors say nothing about each other."""
+        same = [ours == theirs for ours, theirs in zip(self.names, UNNAMED, strict=False)]
+        return UNNAMED[: [*same, False].index(False)]
+
+    def only(self, names: Sequence[str]) -> Self:
+        """Return the summary of some of its candidates, in the order of `names`."""
+        places = [*map(self.names.index, names)]
+        return self.of(names, self.rows, self.products[np.ix_(places, places)])
+
+    def is_possible(self) -> bool:
+        """Tell whether the residuals of at least `LEAST_SHARED` rows could have given it."""
+        has_shape = len(self.unnamed) > 1 and self.values.size == 1 + len(self.names) ** 2
+        if not has_shape or not np.isfinite(self.values).all() or self.rows < LEAST_SHARED:
+            return False
+        # The tolerance grows with the errors, so a huge named one could hide a false unnamed part.
+        return all(
+            np.array_equal(g, g.T) and np.linalg.eigvalsh(g)[0] >= -1e-5 * abs(g.trace())
+            for g in (self.products, self.only(self.unnamed).products)
+        )
+
+    def split(self) -> tuple[Vector, dict[str, Vector]]:
+        """Return it as it is stored and sent: the `values` of the unnamed candidates, and by name
+        each further candidate's products with those before it and with itself."""
+        g, first = self.products.astype(np.float32), len(self.unnamed)
+        named = {name: g[at, : at + 1] for at, name in enumerate(self.names) if at >= first}
+        return self.only(self.unnamed).values, named
+
+    @classmethod
+    def joined(cls, values: Vector, named: Mapping[str, Vector]) -> Self:
+        """Return the summary that was `split`. Raises ValueError if the parts do not fit."""
+        first = math.isqrt(max(0, values.size - 1))
+        names = [*UNNAMED[:first], *sorted(named, key=lambda name: named[name].size)]
+        sizes = [values.size, *(named[name].size for name in names[first:])]
+        expected = [1 + first**2, *range(first + 1, len(names) + 1)]
+        if sizes != expected or len(set(names)) != first + len(named):
+            raise ValueError("the parts of a summary do not fit each other")
+        g = np.empty((len(names), len(names)))
+        g[:first, :first] = values[1:].reshape(first, first)
+        for at, name in enumerate(names[first:], first):
+            g[at, : at + 1] = g[: at + 1, at] = named[name]
+        return cls.of(names, values[0], g)
+
+
+def summarise(residuals: Mapping[str, Matrix]) -> ErrorSummary:
+    """Return the summary of the candidates' residuals, each [rows, k], by name."""
+    rows = len(next(iter(residuals.values())))
+    flat = np.stack([own.ravel() for own in residuals.values()]).clip(-1e6, 1e6)
+    products = np.einsum("ci,di->cd", flat, flat) / max(1, rows)  # no BLAS: threads change no bit
+    return ErrorSummary.of(residuals, rows, products)
+
+
+def pool(summaries: Iterable[ErrorSummary | None]) -> ErrorSummary | None:
+    """Return the mean of the summaries that are possible and of the usual kind of data, over the
+    candidates that all of these have; None without any.
+
+    Up to a quarter of them cannot move it far. None counts for more rows than the upper quartile
+    has. One that lies d > `RADIUS` from the median counts (`RADIUS` / d)^2 of that, so a wilder lie
+    does less. The median itself would be biased: the errors of few rows are skewed.
+    """
+    found = _comparable([own for own in summaries if own is not None and own.is_possible()])
+    if not found:
+        return None
+    g = np.stack([own.products for own in found])
+    rows = np.array([own.rows for own in found])
+    rows = rows.clip(max=np.quantile(rows, 0.75, method="lower"))
+    centred = g - g.mean(axis=(1, 2), keepdims=True)  # a constant changes no weights
+    distances = np.sqrt(np.square(centred - np.median(centred, axis=0)).sum(axis=(1, 2)))
+    radius = RADIUS * np.quantile(distances, 0.7, method="lower") + 1e-12
+    counts = rows * np.square(radius / distances.clip(min=radius))
+    mean = np.einsum("i,icd->cd", counts / counts.sum(), g)
+    return ErrorSummary.of(found[0].names, rows.sum(), mean)
+
+
+def _comparable(summaries: Sequence[ErrorSummary]) -> list[ErrorSummary]:
+    """Return the summaries of the usual kind of data, cut down to the candidates that all have.
+
+    [choice] A candidate is left out rather than the summaries that lack it. Otherwise liars could
+    be more than a quarter of those that remain.
+    """
+    if not summaries:
+        return []
+    usual = sorted(own.unnamed for own in summaries)[len(summaries) // 2]
+    alike = [own for own in summaries if own.unnamed == usual]
+    names = [name for name in alike[0].names if all(name in own.names for own in alike)]
+    return [cut for own in alike if (cut := own.only(names)).is_possible()]
