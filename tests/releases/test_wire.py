@@ -23,7 +23,7 @@ from peer.errors import UserError, VersionError
 from peer.network.transport import versions
 from peer.network.transport.versions import PATIENCE, VersionWatch
 from peer.network.wire.messages import PROTOCOL
-from peer.storage.run_directory import read_topology
+from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
 from tests.releases.write_tickets import verdicts_of, write_table
 
@@ -153,6 +153,24 @@ def test_a_peer_of_5db6c07_and_a_new_one_finish_an_old_plan(node, method, start,
     for index in range(2):
         rows = read_topology(tmp_path / f"s{index}")
         assert [(row.t, row.neighbours) for row in rows] == [(t, [1 - index]) for t in range(1, 5)]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("node", "method"), [("4d309dc", "auto"), ("4d309dc", "fedavg"), (None, "fedavg")]
+)
+def test_a_peer_with_a_seventh_candidate_learns_with_4d309dc(node, method, start, tmp_path):
+    (tmp_path / "plan.toml").write_text(f'{PLAN}method = "{method}"\nfinal.blend = true\n')
+    address = f"127.0.0.1:{free_port()}"
+    bootstrap = start(node, f"bootstrap --plan plan.toml --listen {address} --state node")
+    old = start("4d309dc", peer(0, f"--bootstrap {address}"))
+    new = start(None, "tests.peer.learning.blend.seventh " + peer(1, f"--bootstrap {address}"))
+    outputs = [process.communicate()[0] for process in (old, new)]
+    assert (old.returncode, new.returncode) == (0, 0), outputs
+    bootstrap.terminate()
+    assert "WARNING" not in "".join([*outputs, bootstrap.communicate()[0]])
+    for index in range(2):
+        assert read_metrics(tmp_path / f"s{index}")[-1].verdict.parts
 
 
 @pytest.mark.system

@@ -1,0 +1,166 @@
+"""One more line in the table of candidates is all that a new one needs."""
+
+import msgpack
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+
+from peer import Plan, load_model
+from peer.errors import ProtocolError
+from peer.learning.blend import weights
+from peer.learning.blend.candidates import CANDIDATES
+from peer.learning.blend.summary import UNNAMED, pool, summarise
+from peer.metrics.verdict import Verdict
+from peer.metrics.verdict_figures import PeerVerdict, is_own_only
+from peer.metrics.verdict_text import details
+from peer.network.wire.messages import Assignment, Consult, Summary, decode, encode
+from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
+from peer.storage.run_directory import read_metrics
+from tests.peer.learning.blend.seventh import SQUARES
+from tests.support.bootstrapped import federate, power_cut
+
+SEVEN = (*UNNAMED, "squares")
+AUTO = Plan(n=2, method="auto")
+
+
+def parabola(seed, count):
+    x = np.random.default_rng(seed).normal(size=(count, 3))
+    return pd.DataFrame(x, columns=[*"abc"]).assign(y=x[:, 0] ** 2 - x[:, 1] ** 2)
+
+
+def summary(seed, names=SEVEN, rows=30, last=1.0):
+    errors = np.random.default_rng(seed).normal(size=(len(names), rows, 1))
+    errors[-1] *= last
+    return summarise(dict(zip(names, errors, strict=True)))
+
+
+def consult(plan=AUTO):
+    return decode(encode(Consult(round=1, staleness=0, wait=marked_wait(plan, 0.15))))
+
+
+@pytest.fixture
+def seventh(monkeypatch):
+    monkeypatch.setitem(CANDIDATES, "squares", SQUARES)
+
+
+@pytest.mark.usefixtures("seventh")
+@pytest.mark.parametrize(
+    ("method", "ending"),
+    [
+        ("auto", "pt2"),
+        ("fedavg", "safetensors"),
+        pytest.param("auto", "onnx", marks=pytest.mark.system),
+    ],
+)
+def test_a_seventh_is_pooled_resumed_named_and_exported(method, ending, tmp_path, monkeypatch):
+    for i in range(2):
+        parabola(i, 70).to_csv(tmp_path / f"{i}.csv", index=False)
+    plan = Plan(
+        n=2, rounds=4, method=method, data="own", table={"label": "y"}, final={"blend": True},
+        task={"kind": "regression"}, training={"steps": 2, "batch": 16},
+    )  # fmt: skip
+    pooled, blend_weights = [], weights.blend_weights
+
+    def noting(own, others, allowed):
+        pooled.append((own.names, others.names, others.rows / own.rows))
+        return blend_weights(own, others, allowed)
+
+    monkeypatch.setattr(weights, "blend_weights", noting)
+    with power_cut(3, tmp_path / "resumed"):
+        result, _ = federate(plan, tmp_path / "live", str(tmp_path / "{}.csv"))
+    resumed, _ = federate(plan, tmp_path / "resumed", str(tmp_path / "{}.csv"))
+    assert pooled == 4 * [(SEVEN, SEVEN, 2)]
+
+    verdict = read_metrics(result.state)[-1].verdict
+    assert verdict == resumed.scores.verdict
+    assert verdict.parts["squares"] > 0.5
+    assert verdict.alone_model == "squares"
+    assert "% own squares" in dict(details(plan, PeerVerdict(0, verdict, ())))["exported blend"]
+    assert is_own_only(verdict.model_copy(update={"parts": {"squares": 1.0}}))
+
+    new, model, path = parabola(9, 25), load_model(result.state), tmp_path / f"model.{ending}"
+    labels, expected = new.pop("y"), result.predict(new)
+    assert np.abs(expected - labels).mean() < 0.3
+    result.export(path)
+    if ending == "safetensors":
+        found = load_model(path).predict(new)
+    elif ending == "pt2":
+        found = torch.export.load(path).module()(torch.from_numpy(model.cells(new))).detach()
+    else:
+        from onnx.reference import ReferenceEvaluator
+
+        session = ReferenceEvaluator(str(path))
+        found = session.run(None, {session.input_names[0]: model.cells(new)})[0]
+    np.testing.assert_allclose(np.asarray(found).ravel(), expected, rtol=1e-4, atol=1e-4)
+
+
+def test_the_table_begins_with_the_candidates_that_summaries_list_by_position():
+    assert (*CANDIDATES,)[:6] == UNNAMED
+
+
+def test_with_six_candidates_messages_and_verdicts_are_those_of_4d309dc(monkeypatch):
+    for name in [*CANDIDATES][6:]:
+        monkeypatch.delitem(CANDIDATES, name)
+    assert consult().wait == 0.15
+    for own in (None, summary(0, UNNAMED)):
+        values = [] if own is None else own.values.tolist()
+        fields = {"v": 2, "id": 0, "sender": "", "plan": "", "kind": "summary", "summary": values}
+        assert encode(Summary(**to_wire(own, consult()))) == msgpack.packb(fields)
+    assert "own_parts" not in Verdict(rows=0, federated=0, alone=0, alone_model="a").model_dump()
+
+
+@pytest.mark.usefixtures("seventh")
+def test_only_a_node_that_has_shown_that_it_reads_names_gets_them():
+    own = summary(0)
+    for last in (consult(), Assignment(data_port=1, **to_wire(None, consult()))):
+        found = from_wire(decode(encode(Summary(**to_wire(own, decode(encode(last)))))))
+        assert (found.names, found.values.tolist()) == (SEVEN, own.values.tolist())
+    old = Consult(round=1, staleness=0, wait=5.0)
+    for last in (None, old, Assignment(data_port=1, **to_wire(None, old))):
+        assert to_wire(own, last) == {"summary": tuple(own.only(UNNAMED).values.tolist())}
+    assert consult(Plan(n=2)).wait == 0.15
+
+
+@pytest.mark.usefixtures("seventh")
+def test_a_summary_of_38_candidates_travels():
+    own = summary(0, (*UNNAMED, *("z" * length for length in range(32, 0, -1))), rows=60)
+    found = from_wire(decode(encode(Summary(**to_wire(own, consult())))))
+    assert (found.names, found.values.tolist()) == (own.names, own.values.tolist())
+
+
+@pytest.mark.usefixtures("seventh")
+@pytest.mark.parametrize(("error", "least", "most"), [(0.2, 0.7, 1), (5.0, 0, 0)])
+def test_beside_summaries_of_six_the_seventh_is_judged_by_the_own_rows(error, least, most):
+    own = summary(0, last=error)
+    pooled = pool([own, summary(1), summary(2, UNNAMED)])
+    assert (pooled.names, pooled.rows) == (UNNAMED, 90)
+    assert least <= weights.blend_weights(own, pooled, range(7))[6] <= most
+
+
+def test_a_peer_with_six_uses_its_part_of_a_summary_of_seven():
+    own, pooled = summary(0, UNNAMED), pool([summary(1), summary(2)])
+    found = (weights.blend_weights(own, p, range(6)) for p in (pooled, pooled.only(UNNAMED), None))
+    whole, part, alone = (each.tolist() for each in found)
+    assert whole == part != alone
+
+
+@pytest.mark.parametrize(
+    "named",
+    [
+        {"squares": (0.0,) * 6},
+        {"squares": (0.0,) * 6 + (-1.0,)},
+        {"squares": (9.0,) * 6 + (1.0,)},
+        {"trees": (0.0,) * 6 + (1.0,)},
+        {"a": (0.0,) * 6 + (1.0,), "b": (0.0,) * 6 + (1.0,)},
+    ],
+)
+def test_false_named_parts_are_refused(named):
+    with pytest.raises(ProtocolError):
+        from_wire(Summary(**to_wire(summary(0), None), named=named))
+
+
+def test_a_huge_named_error_hides_no_false_summary_of_six():
+    false = summary(0, last=1e5)
+    false.values[1] = -1
+    assert pool([false]) is None
