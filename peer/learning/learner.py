@@ -322,3 +322,59 @@ def take_tensors(learner: Learner, tensors: LocalState) -> Vector:
 def digest(learner: Learner) -> str:
     """Return the digest of a learner that has not been used: of its layout and where it starts."""
     return learner.manifest.digest(learner.initial(), local_state(learner))
+
+
+class Wrapper:
+    """The base of a learner around another one, `whole`, to which it forwards every call."""
+
+    whole: Learner
+
+    @property
+    def manifest(self) -> Manifest:
+        """The layout of the vector."""
+        return self.whole.manifest
+
+    @property
+    def samples(self) -> int:
+        """Number of training samples."""
+        return self.whole.samples
+
+    def initial(self) -> Vector:
+        """Return w_0 [e]."""
+        return self.whole.initial()
+
+    def fit(self, model: Vector, t: int) -> Vector:
+        """Return `model` [e] after the training of round t."""
+        return self.whole.fit(model, t)
+
+    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
+        """Return `model` [e], trained near `anchor` [e]. Raises UserError as `proximal` does."""
+        return proximal(self.whole).fit_near(model, anchor, t)
+
+    def train_losses(self, models: list[Vector], t: int) -> list[float]:
+        """Return F_i of each model [e]."""
+        return self.whole.train_losses(models, t)
+
+    def held_losses(self, models: list[Vector]) -> list[float]:
+        """Return the loss of each model [e] on the samples held out."""
+        return self.whole.held_losses(models)
+
+    def evaluate(self, model: Vector) -> Scores:
+        """Return the scores of `model` [e] on the peer's own test set."""
+        return self.whole.evaluate(model)
+
+    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return the prediction [m] of each input [m, ...]."""
+        return self.whole.predict(model, inputs)
+
+    def local_state(self) -> LocalState:
+        """Return what the learner keeps beside the vector."""
+        return local_state(self.whole)
+
+    def restore(self, state: LocalState) -> None:
+        """Take over a `local_state`. Raises ValueError for that of another model."""
+        restore(self.whole, state)
+
+    def frozen_tensors(self) -> LocalState:
+        """Return the values of the frozen tensors."""
+        return frozen_tensors(self.whole)

@@ -23,7 +23,7 @@ from peer.learning.learner import (
     Scores,
     Vector,
     WithOutputs,
-    frozen_tensors,
+    Wrapper,
     local_state,
     proximal,
     restore,
@@ -88,7 +88,7 @@ def _named(
     )
 
 
-class PartlyPersonal:
+class PartlyPersonal(Wrapper):
     """A `Learner` whose vector is the shared part of that of the learner `whole`.
 
     The tensors `names` are local state: every model is trained and judged with this peer's own.
@@ -106,7 +106,7 @@ class PartlyPersonal:
         self.whole, self.has_own_head, self._norm_limit = whole, has_own_head, norm_limit
         layout = whole.manifest
         self._personal = Manifest(tuple(e for e in layout.entries if e.name in names))
-        self.manifest = replace(
+        self._shared = replace(
             layout,
             entries=tuple(entry for entry in layout.entries if entry.name not in names),
             local=tuple(name for name in layout.local if name not in names),
@@ -117,9 +117,9 @@ class PartlyPersonal:
         self._began = 0, self._values  # the round of the last training, and what it began with
 
     @property
-    def samples(self) -> int:
-        """Number of training samples."""
-        return self.whole.samples
+    def manifest(self) -> Manifest:
+        """The layout of the shared part."""
+        return self._shared
 
     @property
     def epsilon(self) -> float | None:
@@ -183,10 +183,6 @@ class PartlyPersonal:
         values, own = self._personal.flatten(state), {e.name for e in self._personal.entries}
         restore(self.whole, {name: value for name, value in state.items() if name not in own})
         self._values, self._began = values, (0, values)
-
-    def frozen_tensors(self) -> LocalState:
-        """Return those of `whole`."""
-        return frozen_tensors(self.whole)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return F_i of each model [e]."""

@@ -1,4 +1,4 @@
-"""`auto`: everybody, then the bag. Its third part, oneself, is the blend (`peer.learning.blend`).
+"""`auto`: global averaging, then clustering, then a local ensemble (`peer.learning.blend`).
 
 It is PANM-Loss, with a test that every model must pass before it is averaged. A short stage with
 everybody comes first, so that all models know all classes. Then NSMC keeps the k best peers that

@@ -36,17 +36,7 @@ from peer.learning.blend.candidates import (
 from peer.learning.blend.estimators import MOST_ROWS, scores_of
 from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
-from peer.learning.learner import (
-    MAKING,
-    LocalState,
-    Manifest,
-    Scores,
-    Vector,
-    frozen_tensors,
-    local_state,
-    proximal,
-    restore,
-)
+from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
 from peer.learning.training.schedule import validation
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
@@ -72,12 +62,14 @@ def is_table(shape: tuple[int, ...], task: Task, *, text: bool) -> bool:
     )
 
 
-class Finishing:
+class Finishing(Wrapper):
     """A `Learner` around the built-in learner `whole` of peer `index`, which has the `data`.
 
     Once `conclude` has made a blend, `evaluate`, `predict` and `outputs` are the blend's, of the
     vector that it returned.
     """
+
+    whole: TorchLearner | EstimatorLearner
 
     def __init__(
         self,
@@ -314,41 +306,11 @@ class Finishing:
         k = output_count(self._scorer.task, self._data.classes)
         self.progress.restore(state, self.manifest, self._data.shape, k)
 
-    # As `whole`
-
-    @property
-    def manifest(self) -> Manifest:
-        """The layout of the vector."""
-        return self.whole.manifest
-
-    @property
-    def samples(self) -> int:
-        """Number of training samples."""
-        return self.whole.samples
-
-    def initial(self) -> Vector:
-        """Return w_0 [e]."""
-        return self.whole.initial()
-
-    def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
-        """Return `model` [e], trained with the proximal term towards `anchor` [e]."""
-        return proximal(self.whole).fit_near(model, anchor, t)
-
-    def train_losses(self, models: list[Vector], t: int) -> list[float]:
-        """Return F_i of each model [e]."""
-        return self.whole.train_losses(models, t)
-
-    def held_losses(self, models: list[Vector]) -> list[float]:
-        """Return the loss of each model [e] on the samples held out."""
-        return self.whole.held_losses(models)
+    # What only the built-in learners have
 
     def groups(self) -> Mapping[str, Sequence[str]]:
         """Return the tensors that each word of training.personal stands for."""
         return self.whole.groups()
-
-    def frozen_tensors(self) -> LocalState:
-        """Return the values of the frozen tensors."""
-        return frozen_tensors(self.whole)
 
     def share_frozen(self) -> None:
         """See `peer.storage.frozen`; only torch's models have frozen tensors."""

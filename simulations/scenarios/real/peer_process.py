@@ -16,11 +16,9 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
-
-import numpy as np
-import numpy.typing as npt
 
 from peer.base.logs import configure_logging
 from peer.base.user_code import import_module
@@ -28,17 +26,7 @@ from peer.cli.process import end_on_signal, run_command
 from peer.errors import first_failure
 from peer.learning.blend.access import Item
 from peer.learning.build import prepare
-from peer.learning.learner import (
-    Learner,
-    LocalState,
-    Manifest,
-    Scores,
-    Vector,
-    frozen_tensors,
-    local_state,
-    proximal,
-    restore,
-)
+from peer.learning.learner import Learner, Vector, Wrapper
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.schedule import samples_per_round
 from peer.plan import Plan
@@ -97,7 +85,7 @@ class ControlLine:
             )
 
 
-class ScriptedLearner:
+class ScriptedLearner(Wrapper):
     """A learner that begins each round at the script runner's `Go`, with its current data. It takes
     as long as the scenario's device, or longer if this machine is slower."""
 
@@ -111,7 +99,7 @@ class ScriptedLearner:
         self._line = line
         self._begin = Begin(t=0)
         self._role = (scenario.plan.cluster_of(index), self._device.attack)
-        self._learner = self._make()
+        self.whole = self._make()
 
     def _make(self) -> Learner:
         cluster, attack = self._role
@@ -129,24 +117,10 @@ class ScriptedLearner:
         write_json(self._settings.state / MODEL_CARD, card_fields(card))
         return learner
 
-    @property
-    def manifest(self) -> Manifest:
-        """The layout of the model."""
-        return self._learner.manifest
-
-    @property
-    def samples(self) -> int:
-        """Number of training samples."""
-        return self._learner.samples
-
-    def initial(self) -> Vector:
-        """Return w_0 [e]."""
-        return self._learner.initial()
-
     def fit(self, model: Vector, t: int) -> Vector:
         """Return w^{t-1/2} [e] when the device would have it."""
         if t > self._plan.rounds:  # a final step: the script has no such round
-            return self._learner.fit(model, t)
+            return self.whole.fit(model, t)
         if t > self._begin.t:  # a training that diverged is done again
             self._begin = self._begin.model_copy(update={"t": t})
             go = self._line.begin(self._begin)
@@ -154,13 +128,13 @@ class ScriptedLearner:
                 self._role = (go.cluster, go.attack)
                 state = self.local_state()
                 state.pop(PRIOR, None)  # it is that of the new samples
-                self._learner = self._make()
+                self.whole = self._make()
                 self.restore(state)
-        return self._at_device_speed(lambda: self._learner.fit(model, t), t)
+        return self._at_device_speed(lambda: self.whole.fit(model, t), t)
 
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
         """Return the personal model [e] when the device would have it."""
-        return self._at_device_speed(lambda: proximal(self._learner).fit_near(model, anchor, t), t)
+        return self._at_device_speed(partial(super().fit_near, model, anchor, t), t)
 
     def _at_device_speed(self, train: Callable[[], Vector], t: int) -> Vector:
         began = time.monotonic()
@@ -172,37 +146,9 @@ class ScriptedLearner:
         time.sleep(max(0.0, due - seconds))
         return after
 
-    def local_state(self) -> LocalState:
-        """Return what the peer keeps beside the model: it outlives a change of its data."""
-        return local_state(self._learner)
-
-    def restore(self, state: LocalState) -> None:
-        """Take over a `local_state`."""
-        restore(self._learner, state)
-
     def at_learner(self, function: Callable[..., Item], *arguments: Any) -> Item:
         """Return `function(learner, *arguments)` of the learner that has the data of now."""
-        return function(self._learner, *arguments)
-
-    def frozen_tensors(self) -> LocalState:
-        """Return the values of the frozen tensors."""
-        return frozen_tensors(self._learner)
-
-    def train_losses(self, models: list[Vector], t: int) -> list[float]:
-        """Return F_i of each model."""
-        return self._learner.train_losses(models, t)
-
-    def held_losses(self, models: list[Vector]) -> list[float]:
-        """Return each model's mean loss on the samples that are held out for the gate."""
-        return self._learner.held_losses(models)
-
-    def evaluate(self, model: Vector) -> Scores:
-        """Return the scores of `model` on the test set that the peer has now."""
-        return self._learner.evaluate(model)
-
-    def predict(self, model: Vector, inputs: npt.NDArray[Any]) -> npt.NDArray[np.int64]:
-        """Return the class [m] of each input."""
-        return self._learner.predict(model, inputs)
+        return function(self.whole, *arguments)
 
 
 async def act(scenario: Scenario, settings: PeerSettings, aspects: frozenset[Aspect]) -> None:
