@@ -31,10 +31,10 @@ from peer.network.wire.messages import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.coordinated_task import Translation
 from peer.rounds.final_step import final_model, pools
-from peer.rounds.ifca_init import best_model, initial_model
+from peer.rounds.ifca_init import best_model
 from peer.rounds.permutation import Permutation
-from peer.rounds.rules import has_diverged
 from simulations.populations.attacks import Models
 from simulations.populations.lockstep import Population, Row
 from simulations.populations.snapshots import arrive, offered
@@ -198,6 +198,7 @@ class CentralPopulation(Population):
             )
         manifest = clients.manifest
         self._p = None if secret is None else Permutation(secret, plan.digest, manifest)
+        self._translation = Translation(self.plan, manifest, clients.initial)
         self.method = new_method(self.plan, manifest.size, manifest.trainable)
         self._clusters = TrueClusters(map(plan.cluster_of, range(plan.n)))
         self._weights: Weights = None
@@ -227,11 +228,8 @@ class CentralPopulation(Population):
         """Return a current model [e] as it arrives at peers: of cfl w_0 + u_v, else an initial one
         until it is trained."""
         known = self.method.models()[number]
-        if not self.plan.traits.sends_updates:
-            return self._initial(number, self.method.draw) if known is None else self._sent(known)
-        assert known is not None
-        update = self._sent(known)
-        return self.clients.initial + (update if self._p is None else self._p.undo(update))
+        received = None if known is None else offered(known, self.plan)
+        return self._translation.model(number, self.method.draw, received, self._p)
 
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
@@ -270,7 +268,7 @@ class CentralPopulation(Population):
             case Work.DRAW:
                 self._draws += 1
                 draw = exchange.tasks[peers[0]].draw
-                models = [self._initial(j, draw) for j in range(self.plan.c)]
+                models = [self._translation.drawn(j, draw) for j in range(self.plan.c)]
             case _:
                 models = [self.model(j) for j in range(self.plan.c)]
         losses = self.clients.losses(models, peers, self.t)
@@ -284,18 +282,10 @@ class CentralPopulation(Population):
         return {i: self._arriving(i, before[i], trained[i]) for i in tasks}
 
     def _arriving(self, i: int, before: Vector, trained: Vector) -> Vector | None:
-        sent = trained - before if self.plan.traits.sends_updates else trained
-        if has_diverged(sent, self.plan):
+        if (sent := self._translation.sent(before, trained, self._p)) is None:
             self._diverged.add(i)
             return None
-        return arrive(sent if self._p is None else self._p.apply(sent), self.plan)
-
-    def _initial(self, j: int, draw: int) -> Vector:
-        clients = self.clients
-        return self._sent(initial_model(clients.initial, clients.manifest, self.plan.seed, j, draw))
-
-    def _sent(self, model: Vector) -> Vector:
-        return offered(model, self.plan)
+        return arrive(sent, self.plan)
 
     def _row(
         self, i: int, assignment: ClusterAssignment, attempt: Attempt | None, scores: Scores | None

@@ -3,18 +3,13 @@
 The peer asks for a task, does it, reports it, and asks again; the coordinator fetches the result.
 The peer never starts a round by itself, and waits for a coordinator without end. It does no task
 twice, even if a restarted coordinator asks for it again.
-
-With CFL a model is w_0 + u_v, u_v the cumulated updates of node v. Where the plan permutes, the
-peer sends P(d), undoes P on the u_v that comes back, and adds it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from peer.base.rng import Purpose, generator
 from peer.errors import (
@@ -45,16 +40,17 @@ from peer.network.wire.messages import (
     Work,
     split,
 )
-from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector, receive_vector
+from peer.network.wire.vectors import WIDTH, encode_vector, receive_vector
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.coordinated_task import TaskResult, Translation, models_of
 from peer.rounds.final_step import final_model
-from peer.rounds.ifca_init import best_model, initial_model
+from peer.rounds.ifca_init import best_model
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.snapshots import PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
-from peer.rounds.rules import faded, has_diverged
+from peer.rounds.rules import faded
 from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.peer_state import PeerState
@@ -69,15 +65,6 @@ QUICK, SLOWEST, GROWTH = 0.1, 5.0, 1.6
 """Seconds between attempts at a silent coordinator: the first, the most, and the growth."""
 IDLE = 0.3
 """Seconds until a peer that was told at once that there is nothing to do asks again."""
-
-
-@dataclass(frozen=True)
-class _Deed:
-    """A finished task: the model chosen, or the encoded vector; neither if the task failed."""
-
-    task: Task
-    choice: int | None = None
-    vector: memoryview | None = None
 
 
 class Coordinated:
@@ -115,8 +102,8 @@ class Coordinated:
         self._p = permutation
         # P derives from the plan's digest, and a tree keeps the P that it was begun with.
         self._other_p, self._p_is_former = former_permutation, False
-        self._c = plan.c
         self._initial = self.learner.initial()
+        self._translation = Translation(plan, self.learner.manifest, self._initial)
         size = self._initial.size * WIDTH[plan.network.precision]
         self._transport.allow(Allowance.of_snapshots(size, 1))
         self._model = self._initial
@@ -124,7 +111,7 @@ class Coordinated:
         self._assignment = ClusterAssignment({})
         self._pooled: ErrorSummary | None = None
         self._last_reply: Assignment | None = None
-        self._deed: _Deed | None = None
+        self._result: TaskResult[memoryview] | None = None
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
@@ -140,15 +127,15 @@ class Coordinated:
     def _answer_fetch(self, request: Fetch) -> Response:
         if self._coordinator_peer not in (None, request.sender):
             raise RefusedError(Reason.BAD_REQUEST, "only the coordinator may fetch")
-        deed = self._deed
+        result = self._result
         if (
-            deed is None
-            or deed.vector is None
-            or (deed.task.round, deed.task.model) != (request.round, request.number)
+            result is None
+            or result.vector is None
+            or (result.task.round, result.task.model) != (request.round, request.number)
         ):
             raise RefusedError(Reason.GONE, f"nothing of round {request.round}")
-        parcel = Parcel(round=request.round, number=request.number, size=len(deed.vector))
-        return parcel, split(deed.vector)
+        parcel = Parcel(round=request.round, number=request.number, size=len(result.vector))
+        return parcel, split(result.vector)
 
     async def run(self) -> Result:
         """Do the coordinator's tasks until the plan's last round is closed."""
@@ -233,7 +220,7 @@ class Coordinated:
         if self._lost:
             log.info("the coordinator %s is back", shown_address(self._coordinator))
         self._accepted, self._lost, self._pause = True, False, QUICK
-        if task is None or (self._deed is not None and task == self._deed.task):
+        if task is None or (self._result is not None and task == self._result.task):
             if loop.time() < asked + IDLE:
                 await asyncio.sleep(IDLE)
             return None
@@ -241,7 +228,7 @@ class Coordinated:
 
     async def _report(self, wait: float) -> Task | None:
         """Report to the coordinator and return its task. Raises like a request."""
-        deed, manifest = self._deed, self.learner.manifest
+        result, manifest = self._result, self.learner.manifest
         # After a failure the coordinator may have been restarted with another release.
         last_reply, self._last_reply = self._last_reply, None
         reply, chunks = await self._transport.request(
@@ -252,9 +239,9 @@ class Coordinated:
                 trainable=manifest.trainable,
                 samples=self.learner.samples,
                 fingerprint=self._p.fingerprint if self._p is not None else "",
-                done=deed.task if deed is not None else None,
-                choice=deed.choice if deed is not None else None,
-                failed=deed is not None and deed.choice is None and deed.vector is None,
+                done=result.task if result is not None else None,
+                choice=result.choice if result is not None else None,
+                failed=result is not None and result.choice is None and result.vector is None,
                 wait=marked_wait(self.plan, wait),
                 **to_wire(summary_of(self.learner), last_reply),
             ),
@@ -275,11 +262,11 @@ class Coordinated:
 
     def _check(self, task: Task) -> None:
         """Raise ProtocolError for a task that no honest coordinator gives."""
-        models = 2 * MAX_PEERS if self.plan.traits.sends_updates else self._c
+        models = 2 * MAX_PEERS if self.plan.traits.sends_updates else self.plan.c
         choosing = task.work in (Work.DRAW, Work.CHOOSE)
         if not self.status.finished < task.round <= self.plan.last or task.version > task.round:
             raise ProtocolError(f"a task of round {task.round} and version {task.version}")
-        if choosing != (task.model is None) or (choosing and self._c == 1):
+        if choosing != (task.model is None) or (choosing and self.plan.c == 1):
             raise ProtocolError(f"a task to {task.work} that names model {task.model}")
         if task.model is not None and task.model >= models:
             raise ProtocolError(f"model {task.model} of {models}")
@@ -338,20 +325,14 @@ class Coordinated:
     async def _do(self, task: Task) -> None:
         """Do a task. Raises UnreachableError, RefusedError or ProtocolError when it cannot be."""
         match task.work:
-            case Work.DRAW:
-                models = [await self._initial_model(task.draw, j) for j in range(self._c)]
-                self._deed = _Deed(task, choice=await self._choose(models, task.round))
-            case Work.CHOOSE:
-                models = [await self._model_of(task, j) for j in range(self._c)]
-                self._deed = _Deed(task, choice=await self._choose(models, task.round))
+            case Work.DRAW | Work.CHOOSE:
+                models = [await self._model_of(task, j) for j in models_of(task, self.plan)]
+                losses = await self._in_worker(self.learner.train_losses, models, task.round)
+                self._result = TaskResult(task, choice=best_model(losses))
             case Work.TRAIN:
-                vector = await self._train(task)
-                self._deed = _Deed(task, vector=vector)
+                self._result = TaskResult(task, vector=await self._train(task))
             case Work.CLOSE:
                 await self._close(task)
-
-    async def _choose(self, models: list[Vector], t: int) -> int:
-        return best_model(await self._in_worker(self.learner.train_losses, models, t))
 
     async def _train(self, task: Task) -> memoryview | None:
         """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
@@ -371,16 +352,8 @@ class Coordinated:
 
     def _encoded(self, before: Vector, trained: Vector) -> memoryview | None:
         """Return the update from one model [e] to another as it is sent; None if it diverged."""
-        sent = trained
-        if self.plan.traits.sends_updates:
-            sent = trained - before
-            if self._p is not None:
-                sent = self._p.apply(sent)
-        return (
-            None
-            if has_diverged(sent, self.plan)
-            else encode_vector(sent, self.plan.network.precision)
-        )
+        sent = self._translation.sent(before, trained, self._p)
+        return None if sent is None else encode_vector(sent, self.plan.network.precision)
 
     async def _close(self, task: Task) -> None:
         """Take over the model of this peer's cluster after a round, and write the round down."""
@@ -434,33 +407,17 @@ class Coordinated:
     async def _model_of(self, task: Task, number: int | None) -> Vector:
         """Return a model [e] of the task's version, fetched once. Raises like `_fetch`."""
         assert number is not None
+        if task.work is Work.DRAW:
+            drawn: Vector = await self._in_worker(self._translation.drawn, number, task.draw)
+            return drawn
         if self._models_of != (task.version, task.draw):
             self._models_of, self._models = (task.version, task.draw), {}
         if number not in self._models:
-            self._models[number] = await self._load(task, number)
+            received = await self._fetch(task.version, number)
+            self._models[number] = await self._in_worker(
+                self._translation.model, number, task.draw, received, self._p
+            )
         return self._models[number]
-
-    async def _load(self, task: Task, number: int) -> Vector:
-        fetched = await self._fetch(task.version, number)
-        if not self.plan.traits.sends_updates:
-            return await self._initial_model(task.draw, number) if fetched is None else fetched
-        if fetched is None:
-            raise ProtocolError("a node without an update")
-        undo = self._p.undo if self._p is not None else lambda vector: vector
-        model: Vector = await self._in_worker(lambda: self._initial + undo(fetched))
-        return model
-
-    async def _initial_model(self, draw: int, j: int) -> Vector:
-        """Return an initial model [e] as it would arrive: in the wire's precision."""
-        precision = self.plan.network.precision
-
-        def draw_and_round() -> Vector:
-            drawn = initial_model(self._initial, self.learner.manifest, self.plan.seed, j, draw)
-            sent = encode_vector(drawn, precision)
-            return decode_vector([sent], drawn.size, precision, math.inf)
-
-        drawn: Vector = await self._in_worker(draw_and_round)
-        return drawn
 
     async def _fetch(self, version: int, number: int) -> Vector | None:
         """Return a vector [e] of the coordinator's; None for a model that is still the initial

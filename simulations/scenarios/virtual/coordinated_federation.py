@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import lru_cache, partial
 from typing import Any
 
 import networkx as nx
@@ -39,11 +39,11 @@ from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence
 from peer.network.wire.messages import Task, Work
 from peer.network.wire.vectors import WIDTH
+from peer.rounds.coordinated_task import TaskResult, Translation, models_of
 from peer.rounds.final_step import final_model, pools
-from peer.rounds.ifca_init import best_model, initial_model
+from peer.rounds.ifca_init import best_model
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
-from peer.rounds.rules import has_diverged
 from peer.storage.peer_state import PeerState
 from simulations.populations.snapshots import Rules, arrive, offered
 from simulations.scenarios.event_loop import EventLoop
@@ -62,15 +62,6 @@ AGAIN = 0.2
 """Seconds until a round in which nobody answered is begun again."""
 
 
-@dataclass(frozen=True, eq=False)
-class TaskResult:
-    """A finished task: the choice, or the vector [e]; neither if it failed."""
-
-    task: Task
-    choice: int | None = None
-    vector: Vector | None = None
-
-
 @dataclass(eq=False, kw_only=True)
 class CoordinatedPeer(Member):
     """One peer.
@@ -80,7 +71,7 @@ class CoordinatedPeer(Member):
     task.
     """
 
-    deed: TaskResult | None = None
+    result: TaskResult[Vector] | None = None
     waits: bool = False
     cut_off: bool = False
     held: dict[int, Vector] = field(default_factory=dict)
@@ -94,7 +85,7 @@ class VectorPull:
 
     opened: OpenExchange
     peer: CoordinatedPeer
-    deed: TaskResult
+    result: TaskResult[Vector]
     slots: Slots
     began: float = 0.0
 
@@ -171,8 +162,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         self._trainings: dict[int, Training] = {}
         self._pulls, self._late_pulls = Slots(PULLS_AT_ONCE), Slots(1)
         self._offers: dict[tuple[int, int], Vector] = {}
-        self._initials: dict[int, Vector] = {}
-        self._initials_of = 0
+        self._translation = Translation(self.plan, manifest, learning.initial)
+        self._drawn = lru_cache(self.plan.c)(self._translation.drawn)  # once for all peers
         self._publish()
 
     def _open(self) -> None:
@@ -283,14 +274,16 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     # Tasks, and what comes of them, at the coordinator
 
-    def _heard(self, peer: CoordinatedPeer, finished: int, deed: TaskResult | None) -> None:
+    def _heard(
+        self, peer: CoordinatedPeer, finished: int, result: TaskResult[Vector] | None
+    ) -> None:
         """A report: take in what is done, and give the next task."""
         i = peer.index
         self._decisions.report(i, Client(str(i), self.learning.learners[i].samples, finished))
         self._decisions.arrive(i)
         peer.waits = True
-        if deed is not None:
-            self._take(peer, deed)
+        if result is not None:
+            self._take(peer, result)
         self._give(peer)
         self._check()
 
@@ -307,18 +300,18 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         size = 8 * self.plan.n if task.work is Work.CLOSE else 0
         self._send(peer, self._assigned, task, self._decisions.closing, up=False, size=size)
 
-    def _take(self, peer: CoordinatedPeer, deed: TaskResult) -> None:
+    def _take(self, peer: CoordinatedPeer, result: TaskResult[Vector]) -> None:
         """Take in what a peer says that it has done, if that is what it was to do."""
         opened, i = self._decisions.opened, peer.index
-        if opened is None or not self._decisions.expects(i, deed.task):
+        if opened is None or not self._decisions.expects(i, result.task):
             return
-        if deed.vector is None:
-            self._decisions.answer(opened, i, deed.choice)
+        if result.vector is None:
+            self._decisions.answer(opened, i, result.choice)
             return
         opened.collecting.add(i)
         # The overdue do not keep those who deliver waiting.
         slots = self._late_pulls if self._decisions.is_overdue(i) else self._pulls
-        slots.enter(partial(self._pull, VectorPull(opened, peer, deed, slots)))
+        slots.enter(partial(self._pull, VectorPull(opened, peer, result, slots)))
 
     def _pull(self, pull: VectorPull) -> None:
         pull.began = self.clock.now
@@ -327,14 +320,14 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
     def _yield(self, peer: CoordinatedPeer, pull: VectorPull) -> None:
         """At the peer: give out what it made, if it is still that."""
         lost = partial(self._miss, pull)
-        if peer.deed is pull.deed:
+        if peer.result is pull.result:
             self._send(peer, self._pulled, pull, up=True, size=self._model_bytes, lost=lost)
         else:
             self._send(peer, self._declined, pull, up=True, lost=lost)
 
     def _pulled(self, peer: CoordinatedPeer, pull: VectorPull) -> None:
-        assert pull.deed.vector is not None
-        vector = arrive(pull.deed.vector, self.plan)
+        assert pull.result.vector is not None
+        vector = arrive(pull.result.vector, self.plan)
         self._decisions.answer(pull.opened, peer.index, vector)
         self._end_pull(pull)
 
@@ -357,14 +350,14 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     def _report(self, peer: CoordinatedPeer, life: int) -> None:
         if life == self._life(peer):
-            self._send(peer, self._heard, peer.finished, peer.deed, up=True)
+            self._send(peer, self._heard, peer.finished, peer.result, up=True)
 
     def _assigned(self, peer: CoordinatedPeer, task: Task, closing: RoundResult | None) -> None:
         """Fetch what a task needs, and do it; one that is done already is only told of again."""
         self._script.reach(task.round)
         if not self._script.meet(peer.index, task.round):
             return
-        if peer.deed is not None and peer.deed.task == task:
+        if peer.result is not None and peer.result.task == task:
             self.clock.after(IDLE, self._report, peer, self._life(peer))
             return
         if peer.held_of != (task.version, task.draw):
@@ -374,14 +367,8 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     def _fetch(self, peer: CoordinatedPeer, task: Task) -> None:
         """Ask for the next model that a task needs and the peer does not hold."""
-        match task.work:
-            case Work.DRAW:  # initial models, which every peer computes
-                needed: Sequence[int] = ()
-            case Work.CHOOSE:
-                needed = range(self.plan.c)
-            case _:
-                assert task.model is not None
-                needed = (task.model,)
+        # Every peer computes the initial models of a draw itself.
+        needed = () if task.work is Work.DRAW else models_of(task, self.plan)
         missing = next((number for number in needed if number not in peer.held), None)
         if missing is None:
             self._do(peer, task)
@@ -413,13 +400,13 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
             case Work.CLOSE:
                 self._close(peer, task)
             case Work.DRAW:
-                self._choose(peer, task, [self._initial(j, task.draw) for j in range(self.plan.c)])
+                self._choose(peer, task, [self._drawn(j, task.draw) for j in range(self.plan.c)])
             case Work.CHOOSE:
                 self._choose(peer, task, [peer.held[j] for j in range(self.plan.c)])
 
     def _choose(self, peer: CoordinatedPeer, task: Task, models: Sequence[Vector]) -> None:
         losses = self.learning.learners[peer.index].train_losses([*models], task.round)
-        peer.deed = TaskResult(task, choice=best_model(losses))
+        peer.result = TaskResult(task, choice=best_model(losses))
         self._report(peer, self._life(peer))
 
     def _training(self, peer: CoordinatedPeer, task: Task) -> Training:
@@ -438,16 +425,14 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         peer.trained = self.clock.now
         samples = self.learning.learners[peer.index].samples
         snapshot = VirtualSnapshot(training, samples, peer.attack, self._rules, self.backlog)
-        made, peer.epsilon = snapshot.content.sent, training.epsilon
-        if self.plan.traits.sends_updates:
-            made = made - training.before
+        trained, peer.epsilon = snapshot.content.sent, training.epsilon
+        sent = self._translation.sent(training.before, trained)
         if self.plan.blends and task.round > self.plan.validated_until:
             summary = summary_of(self.learning.learners[peer.index])
             self._summaries.take(peer.index, peer.finished, summary)
-        diverged = has_diverged(made, self.plan)
-        if diverged:
+        if sent is None:
             peer.diverged_in = task.round
-        peer.deed = TaskResult(task, vector=None if diverged else made)
+        peer.result = TaskResult(task, vector=sent)
         self._report(peer, life)
 
     def _close(self, peer: CoordinatedPeer, task: Task) -> None:
@@ -478,25 +463,10 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         """Return a model [e] of a task's version and draw as peers have it."""
         assert number is not None
         if (number, task.draw) not in self._offers:
-            self._offers[number, task.draw] = self._made(task, number)
+            known = self._decisions.models[number]
+            received = None if known is None else offered(known, self.plan)
+            self._offers[number, task.draw] = self._translation.model(number, task.draw, received)
         return self._offers[number, task.draw]
-
-    def _made(self, task: Task, number: int) -> Vector:
-        learning, own = self.learning, self._decisions.models[number]
-        if self.plan.traits.sends_updates:
-            assert own is not None
-            return learning.initial + offered(own, self.plan)
-        return self._initial(number, task.draw) if own is None else offered(own, self.plan)
-
-    def _initial(self, j: int, draw: int) -> Vector:
-        """Return the initial model j of a draw [e], as every peer computes it."""
-        if self._initials_of != draw:
-            self._initials_of, self._initials = draw, {}
-        if j not in self._initials:
-            own = self.learning
-            drawn = initial_model(own.initial, own.manifest, self.plan.seed, j, draw)
-            self._initials[j] = offered(drawn, self.plan)
-        return self._initials[j]
 
     # Messages
 
@@ -557,7 +527,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         """End a peer's process; it has its last finished round, and no more."""
         if not self.world.alive[peer.index]:
             return
-        peer.deed, peer.held, peer.held_of, peer.closing = None, {}, None, None
+        peer.result, peer.held, peer.held_of, peer.closing = None, {}, None, None
         peer.waits = peer.cut_off = False
         self._running.discard(peer.index)
         (self.world.leave if farewell else self.world.vanish)(peer.index)
