@@ -15,7 +15,7 @@ from peer.errors import (
     UserError,
 )
 from peer.network.security.zap import UNLIKE
-from peer.network.swarm.swarm import GROWTH, NOT_ADMITTED
+from peer.network.swarm.rendezvous import GROWTH, NOT_ADMITTED
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import (
     Answer,

@@ -269,13 +269,13 @@ class Peer:
         )
         former = None if invited else self._former(before, transport)
         swarm = self._swarm(
-            transport, plan, record, state, credentials, schema=common, formerly=former,
+            transport, plan, record, state, schema=common, formerly=former,
             met=contacts.roster.present(),
         )  # fmt: skip
         if discovery is not None:
             discovery.join(swarm)
         if invited:
-            invited.overlay.on_found = swarm.announce_soon
+            invited.overlay.on_found = swarm.rendezvous.announce_soon
         rounds = await self._in_worker(
             partial(
                 self._make_rounds,
@@ -542,7 +542,6 @@ class Peer:
         plan: Plan,
         own: PeerRecord,
         state: StateDirectory,
-        credentials: Credentials | None,
         *,
         met: Sequence[Update],
         formerly: str | None,
@@ -552,18 +551,14 @@ class Peer:
         if plan.model_digest not in (None, own.model):
             raise other_model(own.model, plan.model_digest)
         swarm = Swarm(
-            transport=transport,
-            plan_digest=plan.digest,
-            own=own,
-            n=plan.n,
-            rounds=plan.horizon,
-            settings=plan.network,
+            transport,
+            plan,
+            own,
             bootstrap=self._settings.bootstrap,
             peers=self._settings.peer,
             remembered=[*state.remembered(), *(update.record for update in met)],
             formerly=formerly,
             schema=schema,
-            credentials=credentials,
             rng=generator(own.incarnation, Purpose.TOPOLOGY, index=own.index),
             reach=None if self._hooks is None else self._hooks.reach,
         )
@@ -589,7 +584,7 @@ class Peer:
             start(self._conclusions.run(), "conclusions")
             try:
                 result = await rounds.run()
-                await swarm.report()
+                await swarm.rendezvous.report()
                 await self._conclusions.tell()
                 if self._observed and result.scores.verdict is not None:
                     await asyncio.sleep(LAST_LOOK)
@@ -598,7 +593,7 @@ class Peer:
                 # Tell the others while the sockets are still there, but not for long.
                 with suppress(TimeoutError, PanmeshError):
                     async with asyncio.timeout(2):
-                        await swarm.leave()
+                        await swarm.rendezvous.leave()
 
     def _advertised(self) -> str | None:
         """Return the address that others dial; `auto` takes the interface that faces the others."""

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
 from peer.joining.agreement.requests import PRESENT_FOR, Roster, introduction, knows_agreement
-from peer.network.swarm import swarm
+from peer.network.swarm import mismatches
+from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import Answer, dial_address, place, shown_address
 from peer.network.wire.counters import Fault
@@ -112,7 +113,7 @@ class Contacts:
         # A leader's queue grows with n, and a false time-out makes its followers ask each other.
         self._slack = min(10.0, max(1.0, plan.n / 16))
         self._credentials = credentials
-        self._swarm: swarm.Swarm | None = None
+        self._swarm: Swarm | None = None
         self._contacts: dict[str, Contact] = {}
         self._new: asyncio.Queue[Contact] = asyncio.Queue()
         for address in (*bootstrap, *peers):
@@ -144,7 +145,7 @@ class Contacts:
             for contact in filter(self._is_wanted, self.all()):
                 contact.wake.set()
 
-    def join(self, joined: swarm.Swarm) -> None:
+    def join(self, joined: Swarm) -> None:
         """Leave the search for peers to the swarm, and name its members to those who ask."""
         self._swarm = joined
         self.publish(joined=True)
@@ -302,15 +303,15 @@ class Contacts:
 
     def _misfit(self, contact: Contact, refusal: RefusedError) -> None:
         """Report a refusal of plan or index. Raises UserError where the swarm would."""
-        if refusal.reason not in swarm.MISFITS or self.standing.stage is not Stage.WAITING:
+        if refusal.reason not in mismatches.MISFITS or self.standing.stage is not Stage.WAITING:
             return
         address = shown_address(contact.address)
         who = f"the {'bootstrap node' if contact.is_bootstrap else 'peer at'} {address}"
-        complaint = f"{who} {swarm.MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
+        complaint = f"{who} {mismatches.MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
         fatal = contact.named and not any(c.standing for c in self.all() if c is not contact)
         if refusal.reason == Reason.INDEX_CLASH:
             contact.clash_since = contact.clash_since or time.monotonic()
-            fatal = fatal and time.monotonic() >= contact.clash_since + swarm.CLASH_PATIENCE
+            fatal = fatal and time.monotonic() >= contact.clash_since + mismatches.CLASH_PATIENCE
         if fatal:
-            raise UserError(complaint, swarm.MISFIT_HINT)
+            raise UserError(complaint, mismatches.MISFIT_HINT)
         self.transport.blame(Fault.CONTENT, ("misfit", who), complaint)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from peer.network.swarm.membership import detection_seconds
-from peer.network.swarm.swarm import STEADY
+from peer.network.swarm.rendezvous import STEADY
 from peer.plan import Plan
 from simulations.scenarios.event_loop import EventLoop
 

@@ -17,7 +17,7 @@ from peer.errors import RefusedError, UserError, first_failure
 from peer.joining.agreement import contacts, protocol, requests
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
-from peer.network.swarm import swarm
+from peer.network.swarm import mismatches
 from peer.network.transport.router import Router
 from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Fault
@@ -223,7 +223,7 @@ async def test_an_earlier_release_gets_no_new_message(sites: list[Site], refusal
 async def test_another_plan_or_a_taken_index_ends_the_newcomer(
     sites: list[Site], monkeypatch: pytest.MonkeyPatch, seed: int, index: int, line: str
 ) -> None:
-    monkeypatch.setattr(swarm, "CLASH_PATIENCE", 0.0)
+    monkeypatch.setattr(mismatches, "CLASH_PATIENCE", 0.0)
     sites[0].begin(Plan(n=3), 0)
     sites[1].begin(Plan(n=3), 1, peers=[sites[0].address])
     await until(sites[0].contacts.answering)

@@ -15,7 +15,7 @@ from peer.data.dataset.sides import Sides
 from peer.errors import StateError, UnreachableError, UserError
 from peer.joining.agreement import protocol
 from peer.metrics.rows import MetricRow
-from peer.network.swarm import swarm
+from peer.network.swarm import rendezvous
 from peer.network.transport.transport import Transport
 from peer.network.wire.messages import Announce, Leave
 from peer.runtime import new_data
@@ -35,7 +35,7 @@ AUTO = {"method": "auto", "final": {}}
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
     monkeypatch.setattr(protocol, "SETTLE", 0.1)
-    monkeypatch.setattr(swarm, "QUICK", 0.1)
+    monkeypatch.setattr(rendezvous, "QUICK", 0.1)
 
 
 @pytest.fixture
@@ -214,7 +214,7 @@ async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
 async def test_the_node_hears_of_the_end_although_the_first_words_of_it_are_lost(
     tmp_path, sites, monkeypatch
 ):
-    monkeypatch.setattr(swarm, "STEADY", 600)
+    monkeypatch.setattr(rendezvous, "STEADY", 600)
     request, lost = Transport.request, set()
 
     async def lossy(transport, address, message, **options):

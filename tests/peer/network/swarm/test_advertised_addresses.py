@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from bootstrap.server import BootstrapNode
-from peer.network.swarm import swarm
+from peer.network.swarm import rendezvous
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
@@ -79,7 +79,7 @@ TOLD = (
 async def test_nobody_learns_from_who_is_not_where_it_says(
     tmp_path: Path, whose: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(swarm, "STEADY", 0.5)
+    monkeypatch.setattr(rendezvous, "STEADY", 0.5)
     places: dict[str, Callable[[str, str], str]] = {
         "a peer's": lambda peer, node: peer,
         "the bootstrap node's": lambda peer, node: node,
@@ -99,7 +99,7 @@ async def test_nobody_learns_from_who_is_not_where_it_says(
 async def test_nobody_begins_with_who_is_not_where_it_says(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(swarm, "STEADY", 0.5)
+    monkeypatch.setattr(rendezvous, "STEADY", 0.5)
     plan = PLAN.model_copy(update={"n": 2, "min_peers": None})
     async with BootstrapNode(plan, listen="127.0.0.1:0") as node:
         common: dict[str, Any] = {"bootstrap": [node.address], "listen": "127.0.0.1:0"}

@@ -14,7 +14,7 @@ from pydantic import SecretStr
 
 from bootstrap.server import BootstrapNode
 from peer.errors import UserError
-from peer.network.swarm import swarm
+from peer.network.swarm import mismatches
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
@@ -132,7 +132,7 @@ async def test_who_means_something_else_is_refused_by_the_peer_that_it_was_given
 async def test_who_means_something_else_is_refused_where_they_meet_at_a_broker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(swarm, "SCHEMA_PATIENCE", 1.0)
+    monkeypatch.setattr(mismatches, "SCHEMA_PATIENCE", 1.0)
     with mosquitto(tmp_path / "broker") as broker:
         first, second = (
             Peer(

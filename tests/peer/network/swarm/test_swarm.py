@@ -8,6 +8,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -18,11 +19,11 @@ from bootstrap.server import BootstrapNode
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining import enrolment
 from peer.joining.enrolment import enrol
-from peer.network.swarm import membership
-from peer.network.swarm import swarm as module
-from peer.network.swarm.swarm import Swarm, _Contact
+from peer.network.swarm import membership, mismatches, rendezvous
+from peer.network.swarm.detector import _Contact
+from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import place
+from peer.network.wire.address import Answer, place
 from peer.network.wire.messages import (
     Await,
     Buffer,
@@ -51,8 +52,9 @@ UNHURRIED = FAST.model_copy(update={"probe_timeout": 30.0})
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten what would only make the tests wait."""
-    monkeypatch.setattr(module, "RENDEZVOUS_TIMEOUT", 0.8)
-    monkeypatch.setattr(module, "STEADY", 0.5)
+    for module in (mismatches, rendezvous):
+        monkeypatch.setattr(module, "RENDEZVOUS_TIMEOUT", 0.8)
+    monkeypatch.setattr(rendezvous, "STEADY", 0.5)
 
 
 def peer_id(index: int) -> str:
@@ -124,12 +126,9 @@ async def node(
             model=model,
         )
         swarm = Swarm(
-            transport=transport,
-            plan_digest=plan,
-            own=own,
-            n=n,
-            rounds=10,
-            settings=settings,
+            transport,
+            SimpleNamespace(digest=plan, n=n, horizon=10, network=settings),
+            own,
             bootstrap=bootstrap,
             peers=peers,
             remembered=remembered,
@@ -183,7 +182,7 @@ async def test_twenty_meet_notice_a_death_and_a_departure(context: zmq.asyncio.C
         await eventually(lambda: all(0 not in made.known() for made in nodes[1:]), 100)
         assert time.monotonic() - started > FAST.suspicion / 2
 
-        await nodes[1].swarm.leave()
+        await nodes[1].swarm.rendezvous.leave()
         await eventually(lambda: all(1 not in made.known() for made in nodes[2:]), 100)
         member = nodes[2].swarm.member(1)
         assert member is not None
@@ -235,7 +234,7 @@ async def test_own_address_among_the_given_is_skipped() -> None:
     async with node(0) as a:
         own = a.transport.control.replace("127.0.0.1", "localhost")
         async with node(1, peers=[a.transport.control]) as b:
-            a.swarm._given.add(own)
+            a.swarm.given.add(own)
             await eventually(lambda: a.known() == [1] and b.known() == [0])
 
 
@@ -335,7 +334,7 @@ async def test_two_with_one_id_harm_nobody() -> None:
             await eventually(double.running.done, 30)
             with pytest.raises(UserError, match=COPY + place(first.transport.control)):
                 double.running.result()
-            await double.swarm.leave()
+            await double.swarm.rendezvous.leave()
             for witness in witnesses:
                 member = witness.swarm.member(1)
                 assert member is not None
@@ -346,7 +345,7 @@ async def test_two_with_one_id_harm_nobody() -> None:
 
 
 async def test_of_two_copies_at_once_one_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "QUICK", 0.1)
+    monkeypatch.setattr(rendezvous, "QUICK", 0.1)
     plan = Plan(n=2)
     async with BootstrapNode(plan, listen="127.0.0.1:0") as bootstrap:
         of: dict[str, Any] = {"n": 2, "plan": plan.digest, "bootstrap": [bootstrap.address]}
@@ -466,7 +465,7 @@ async def test_misfit_is_told_and_changes_nothing(changes: dict[str, str], compl
 
 
 async def test_taken_index_is_told_after_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "CLASH_PATIENCE", 1.0)
+    monkeypatch.setattr(mismatches, "CLASH_PATIENCE", 1.0)
     async with node(0) as first, node(1, peers=[first.transport.control]):
         await eventually(lambda: first.known() == [1])
         async with node(1, peer="f" * 32, peers=[first.transport.control]) as rival:
@@ -501,8 +500,8 @@ async def test_odd_peer_does_not_end_one_that_has_joined() -> None:
             raise RefusedError(Reason.PLAN_MISMATCH)
 
         async with Transport(listen="127.0.0.1:0", handler=refuse) as odd:
-            first.swarm._given.add(odd.control)
-            await first.swarm._exchange_views(odd.control)
+            first.swarm.given.add(odd.control)
+            await first.swarm.rendezvous._exchange_views(odd.control)
             assert not first.running.done()
             assert first.transport.counters.snapshot()["faults"]["content"] == 1
 
@@ -532,7 +531,7 @@ async def test_departure_is_asked_after() -> None:
         with pytest.raises(RefusedError, match="it has not left"):
             await c.transport.request(a.transport.control, Leave(update=word), timeout=5)
         assert 1 in a.known()
-        await b.swarm.leave()
+        await b.swarm.rendezvous.leave()
         assert 1 not in a.known()
 
 
@@ -618,9 +617,9 @@ async def test_malformed_pongs_are_offences() -> None:
         await first.stop()  # what it asks by itself would count, too
         first.swarm.hear([alive(odd)], "somebody")
         for _ in range(3):
-            assert await first.swarm._contact(odd) is _Contact.REFUSAL
+            assert await first.swarm._detector._contact(odd) is _Contact.REFUSAL
         assert first.swarm.left_out() == []
-        assert await first.swarm._contact(odd) is _Contact.REFUSAL
+        assert await first.swarm._detector._contact(odd) is _Contact.REFUSAL
         assert first.swarm.left_out() == [1]
 
 
@@ -659,7 +658,7 @@ async def test_who_says_what_no_honest_peer_does_offends(
         await first.stop()
         first.swarm.hear([alive(liar), alive(third)], "somebody")
         for _ in range(4):
-            assert await first.swarm._contact(liar) is _Contact.ANSWER
+            assert await first.swarm._detector._contact(liar) is _Contact.ANSWER
         assert first.swarm.left_out() == ([1] if certain else [])
         if certain or not of_itself:
             assert first.transport.counters.snapshot()["faults"]["content"] >= 4
@@ -675,7 +674,7 @@ async def test_a_helper_is_not_to_blame_for_what_it_passes_on() -> None:
         await first.stop()
         first.swarm.hear([alive(helper)], "somebody")
         for _ in range(4):
-            assert await first.swarm._ask_helper(helper, helper) is None
+            assert await first.swarm._detector._ask_helper(helper, helper) is None
         assert first.transport.counters.snapshot()["faults"]["content"] == 4
         assert first.swarm.left_out() == []
 
@@ -747,7 +746,7 @@ async def test_pong_of_another_federation_is_an_error() -> None:
 
     async with Transport(listen="127.0.0.1:0", handler=handler) as odd, node(0) as first:
         with pytest.raises(ProtocolError, match="empty or foreign"):
-            await first.swarm._ping(odd.control, (update_of(first),), 5, of=None)
+            await first.swarm.ping(odd.control, (update_of(first),), 5, of=None)
 
 
 # Addresses that are not those of who advertises them.
@@ -783,7 +782,7 @@ async def test_who_answers_at_anothers_address_is_told_apart(
         false = false.model_copy(update={"peer": peer_id(2), "index": 2})
         first.swarm.hear([alive(false)], "somebody")
         for _ in range(3):
-            assert await first.swarm._contact(false) is _Contact.ANOTHER
+            assert await first.swarm._detector._contact(false) is _Contact.ANOTHER
         assert first.transport.counters.snapshot()["faults"]["misdirected"] == 3
         assert told_of(caplog, told) == 1
         assert told_of(caplog, f"peer 2's address {place.removeprefix('tcp://')}") == 1
@@ -799,7 +798,7 @@ async def test_who_is_not_where_it_says_is_told_at_both_ends_and_left_out(
 ) -> None:
     nowhere = "tcp://127.0.0.1:9"
     async with node(0) as first, node(1, peers=[first.transport.control]) as second:
-        odd = second.swarm._membership
+        odd = second.swarm.membership
         own = second.swarm.own.record
         place = {
             "nowhere": at(own, nowhere),
@@ -830,6 +829,6 @@ async def test_what_neither_is_nor_speaks_zeromq_is_nobody(
     server = await asyncio.start_server(close, "127.0.0.1", 0)
     place = f"tcp://127.0.0.1:{server.sockets[0].getsockname()[1]}"
     async with server, node(0) as first:
-        assert await first.transport.what_answers(place, 5.0) is not module.Answer.ZEROMQ
+        assert await first.transport.what_answers(place, 5.0) is not Answer.ZEROMQ
         own = first.transport.control
-        assert await first.transport.what_answers(own, 5.0) is module.Answer.ZEROMQ
+        assert await first.transport.what_answers(own, 5.0) is Answer.ZEROMQ

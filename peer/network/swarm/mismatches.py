@@ -1,0 +1,141 @@
+"""Why a peer does not fit the federation: its plan, model, schema or index, in words for people."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from peer.errors import ModelMismatchError, ProtocolError, RefusedError, UnreachableError, UserError
+from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
+from peer.network.wire.counters import Fault
+from peer.network.wire.description import describe, open_description, parting
+from peer.network.wire.messages import (
+    MAX_DESCRIPTION,
+    Describe,
+    Description,
+    Reason,
+    Response,
+    split,
+)
+
+if TYPE_CHECKING:
+    from peer.data.dataset.schema import Schema
+
+from peer.network.swarm.view import View
+
+log = logging.getLogger(__name__)
+
+SCHEMA_PATIENCE = 5.0
+"""Seconds for which a peer waits for one with its schema, where all present ones have another."""
+CLASH_PATIENCE = 30.0
+"""Seconds for which another may hold a new peer's index: its former self, not yet declared dead."""
+
+MISFITS = {
+    Reason.PLAN_MISMATCH: "follows another plan",
+    Reason.SCHEMA_MISMATCH: "means something else by inputs or classes",
+    Reason.MODEL_MISMATCH: "has another model, or the same with other initial weights",
+    Reason.INDEX_CLASH: "knows another peer by this peer's index",
+    Reason.INDEX_HELD: "has this peer's index itself",
+}
+MISFIT_HINT = "plan, model and index must fit those of the federation"
+_SCHEMA_HINT = (
+    "column names, class names, image size and colour mode, vocabulary and scale must be the same "
+    "at every peer"
+)
+
+
+class Mismatches:
+    """Decides whether a refusal ends this peer. `schema` is its own, None where that is unknown."""
+
+    def __init__(self, view: View, schema: Schema | None) -> None:
+        self._view, self._transport, self._schema = view, view.transport, schema
+        self._description = None if schema is None else describe(schema)
+        self.foreign: dict[str, str] = {}
+        """The addresses of the peers at a broker that have another schema, by peer id."""
+        self._clash_since: float | None = None
+        self._parted_since: float | None = None
+
+    def describe(self, _: Describe) -> Response:
+        """Show this peer's schema to one that it refuses. Raises RefusedError."""
+        if self._description is None:
+            raise RefusedError(Reason.GONE, "no schema to show")
+        reply = Description(index=self._view.own.record.index, size=len(self._description))
+        return reply, split(self._description)
+
+    async def judge(
+        self, refusal: RefusedError, who: str, address: str, *, fatal: bool = True
+    ) -> None:
+        """Judge a refusal to a peer that wants to join. Raises UserError when a person must act.
+
+        It is `fatal` only from a node that a person named: others may be odd, or hostile.
+        """
+        if refusal.reason not in MISFITS:
+            return
+        complaint = f"{who} {MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
+        if self._view.has_joined or not fatal:
+            self._transport.blame(Fault.CONTENT, ("misfit", who), complaint)
+            return
+        if refusal.reason == Reason.SCHEMA_MISMATCH:
+            await self._part(address, UserError(complaint, _SCHEMA_HINT))
+            return
+        if refusal.reason == Reason.INDEX_CLASH:
+            if self._clash_since is None:
+                self._clash_since = time.monotonic()
+                log.warning("%s; waiting to see whether it goes away", complaint)
+            if time.monotonic() - self._clash_since < CLASH_PATIENCE:
+                return
+        kind = ModelMismatchError if refusal.reason == Reason.MODEL_MISMATCH else UserError
+        raise kind(complaint, MISFIT_HINT)
+
+    async def check_foreign(self) -> None:
+        """Raise a UserError where for some time a broker shows only peers with other schemas.
+
+        [choice] A peer that has met one with its schema stays. Of two that differ, the first to
+        look ends: a broker does not say which was there before.
+        """
+        if self._view.has_joined or not self.foreign:
+            return
+        if self._parted_since is None:
+            self._parted_since = time.monotonic()
+        if time.monotonic() < self._parted_since + SCHEMA_PATIENCE:
+            return
+        peer, address = min(self.foreign.items())
+        try:
+            difference = await self._parting_at(address)
+        except UnreachableError:
+            del self.foreign[peer]  # gone
+            self._parted_since = None
+            return
+        raise difference or UserError(f"{peer}, who is present, has another schema", _SCHEMA_HINT)
+
+    async def _part(self, address: str, otherwise: UserError) -> None:
+        """Raise a UserError: how this peer's schema differs from the one that an address describes.
+
+        Without an answer for some time, raise `otherwise`.
+        """
+        if self._parted_since is None:
+            self._parted_since = time.monotonic()
+        with suppress(UnreachableError):
+            if (parted := await self._parting_at(address)) is not None:
+                raise parted
+        if time.monotonic() >= self._parted_since + SCHEMA_PATIENCE:
+            raise otherwise
+
+    async def _parting_at(self, address: str) -> UserError | None:
+        """Return how this peer's schema differs from the one that an address describes, None
+        without one. Raises UnreachableError."""
+        try:
+            reply, chunks = await self._transport.request(
+                address, Describe(), timeout=RENDEZVOUS_TIMEOUT, max_payload=MAX_DESCRIPTION
+            )
+            if self._schema is not None:
+                theirs = await asyncio.to_thread(open_description, chunks)
+                return parting(theirs, self._schema, reply.index)
+        except ProtocolError as error:
+            self._transport.blame(Fault.CONTENT, address, f"{address}: {error}")
+        except RefusedError as refusal:
+            log.debug("%s describes nothing: %s", address, refusal)
+        return None

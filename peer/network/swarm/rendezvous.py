@@ -1,0 +1,234 @@
+"""How a peer finds the others, and says that it finishes or leaves.
+
+One loop for each bootstrap node announces this peer there. Another exchanges the whole membership
+with a random live peer, and with a random peer that a person named, that this peer remembers, or
+that it declared dead: else the halves of a healed partition would never meet again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from peer.base.tasks import Start, wait_and_clear
+from peer.errors import NotAdmittedError, ProtocolError, RefusedError, UnreachableError, UserError
+from peer.network.security.offences import Offence
+from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
+from peer.network.wire.address import dial_address, node_title
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import (
+    DISPLACED,
+    Announce,
+    Leave,
+    Members,
+    PeerRecord,
+    Reason,
+    State,
+    fitting,
+)
+
+if TYPE_CHECKING:
+    import numpy as np
+
+
+from peer.network.swarm.mismatches import Mismatches
+from peer.network.swarm.view import View
+
+log = logging.getLogger(__name__)
+
+GROWTH = 1.6
+"""By which the pause grows after a failure."""
+NOT_ADMITTED = (
+    "%s not admit this peer: its key was revoked, or its federation file differs from theirs; "
+    "retrying"
+)
+QUICK = 1.0
+"""Seconds between rendezvous while others are still turning up."""
+STEADY = 5.0
+"""Seconds between rendezvous otherwise."""
+SLOWEST = 60.0
+"""Seconds that the growing pauses between failures end at."""
+SEEK_AT_ONCE = 4
+"""Addresses tried at a time while nobody is known."""
+LAST_WORD = 5.0
+"""Seconds for which a peer tries to tell a bootstrap node that it has finished."""
+FAREWELLS = 64
+"""Peers that are told of a departure at most; gossip tells the others."""
+
+
+class Rendezvous:
+    """Meets the others of a view; the docstring of `Swarm` explains the arguments."""
+
+    def __init__(
+        self,
+        view: View,
+        mismatches: Mismatches,
+        bootstrap: Sequence[str],
+        remembered: Sequence[PeerRecord],
+        rng: np.random.Generator,
+    ) -> None:
+        self._view, self._membership, self._transport = view, view.membership, view.transport
+        self._mismatches, self._rng = mismatches, rng
+        self._bootstrap = [dial_address(address) for address in bootstrap]
+        self._remembered = {record.index: record.control for record in remembered}
+        self._lost: set[str] = set()
+        """The bootstrap nodes that have not answered the last announcement."""
+        self._is_back = asyncio.Event()
+
+    def begin(self, start: Start) -> None:
+        """Start the loops. They raise UserError when this peer does not fit the federation."""
+        start(self._seek(), "seek-peers")
+        for address in self._bootstrap:
+            start(self._announce(address), f"announce-{address}")
+
+    def announce_soon(self) -> None:
+        """Cut short the pause before the next announcement: a lost bootstrap node is back."""
+        self._is_back.set()
+
+    async def report(self) -> None:
+        """Announce this peer's last status until the bootstrap nodes have it, or count as lost.
+
+        `leave` tries only once, and a node that misses the end shows the peer as left or dead.
+        """
+
+        async def tell(address: str) -> None:
+            while address not in self._lost:
+                with suppress(UnreachableError):
+                    message = Announce(update=self._view.own)
+                    await self._transport.request(address, message, timeout=RENDEZVOUS_TIMEOUT)
+                    return
+                await asyncio.sleep(QUICK / 4)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_WORD):
+                await asyncio.gather(*map(tell, self._bootstrap), return_exceptions=True)
+
+    async def leave(self) -> None:
+        """Tell the others that this peer leaves; takes a second at most.
+
+        A copy of a running peer says nothing: the original stays.
+        """
+        if self._view.duplicates.found:
+            return
+        self._membership.leave()
+        message = Leave(update=self._view.own)
+        living = [record.control for record in self._membership.living()]
+        addresses = self._draw(living, FAREWELLS) + self._bootstrap
+        await asyncio.gather(
+            *(self._transport.request(address, message, timeout=1.0) for address in addresses),
+            return_exceptions=True,
+        )
+
+    async def _announce(self, address: str) -> None:
+        """Announce this peer to a bootstrap node at intervals, and take in whom the node knows."""
+        pause, present, lost, refused = QUICK, 0, False, False
+        node = node_title(address)
+        while self._view.own.state is not State.LEFT:
+            try:
+                known, _ = await self._transport.request(
+                    address, Announce(update=self._view.own), timeout=RENDEZVOUS_TIMEOUT
+                )
+            except NotAdmittedError as error:
+                self._check_own_file()
+                # A node that was lost may refuse this peer once it is back: a person must act.
+                if not refused:
+                    log.error("%s lost (%s); retrying", node, error)
+                lost, refused, pause = True, True, min(SLOWEST, pause * GROWTH)
+            except (UnreachableError, ProtocolError) as error:
+                if not lost:
+                    log.warning("%s lost (%s); retrying", node, error)
+                lost, pause = True, min(SLOWEST, pause * GROWTH)
+            except RefusedError as refusal:
+                if refusal.reason == Reason.INDEX_CLASH and refusal.detail.startswith(DISPLACED):
+                    raise UserError(
+                        f"this peer is out of the federation: {refusal.detail}",
+                        "its model stays usable; a plan without n, or tickets, keep every place",
+                    ) from None
+                await self._mismatches.judge(refusal, f"the {node}", address)
+                pause = min(SLOWEST, pause * GROWTH)
+            else:
+                self._view.has_joined = True
+                self._view.warn_if_unanswered(known.unanswered, "the bootstrap node")
+                self._view.hear(known.updates, address, named=True)
+                if lost:
+                    log.info("%s found again", node)
+                before, present = present, len(self._membership.living())
+                pause = STEADY if 0 < present == before else QUICK
+                lost = refused = False
+            (self._lost.add if lost else self._lost.discard)(address)
+            await wait_and_clear(self._is_back, self._jittered(pause))
+
+    async def _seek(self) -> None:
+        """Exchange the membership with live peers, and look for those named, remembered or lost."""
+        pause, complained = QUICK, False
+        while self._view.own.state is not State.LEFT:
+            await self._mismatches.check_foreign()
+            living = [record.control for record in self._membership.living()]
+            # The membership forgets the dead; a partition may last for longer than that.
+            self._remembered |= {m.record.index: m.record.control for m in self._view.members()}
+            # Where a person says that others are, this peer itself may be by mistake only.
+            lost = {*self._remembered.values()} - {self._view.own.record.control} | self._view.given
+            lost -= {*living}
+            chosen = self._draw(living, 1) + self._draw(sorted(lost), 1 if living else SEEK_AT_ONCE)
+            admitted = await asyncio.gather(*(self._exchange_views(a) for a in chosen))
+            if chosen and not living and not any(admitted) and not complained:
+                log.error(NOT_ADMITTED, "the known peers do")
+                complained = True
+            if living:
+                pause, complained = STEADY, False
+            else:
+                pause = QUICK if self._membership.living() else min(SLOWEST, pause * GROWTH)
+            await asyncio.sleep(self._jittered(pause))
+
+    async def _exchange_views(self, address: str) -> bool:
+        """Exchange the whole membership with another peer.
+
+        Returns False when the other peer says that it does not admit this one.
+        """
+        holder = next(
+            (m.record.peer for m in self._view.members() if m.record.control == address), ""
+        )
+        try:
+            pong = await self._view.ping(
+                address, fitting(self._membership.everyone(to=holder)), RENDEZVOUS_TIMEOUT, of=None
+            )
+            if pong.updates[0].record.peer == self._view.own.record.peer:
+                if not self._view.duplicates.is_elsewhere(pong.updates[0].record):
+                    self._view.given.discard(address)
+                self._remembered = {i: a for i, a in self._remembered.items() if a != address}
+                return True
+            known, _ = await self._transport.request(
+                address, Members(), timeout=RENDEZVOUS_TIMEOUT, of=pong.sender
+            )
+            self._view.hear(known.updates, address, liable=self._view.living_at(address))
+        except RefusedError as refusal:
+            fatal = address in self._view.given
+            await self._mismatches.judge(refusal, f"the peer at {address}", address, fatal=fatal)
+        except ProtocolError as error:
+            if (record := self._view.living_at(address)) is not None:
+                self._view.reputation.misbehaved(record, str(error), Offence.MALFORMED)
+            else:
+                self._transport.blame(Fault.CONTENT, address, f"{address}: {error}")
+        except NotAdmittedError:
+            self._check_own_file()
+            return False
+        except UnreachableError:
+            pass
+        return True
+
+    def _check_own_file(self) -> None:
+        """Raise UserError if this peer's file explains a refusal: others may have read it first."""
+        if self._transport.credentials is not None:
+            self._transport.credentials.refresh()
+            self._transport.credentials.check()
+
+    def _draw(self, addresses: Sequence[str], size: int) -> list[str]:
+        chosen = self._rng.permutation(len(addresses))[:size]
+        return [addresses[int(i)] for i in chosen]
+
+    def _jittered(self, pause: float) -> float:
+        """Return about `pause` seconds, so that peers do not synchronise."""
+        return pause * float(self._rng.uniform(0.5, 1.5))

@@ -1,0 +1,297 @@
+"""The federation as one peer sees it: whom it knows, and how it takes in what others say."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from peer.base.tasks import wait_at_most
+from peer.errors import MisdirectedError, ProtocolError, UnreachableError
+from peer.network.security.offences import Offence
+from peer.network.swarm.duplicates import Duplicates
+from peer.network.swarm.membership import Change, Membership
+from peer.network.swarm.reputation import Reputation
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import place
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import PeerRecord, Ping, Pong, Status, Update
+from peer.plan import Plan
+
+if TYPE_CHECKING:
+    import numpy as np
+
+
+members_log = logging.getLogger("peer.network.swarm.members")
+"""Who comes and goes: n lines at each of n peers, which not everybody wants to see."""
+
+GOSSIP = 10
+"""Updates that ride on a ping."""
+MEET_AT_ONCE = 64
+"""Peers that have not answered yet that are asked at a time, before the start."""
+
+_LEVELS = {
+    Change.DEAD: logging.WARNING,
+    # A rumour of a departure is a suspicion until the peer itself is heard or asked.
+    Change.SUSPECTED: logging.DEBUG,
+    Change.REFUTED: logging.DEBUG,
+}
+_BREAKS = (
+    Change.DEAD,
+    Change.LEFT,
+    Change.MOVED,
+    Change.RESTARTED,
+    Change.EXPELLED,
+    Change.UNREACHABLE,
+)
+"""Changes after which nothing comes any more by the connections there are."""
+
+
+class View:
+    """The base of `Swarm`, whose docstring explains the arguments. Its loops keep it up to date."""
+
+    def __init__(
+        self,
+        transport: Transport,
+        plan: Plan,
+        own: PeerRecord,
+        *,
+        duplicates: Duplicates,
+        rng: np.random.Generator,
+        reach: frozenset[int] | None,
+    ) -> None:
+        self.transport, self.settings, self.duplicates = transport, plan.network, duplicates
+        self.membership = Membership(
+            own,
+            settings=plan.network,
+            n=plan.n,
+            rounds=plan.horizon,
+            rng=rng,
+            now=time.monotonic(),
+            credentials=transport.credentials,
+            reach=reach,
+        )
+        self.reputation = Reputation(transport, plan.network.ban_score)
+        self.given: set[str] = set()
+        """The addresses of the peers that a person named."""
+        self.has_joined = False
+        self._seen = self.membership.version
+        self._changed = asyncio.Event()
+
+    @property
+    def own(self) -> Update:
+        """This peer's own record and status."""
+        return self.membership.own
+
+    @property
+    def is_double(self) -> bool:
+        """Whether this peer's state directory is a copy of that of another, running process."""
+        return self.duplicates.found
+
+    def known(self, t: int) -> list[int]:
+        """Return the sorted indices of the others in round `t`: alive or suspect, reachable."""
+        return self.membership.known(t)
+
+    def met(self, t: int) -> list[int]:
+        """Return those of `known` that have answered at their addresses; some others are asked."""
+        unreached = self.membership.unreached()
+        for index in unreached[:MEET_AT_ONCE]:
+            self.membership.unreachable(index)
+        return [index for index in self.known(t) if index not in unreached]
+
+    def is_unreachable(self, index: int) -> bool:
+        """Return whether a peer lives, but nobody answers where it says that it is."""
+        return self.membership.is_unreachable(index)
+
+    def trusted(self, t: int) -> list[int]:
+        """Return `known` but for those that are left out of exchanges, because of offences."""
+        left_out = self.left_out()
+        return [index for index in self.known(t) if index not in left_out]
+
+    def left_out(self) -> list[int]:
+        """Return the sorted indices of those that are left out of exchanges now."""
+        return [m.record.index for m in self.members() if self.reputation.left_out(m.record)]
+
+    def member(self, index: int) -> Update | None:
+        """Return what is believed of the peer of an index, None when it was never heard of."""
+        return self.membership.member(index)
+
+    def members(self) -> list[Update]:
+        """Return what is believed of all others, the dead and departed included, by index."""
+        return self.membership.members()
+
+    def index_of(self, who: str) -> int | None:
+        """Return the index of a peer by its id or one of its addresses, None if it is unknown."""
+        for update in self.membership.members():
+            record = update.record
+            if who in (record.peer, record.control, record.data):
+                return record.index
+        return None
+
+    async def changed(self, timeout: float) -> None:  # noqa: ASYNC109 - a time-out is no error here
+        """Wait until the membership or anyone's status changes, for at most `timeout` seconds."""
+        await wait_at_most(self._changed, timeout)
+
+    def set_status(self, status: Status) -> None:
+        """Set this peer's status; the others get it with the next messages."""
+        self.membership.set_status(status)
+
+    def set_first_round(self, t: int) -> None:
+        """Set the first round in which this peer takes part."""
+        self.membership.set_first_round(t)
+
+    def note_status(self, index: int, status: Status) -> None:
+        """Note the status that a peer has sent of itself."""
+        self.membership.note_status(index, status)
+        self.notify()
+
+    def hear(
+        self,
+        updates: Sequence[Update],
+        teller: str,
+        *,
+        liable: PeerRecord | None = None,
+        named: bool = False,
+    ) -> None:
+        """Take in what somebody believes of others, as a rumour.
+
+        What no honest peer passes on is an offence of the `liable` sender, if one is certain.
+        `named`: a person named the sender.
+        """
+        self._report_fabrication(updates, liable)
+        updates = [update for update in updates if not self.duplicates.note(update, named)]
+        self._note_lies(self.membership.hear(updates, time.monotonic()), teller)
+        self.has_joined = self.has_joined or bool(self.membership.living())
+        self.notify()
+
+    def unreachable(self, index: int, address: str, error: UnreachableError) -> None:
+        """Report that a request to a peer at `address` failed: it is probed next, there as well."""
+        member = self.member(index)
+        if member is not None and isinstance(error, MisdirectedError):
+            self.misdirected(member.record, address, error)
+        self.membership.unreachable(index, address)
+
+    def doubt(self, index: int) -> None:
+        """Report that a peer may be gone: it is probed next."""
+        self.membership.unreachable(index)
+
+    def answered(self, index: int, address: str) -> None:
+        """Report that a peer itself answered at `address`."""
+        member = self.member(index)
+        if member is not None:
+            self.membership.answered(member.record.peer, address)
+
+    def misbehaved(self, index: int, detail: str, offence: Offence | None = None) -> None:
+        """Count a bad answer of a peer, log it once, and note its `offence`, if it is one.
+
+        A peer with too many offences is left out of exchanges for a while.
+        """
+        member = self.member(index)
+        if member is not None:
+            self.reputation.misbehaved(member.record, detail, offence)
+
+    def overdue(self, index: int, detail: str) -> None:
+        """Report that a peer lives but does not deliver: counted, and logged once."""
+        self.transport.blame(Fault.OVERDUE, ("overdue", index), f"peer {index} {detail}")
+
+    async def ping(
+        self, address: str, updates: Sequence[Update], patience: float, *, of: str | None
+    ) -> Pong:
+        """Ping an address; take in and return the answer's updates, its sender's first.
+
+        Raises UnreachableError, RefusedError or ProtocolError.
+        """
+        pong, _ = await self.transport.request(
+            address, Ping(updates=tuple(updates)), timeout=patience, of=of
+        )
+        if not pong.updates or pong.plan != self.transport.plan:
+            raise ProtocolError(f"{address} answers a ping by an empty or foreign pong")
+        own, *others = pong.updates
+        if own.record.peer != pong.sender:
+            raise ProtocolError(f"{address} answers a ping in the name of another")
+        self.warn_if_unanswered(pong.unanswered, f"peer {own.record.index}")
+        named = address in self.given
+        if own.record.peer == self.own.record.peer:
+            self.duplicates.note(own, named)
+            return pong
+        self._report_fabrication(pong.updates, self.living_at(address))
+        self._note_lies(self.membership.confirm(own, address, time.monotonic()), own.record.peer)
+        self.hear(others, own.record.peer, named=named)
+        return pong
+
+    def living_at(self, address: str) -> PeerRecord | None:
+        """Return the live peer that is believed to answer at an address."""
+        return next((r for r in self.membership.living() if r.control == address), None)
+
+    def misdirected(self, target: PeerRecord, address: str, error: MisdirectedError) -> None:
+        """Count, and log once a peer, that another answers at the address of a member.
+
+        [choice] No offence: ports are given up and taken by others without anybody's fault.
+        """
+        where = f"peer {target.index}'s address {place(address)}"
+        index = self.index_of(error.answered_by)
+        if error.answered_by == self.own.record.peer:
+            told = f"{where} is this peer's own"
+        elif index is not None:
+            told = f"who answers at {where} is peer {index}"
+        elif error.answered_by:
+            told = f"who answers at {where} is another, {error.answered_by}"
+        else:
+            told = f"who answers at {where} is no peer: a bootstrap node"
+        self.transport.blame(
+            Fault.MISDIRECTED, ("misdirected", target.peer), f"{told}: check its --advertise"
+        )
+
+    def warn_if_unanswered(self, addresses: Sequence[str], teller: str) -> None:
+        """Log, once an address, that another finds nobody where this peer says that it is."""
+        for address in {self.own.record.control, self.own.record.data}.intersection(addresses):
+            self.transport.blame(
+                Fault.UNREACHABLE, ("unanswered", address),
+                f"others cannot reach this peer at {place(address)}, says {teller}: check "
+                "--advertise",
+            )  # fmt: skip
+
+    def notify(self) -> None:
+        """Log the membership's events, and wake the tasks that wait for a change."""
+        for change, record in self.membership.drain_events():
+            if change is Change.UNREACHABLE:
+                where = " and ".join(map(place, self.membership.unanswered(record.peer)))
+                self.transport.blame(
+                    Fault.UNREACHABLE, ("unreachable", record.peer),
+                    f"{self._title(record)} is alive, but nobody answers at {where}: check its "
+                    "--advertise",
+                )  # fmt: skip
+            else:
+                level = _LEVELS.get(change, logging.INFO)
+                members_log.log(level, "%s %s", self._title(record), change)
+            # Whoever waits for an answer from there waits in vain.
+            if change in _BREAKS:
+                self._break(record)
+        if self.membership.version != self._seen:
+            self._seen = self.membership.version
+            self._changed.set()
+            self._changed = asyncio.Event()
+
+    def _report_fabrication(self, updates: Sequence[Update], liable: PeerRecord | None) -> None:
+        """Report an offence of the sender for updates that no honest peer would send."""
+        fabrications = filter(None, map(self.membership.fabrication, updates))
+        if liable is not None and (lie := next(fabrications, "")):
+            self.reputation.misbehaved(liable, lie, Offence.LIED)
+
+    def _note_lies(self, lies: Sequence[str], teller: str) -> None:
+        for lie in lies:
+            self.transport.blame(Fault.CONTENT, ("teller", teller), f"{teller}: {lie}")
+
+    def _break(self, record: PeerRecord) -> None:
+        """Close the connections to a peer, but for those to an address that another has as well."""
+        others = [other for other in self.membership.living() if other.peer != record.peer]
+        for address in {record.control, record.data}:
+            if all(address not in (other.control, other.data) for other in others):
+                self.transport.forget(address)
+
+    def _title(self, record: PeerRecord) -> str:
+        credentials = self.transport.credentials
+        name = "" if credentials is None else credentials.name_of(record.peer)
+        return name or f"peer {record.index}"
