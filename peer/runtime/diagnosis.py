@@ -18,8 +18,8 @@ from peer.errors import (
     UserError,
     VersionError,
 )
+from peer.joining.by_ticket import listen_address, node_addresses, refusal_of
 from peer.joining.enrolment import why_silent
-from peer.joining.invited import listen_address, node_addresses, refusal_of
 from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
 from peer.network.reach.calls import Verb

@@ -211,7 +211,7 @@ def battle(
     plan = Plan.model_validate(table)
     flags = ["--replicas", str(peers), "--log", "json"]
     with (
-        mock.patch("peer.runtime.node.Transport", EvilTransport),
+        mock.patch("peer.joining.by_address.Transport", EvilTransport),
         FederationProcesses(plan, directory, peers=1, peer_flags=flags) as run,
         _event_loop() as loop,
     ):

@@ -11,7 +11,7 @@ from bootstrap.server import BootstrapNode
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from panmesh import Peer, PeerSettings, Plan
-from peer.joining.invited import redeem
+from peer.joining.by_ticket import redeem
 from peer.network.reach.overlay import Listening, address_of
 from peer.network.security.identity import IdentityKey
 from peer.network.security.membership_file import Card

@@ -11,7 +11,6 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from peer.base.tasks import wait_and_clear
 from peer.errors import ProtocolError, RefusedError, SilentError, UnreachableError, UserError
@@ -33,9 +32,6 @@ from peer.network.wire.messages import (
     Update,
 )
 from peer.plan import Plan
-
-if TYPE_CHECKING:
-    from peer.network.security.membership_file import Credentials
 
 POLL = 1.0
 """Seconds between two requests to one address while nothing changes."""
@@ -99,8 +95,8 @@ class Contacts:
         *,
         bootstrap: Sequence[str] = (),
         peers: Sequence[str] = (),
-        credentials: Credentials | None = None,
     ) -> None:
+        credentials = transport.credentials
         record = own if credentials is None else credentials.sign(own)
         self.own = Update(record=record, state=State.ALIVE, status=Status())
         self.standing = Standing()

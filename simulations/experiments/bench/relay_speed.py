@@ -18,7 +18,7 @@ from bootstrap.server import BootstrapNode
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from peer.errors import UnreachableError
-from peer.joining.invited import redeem
+from peer.joining.by_ticket import redeem
 from peer.network.reach.dialer import Way
 from peer.network.reach.overlay import Listening, Overlay, address_of
 from peer.network.reach.relay import RelayLimits

@@ -1,30 +1,37 @@
-"""A device that joins by a ticket: it redeems the ticket once, then follows the member list."""
+"""Joining by a ticket: a device redeems the ticket once, then follows the member list."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import threading
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, Self
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Final
 
 from pydantic import ValidationError
 
+from peer.base.tasks import Start, background
 from peer.errors import DeniedError, OtherNodeError, PlanChanged, UnreachableError, UserError
+from peer.joining.enrolment import enrol
+from peer.joining.joining import Joining
 from peer.network.reach import calls
 from peer.network.reach.board import News
 from peer.network.reach.calls import Denial, Verb
-from peer.network.reach.overlay import Listening, Overlay
+from peer.network.reach.overlay import Listening
 from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import IdentityKey
 from peer.network.security.member_list import revoked_error, ticket_key
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import Ticket
+from peer.network.swarm.swarm import Swarm
 from peer.network.transport.emulation import Shaper
 from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
 from peer.plan import Plan
+from peer.plan.history import continued
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission
+from peer.storage.checkpoint import Checkpoint
 from peer.storage.run_directory import holds_rows
 
 if TYPE_CHECKING:
@@ -91,69 +98,68 @@ def listen_address(settings: PeerSettings, node: Sequence[HostPort]) -> HostPort
     return HostPort(node[0].host if all(is_loopback(own.host) for own in node) else "::", 0)
 
 
-class Invited:
-    """A device's place in a federation with tickets. Call `open`, and keep `run` running."""
+async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admission:
+    """Return the stored admission, or redeem the settings' ticket for one.
 
-    overlay: Overlay
+    Waits for a silent bootstrap node. Raises UserError when the ticket is refused.
+    """
+    admission, ticket = Admission.of(state.path), settings.given_ticket()
+    if ticket is not None and (
+        holds_rows(state.path) if admission is None else admission.node.peer != ticket.node
+    ):
+        raise UserError(
+            f"{state.path} is the state of another federation than the ticket's",
+            "give another --state; the ticket stays valid",
+        )
+    if ticket is not None and (
+        admission is None or admission.ticket != ticket_key(ticket.secret).peer
+    ):
+        addresses = node_addresses(settings, ticket.addresses)
+        admission = await _redeemed(ticket, addresses, state)
+        admission.keep(state.path)
+        log.info(
+            "joined as %s; a restart with --state %s needs no ticket", admission.name, state.path
+        )
+    assert admission is not None
+    addresses = node_addresses(settings, [*map(parse_address, admission.addresses)])
+    update = {"addresses": tuple(map(str, addresses))}
+    return admission.model_copy(update=update)
 
-    def __init__(self, admission: Admission, settings: PeerSettings, state: StateDirectory) -> None:
-        self._admission, self._settings, self._state = admission, settings, state
+
+async def _redeemed(
+    ticket: Ticket, addresses: Sequence[HostPort], state: StateDirectory
+) -> Admission:
+    key, told = state.key(), ""
+    while True:
+        try:
+            return await redeem(ticket, addresses, key)
+        except DeniedError as error:
+            if error.denial != Denial.BUSY:
+                raise refusal_of(error, state.path) from None
+        except OtherNodeError as error:
+            raise UserError(
+                f"the ticket does not fit its bootstrap node: {error}", _NEW_TICKET
+            ) from None
+        except UnreachableError as error:
+            if told != (told := str(error)):
+                log.warning("no bootstrap node yet: %s; retrying", error)
+        await asyncio.sleep(RETRY)
+
+
+class ByTicket(Joining):
+    """An admitted device, which reaches the others by their keys. `shaper`: see `Transport`."""
+
+    def __init__(
+        self,
+        admission: Admission,
+        settings: PeerSettings,
+        state: StateDirectory,
+        shaper: Shaper | None,
+    ) -> None:
+        self._admission, self._state = admission, state
         self._served: str | None = None
         self._storing = threading.Lock()
-
-    @classmethod
-    async def join(cls, settings: PeerSettings, state: StateDirectory) -> Self:
-        """Return the stored admission, or redeem the settings' ticket for one.
-
-        Waits for a silent bootstrap node. Raises UserError when the ticket is refused.
-        """
-        admission, ticket = Admission.of(state.path), settings.given_ticket()
-        if ticket is not None and (
-            holds_rows(state.path) if admission is None else admission.node.peer != ticket.node
-        ):
-            raise UserError(
-                f"{state.path} is the state of another federation than the ticket's",
-                "give another --state; the ticket stays valid",
-            )
-        if ticket is not None and (
-            admission is None or admission.ticket != ticket_key(ticket.secret).peer
-        ):
-            addresses = node_addresses(settings, ticket.addresses)
-            admission = await cls._redeemed(ticket, addresses, state)
-            admission.keep(state.path)
-            log.info(
-                "joined as %s; a restart with --state %s needs no ticket",
-                admission.name,
-                state.path,
-            )
-        assert admission is not None
-        addresses = node_addresses(settings, [*map(parse_address, admission.addresses)])
-        update = {"addresses": tuple(map(str, addresses))}
-        return cls(admission.model_copy(update=update), settings, state)
-
-    @staticmethod
-    async def _redeemed(
-        ticket: Ticket, addresses: Sequence[HostPort], state: StateDirectory
-    ) -> Admission:
-        key, told = state.key(), ""
-        while True:
-            try:
-                return await redeem(ticket, addresses, key)
-            except DeniedError as error:
-                if error.denial != Denial.BUSY:
-                    raise refusal_of(error, state.path) from None
-            except OtherNodeError as error:
-                raise UserError(
-                    f"the ticket does not fit its bootstrap node: {error}", _NEW_TICKET
-                ) from None
-            except UnreachableError as error:
-                if told != (told := str(error)):
-                    log.warning("no bootstrap node yet: %s; retrying", error)
-            await asyncio.sleep(RETRY)
-
-    def open(self, life: int, *, shaper: Shaper | None) -> Overlay:
-        """Return this device's overlay, not entered yet; `life` is its incarnation."""
-        settings, admission = self._settings, self._admission
+        identity = state.identity(state.key().peer)
         advertised = None
         if settings.advertise not in (None, "auto"):
             advertised = parse_address(settings.advertise, default_port=0, listening=True)
@@ -162,17 +168,27 @@ class Invited:
             advertised,
             RelayLimits(rate=1e6 * settings.relay_limit) if settings.relay else None,
             port_before=admission.port,
-            life=life,
+            life=identity.incarnation,
         )
-        self.overlay = admission.overlay(self._state.key(), listening, shaper=shaper)
-        return self.overlay
+        self.overlay = admission.overlay(state.key(), listening, shaper=shaper)
+        settings = settings.model_copy(update={"bootstrap": [self.overlay.node_address]})
+        super().__init__(settings, identity, self.overlay.transport)
+
+    @asynccontextmanager
+    async def connected(self) -> AsyncIterator[Start]:
+        async with self.overlay, background() as start:
+            start(self.overlay.run(), "overlay")
+            start(self._follow_members(), "follow-member-list")
+            yield start
+
+    def join(self, swarm: Swarm) -> None:
+        self.overlay.on_found = swarm.rendezvous.announce_soon
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The devices' names by index."""
         return self.overlay.credentials.members.names()
 
-    async def place(self) -> tuple[Plan, int]:
+    async def place(self, given: Plan | None, checkpoint: Checkpoint | None) -> tuple[Plan, int]:  # noqa: ARG002
         """Return the served plan and this device's index, by the newest member list to be had."""
         overlay, credentials = self.overlay, self.overlay.credentials
         await asyncio.wait([asking := asyncio.create_task(overlay.asked())], timeout=FRESH_LIST)
@@ -183,13 +199,19 @@ class Invited:
                 log.warning("no bootstrap node yet: %s; retrying", told)
             await overlay.board.changed(RETRY)
         credentials.check()
-        if self._settings.index not in (None, device.index):
+        if self.settings.index not in (None, device.index):
             raise UserError(f"the ticket is for index {device.index}", "leave out --index")
         self._served = credentials.members.plan
         plan = Plan.from_toml(self._served, source="the bootstrap node's plan")
-        return plan.model_copy(update={"devices": self.names}), device.index
+        plan, remembered = plan.model_copy(update={"devices": self.names}), self._remembered()
+        if checkpoint is None:  # the node says so if it is too late
+            node = self.settings.bootstrap
+            await enrol(self.transport, node, index=device.index, peer_id=self.identity.peer)
+        elif remembered is not None:
+            plan = continued(plan, remembered, checkpoint.t)
+        return plan, device.index
 
-    async def run(self) -> None:
+    async def _follow_members(self) -> None:
         """Store the board whenever it changes; never returns. Raises PlanChanged."""
         board, stored = self.overlay.board, -1
         try:

@@ -1,0 +1,174 @@
+"""From a peer's data to its learner: read them, agree on their encoding, and build the model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from peer.base.tasks import Start
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.errors import UserError
+from peer.joining.agreement.contacts import Contacts
+from peer.joining.agreement.protocol import Agreement
+from peer.joining.errands import fetch_start
+from peer.joining.joining import Joining
+from peer.learning.learner import Learner
+from peer.learning.personal import with_personal
+from peer.learning.training.budget import Budget
+from peer.learning.trial import try_learner
+from peer.network.wire.messages import PeerRecord, Stage
+from peer.plan import Plan
+from peer.plan.tables.data import Encoding
+from peer.runtime.data_source import DataSource
+from peer.runtime.new_data import DataWatch, NewData
+from peer.runtime.plan_check import check_own_learner
+from peer.runtime.start_checks import check_learner
+from peer.storage.checkpoint import Checkpoint, completed
+from peer.storage.frozen import follow_layout
+from peer.storage.state import StateDirectory
+
+if TYPE_CHECKING:
+    from peer.storage.start import Start as StartModel
+
+LearnerFactory = Callable[[Plan, int], Learner]
+
+
+class Preparation:
+    """Makes the learner of the peer whose record, still without a model, is `own`.
+
+    `make_learner` is that of `Peer`. `in_worker` runs a function off the event loop.
+
+    Attributes:
+        budget: what may be spent of the samples' privacy; None without [privacy].
+        is_answering: whether the others can ask this peer about the encoding yet.
+        newer_learner: see `PeerContext`; set by `run` where the plan takes up changed data.
+    """
+
+    def __init__(
+        self,
+        joining: Joining,
+        state: StateDirectory,
+        plan: Plan,
+        own: PeerRecord,
+        *,
+        make_learner: LearnerFactory | None,
+        in_worker: Callable[..., Any],
+    ) -> None:
+        self._joining, self._settings, self._state = joining, joining.settings, state
+        self._plan, self._index = plan, own.index
+        self._make_learner, self._in_worker = make_learner, in_worker
+        self._start: StartModel | None = None
+        self.budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None
+        self.contacts = Contacts(
+            joining.transport,
+            plan,
+            own,
+            bootstrap=self._settings.bootstrap,
+            peers=self._settings.peer,
+        )
+        self.is_answering = False
+        self.newer_learner: Callable[[Learner], Learner | None] | None = None
+
+    async def run(
+        self, checkpoint: Checkpoint | None, start: Start
+    ) -> tuple[Learner, ModelCard | None]:
+        """Return the learner and its stored card; `start` runs the search for the other peers.
+
+        Raises UserError or StateError when data, model and checkpoint do not fit each other.
+        """
+        plan, index, state, contacts = self._plan, self._index, self._state, self.contacts
+        self._start = await self._fetch_start()
+        source = DataSource(plan, self._settings, state, self._start and self._start.card)
+        summary, watch = None, await self._in_worker(self._watch)
+        if self._make_learner is None:
+            summary = await self._in_worker(source.read, index, checkpoint)
+        agreement = Agreement(contacts)
+        if summary is not None:
+            agreement.offer(summary)
+        elif source.dataset is not None and checkpoint is not None:
+            agreement.fix(source.dataset.encoding)
+        planned = plan.privacy.enabled or plan.encoding != Encoding() or plan.start is not None
+        meets = source.is_own and self._make_learner is None and not planned
+        if meets:
+            agreement.serve()
+            self.is_answering = True
+            contacts.recall(state.remembered())
+            self._joining.meet(contacts)
+            start(contacts.run(), "contacts")
+        if summary is not None:
+            encode = partial(self._in_worker, source.encode)
+            await encode(await agreement.reach(encode))
+        dataset, sides = await self._in_worker(source.take)
+        learner, card = await self._in_worker(self._learner, dataset)
+        asked = self._settings.share_frozen
+        follow = partial(follow_layout, asked=asked, model_digest=plan.model_digest)
+        await self._in_worker(follow, learner, checkpoint)
+        if checkpoint is not None:
+            schema = card.schema if card else None
+            check_learner(completed(checkpoint, learner), learner, schema, state.path)
+        if card is not None:
+            state.keep_card(card)
+        if sides is not None:
+            state.keep_sides(sides)
+        if contacts.standing.stage is Stage.NO_TABLE:
+            if card is not None and card.encoding is not None:
+                agreement.fix(card.encoding)
+            elif meets:
+                await agreement.give_way()
+        agreement.serve()
+        self.is_answering = True
+        if watch is not None and card is not None:
+            new_data = NewData(watch, source, index, card, self._learner, state)
+            self.newer_learner = new_data.learner_after
+        return learner, card
+
+    async def _fetch_start(self) -> StartModel | None:
+        """Return the model that replaces w_0, if the plan names one."""
+        plan, transport = self._plan, self._joining.transport
+        if plan.start is None:
+            return None
+        transport.introduce(sender=transport.sender, plan=plan.digest)
+        model = await fetch_start(transport, self._settings.bootstrap, self._state.path, plan.start)
+        model.check(plan)
+        return model
+
+    def _watch(self) -> DataWatch | None:
+        """Return a watch on this peer's own files, where the plan takes up changes of them."""
+        plan = self._plan
+        data, goes_on = self._settings.data, plan.until is not None or plan.pace
+        if not goes_on or plan.privacy.enabled or self._settings.dealt or self._make_learner:
+            return None
+        return None if data is None else DataWatch(data)
+
+    def _learner(self, dataset: Dataset | None) -> tuple[Learner, ModelCard | None]:
+        """Return the learner and, unless it is a person's own, how to build its model again."""
+        plan, index, budget = self._plan, self._index, self.budget
+        if self._make_learner is not None:
+            if budget is not None:
+                raise UserError(
+                    "privacy: what a learner of your own spends of epsilon cannot be counted",
+                    "leave out make_learner, or the plan's [privacy]",
+                )
+            check_own_learner(plan)
+            learner = self._make_learner(plan, index)
+            try_learner(learner, plan)
+            return with_personal(learner, plan), None
+        from peer.learning.build import prepare
+
+        settings = self._settings
+        return prepare(
+            plan,
+            index,
+            data=settings.data,
+            dealt=settings.dealt,
+            model=settings.model,
+            device=settings.device,
+            threads=settings.threads,
+            task=settings.task,
+            dataset=dataset,
+            budget=budget,
+            verdict=settings.data is not None and not settings.dealt,
+            start=self._start and self._start.tensors,
+        )
