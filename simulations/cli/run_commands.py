@@ -240,8 +240,8 @@ def _run_plan(
     from rich.console import Console
 
     from peer.storage.run_directory import SUMMARY
-    from simulations.experiments.demo import comparison_table
     from simulations.reports.report import write_report
+    from simulations.reports.tables import comparison_table
     from simulations.running.divergence import tell_divergence
     from simulations.running.run import ComputeOptions
 

@@ -24,10 +24,10 @@ from peer.metrics.verdict_text import counts_line
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from simulations.experiments.compare import make_console
-from simulations.experiments.demo import comparison_table
 from simulations.experiments.sweep import parse_grid, run_sweep, sweep_table, write_csv
-from simulations.reports.figures.single_run import save
+from simulations.reports.figures.style import save
 from simulations.reports.report import write_report
+from simulations.reports.tables import comparison_table
 from simulations.running.divergence import tell_divergence
 from simulations.running.launcher import ProcessInputs
 from simulations.running.plans import shipped_plans

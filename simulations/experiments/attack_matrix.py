@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pydantic import ValidationError
-from rich import box
 from rich.table import Table
 
 from peer.errors import UserError
@@ -26,7 +25,7 @@ from peer.plan.mistakes import describe
 from peer.plan.tables.protection import UNDEFENDED
 from simulations.experiments.compare import make_console
 from simulations.populations.attacks import Threat
-from simulations.reports.study_tables import write_csv
+from simulations.reports.tables import empty_table, write_csv
 from simulations.running.run import ComputeOptions
 from simulations.running.study import (
     Line,
@@ -154,15 +153,8 @@ def matrix_table(lines: Sequence[Line], defence: str) -> Table:
     found = {(own.labels["attack"], own.labels["defence"], own.variant): own for own in lines}
     methods = dict.fromkeys(method for _, name, method in found if name == defence)
     metric = common_headline(line.headline for line in lines).title
-    table = Table(
-        box=box.SIMPLE_HEAD,
-        padding=(0, 1, 0, 0),
-        title=f"defence: {defence}   {metric} of honest peers: mean / worst (far below local)",
-        title_justify="left",
-    )
-    table.add_column("attack", no_wrap=True)
-    for method in methods:
-        table.add_column(method, justify="right", no_wrap=True)
+    title = f"defence: {defence}   {metric} of honest peers: mean / worst (far below local)"
+    table = empty_table(["attack"], methods, title)
     for attack in dict.fromkeys(attack for attack, name, _ in found if name == defence):
         lines_of = [found[attack, defence, method] for method in methods]
         cells = []

@@ -15,8 +15,9 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.runtime.plan_check import knows_clusters
 from peer.storage.run_directory import SUMMARY, read_json
-from simulations.reports.figures.single_run import save
-from simulations.reports.study_tables import study_figure, study_table, write_csv
+from simulations.reports.figures.studies import study_figure
+from simulations.reports.figures.style import save
+from simulations.reports.tables import study_table, write_csv
 from simulations.running.divergence import tell_divergence
 from simulations.running.run import ComputeOptions
 from simulations.running.study import (

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
 from rich.console import Console
 from rich.status import Status
-from rich.table import Table
 
-from peer.metrics.formatting import human_bytes, ratio
-from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.reports.report import write_report
-from simulations.reports.study_tables import terminal_table
+from simulations.reports.tables import comparison_table
 from simulations.running.run import changed, check_out, compare, run_processes
 
 BASELINES = ("local", "random", "oracle")
@@ -65,24 +62,6 @@ def run_demo(
     console.print(_agreement(live, comparison[plan.method]))
     console.print(f"Report: {files[0]}")
     return files
-
-
-def comparison_table(runs: Sequence[tuple[str, Mapping[str, Any]]]) -> Table:
-    """Return a table of runs, one a line: what each was run by, and its summary."""
-    headline = common_headline(headline_in(summary) for _, summary in runs)
-    labels = [{"method": summary["method"], "run by": engine} for engine, summary in runs]
-    figures = [
-        {
-            "score": headline.format(scores_in(summary)[0]),
-            "worst": headline.format(scores_in(summary)[1]),
-            "precision": ratio(summary["precision"]),
-            "recall": ratio(summary["recall"]),
-            "payload": human_bytes(summary["bytes_sent"]),
-            "seconds": f"{summary['wall_s']:.1f}",
-        }
-        for _, summary in runs
-    ]
-    return terminal_table(labels, figures, headline.title)
 
 
 def _progress(status: Status, rounds: int) -> Any:

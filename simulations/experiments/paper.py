@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import csv
-import io
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rich.console import Console
 
@@ -24,10 +22,11 @@ from simulations.experiments.paper_tables import (
     paper_plan,
 )
 from simulations.experiments.separation import separation, separation_rows, separation_table
-from simulations.reports.figures.single_run import save
+from simulations.reports.figures.studies import study_figure
+from simulations.reports.figures.style import save
 from simulations.reports.purity import purity, purity_figure, purity_rows, purity_table
 from simulations.reports.ranks import ranks, ranks_table
-from simulations.reports.study_tables import study_figure, study_table, write_csv
+from simulations.reports.tables import study_table, write_csv, write_rows
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.study import Line, Study, StudySetting, note_of, run_study
 
@@ -227,7 +226,7 @@ def _report_ranks(
         return
     found = ranks(lines, OURS)
     console.print(ranks_table(found, OURS, lines[0].headline))
-    _write_rows([vars(own) for own in found], out / "ranks.csv")
+    write_rows([vars(own) for own in found], out / "ranks.csv")
 
 
 def _report_purity(
@@ -239,7 +238,7 @@ def _report_purity(
         plan = changed(study.base, setting.changes)
         purities.append(purity(setting.labels["clusters"], plan, runs))
     console.print(purity_table(purities, table.title))
-    file = _write_rows(purity_rows(purities), out / "table.csv")
+    file = write_rows(purity_rows(purities), out / "table.csv")
     pictures = save(purity_figure(purities, table.title), out / "table")
     console.print(f"{file}  {pictures[0]}")
 
@@ -249,14 +248,4 @@ def _report_separation(
 ) -> None:
     rows = separation_rows([separation(line.labels, run) for line in lines for run in line.runs])
     console.print(separation_table(rows, table.title))
-    console.print(_write_rows(rows, out / "table.csv"))
-
-
-def _write_rows(rows: Sequence[Mapping[str, Any]], path: Path) -> Path:
-    """Write rows with the same keys as CSV, and return `path`."""
-    text = io.StringIO()
-    writer = csv.DictWriter(text, list(rows[0]), lineterminator="\n")
-    writer.writeheader()
-    writer.writerows(rows)
-    write_atomically(path, text.getvalue())
-    return path
+    console.print(write_rows(rows, out / "table.csv"))

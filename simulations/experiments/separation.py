@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from rich import box
 from rich.table import Table
 from sklearn.metrics import adjusted_rand_score
 
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, read_metrics, read_plan
 from simulations.reports.figures.cfl_splits import attempts_of, splits_of
+from simulations.reports.tables import empty_table
 
 
 @dataclass(frozen=True)
@@ -74,9 +74,7 @@ def separation_rows(found: Sequence[SeparationReport]) -> list[dict[str, str]]:
 
 def separation_table(rows: Sequence[Mapping[str, str]], title: str) -> Table:
     """Return the rows as a table for a terminal."""
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), title=title, title_justify="left")
-    for heading in rows[0]:
-        table.add_column(heading, no_wrap=True)
+    table = empty_table(rows[0], [], title)
     for row in rows:
         table.add_row(*row.values())
     return table

@@ -6,8 +6,6 @@ where it was; an extended one runs what is new.
 
 from __future__ import annotations
 
-import csv
-import io
 import itertools
 import math
 import subprocess
@@ -38,6 +36,7 @@ from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
 from simulations.engine import children
 from simulations.engine.machine import cores
+from simulations.reports.tables import terminal_table, write_rows
 from simulations.running.earlier_studies import warn_of_former_rules
 from simulations.running.run import ComputeOptions
 from simulations.running.study import check_collection, check_count, toml_value
@@ -252,9 +251,6 @@ def _log(cell: SweepCell) -> Path:
 
 def sweep_table(results: Sequence[tuple[SweepCell, Mapping[str, Any]]]) -> Table:
     """Return the runs as a table for a terminal."""
-    # Not at the top: every run's process imports this module, and draws nothing.
-    from simulations.reports.study_tables import terminal_table
-
     headline = common_headline(headline_in(summary) for _, summary in results)
     figures = [
         {
@@ -273,17 +269,15 @@ def sweep_table(results: Sequence[tuple[SweepCell, Mapping[str, Any]]]) -> Table
 
 def write_csv(results: Sequence[tuple[SweepCell, Mapping[str, Any]]], path: Path) -> Path:
     """Write the runs as CSV, figures at full precision, and return `path`."""
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
     scored = any(not headline_in(summary).is_accuracy for _, summary in results)
-    more = ["metric", "score_mean", "score_worst"] * scored
-    writer.writerow([*results[0][0].labels, *more, *COLUMNS, "run"])
+    rows = []
     for cell, summary in results:
-        figures = ["" if summary[name] is None else summary[name] for name in COLUMNS]
-        scores = [headline_in(summary).name, *scores_in(summary)] * scored
-        writer.writerow([*cell.labels.values(), *scores, *figures, cell.folder.name])
-    write_atomically(path, text.getvalue())
-    return path
+        row: dict[str, object] = {**cell.labels}
+        if scored:
+            mean, worst = scores_in(summary)
+            row |= {"metric": headline_in(summary).name, "score_mean": mean, "score_worst": worst}
+        rows.append({**row, **{name: summary[name] for name in COLUMNS}, "run": cell.folder.name})
+    return write_rows(rows, path)
 
 
 def main() -> None:

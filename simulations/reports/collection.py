@@ -99,6 +99,11 @@ class Collection:
     unfinished: int
 
     @property
+    def name(self) -> str:
+        """The name of the directory."""
+        return self.path.resolve().name
+
+    @property
     def runs(self) -> list[Run]:
         """All finished runs."""
         return [run for group in self.groups for run in group.runs]

@@ -1,6 +1,6 @@
 """Curves of a run over rounds, time and bytes, and bands over seeds.
 
-Pure arithmetic on rows; `simulations.reports.figures.single_run*` draw what comes out.
+Pure arithmetic on rows; `simulations.reports.figures` draws what comes out.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from peer.metrics.headline import ACCURACY, Headline
 from peer.metrics.rows import MetricRow
 
 Values = npt.NDArray[np.float64]
-Measure = Literal["accuracy", "loss", "precision", "recall"]
-"""A figure of a row of metrics that may be missing."""
+Measure = Literal["accuracy", "loss", "precision", "recall", "payload_received"]
+"""A column of a row of metrics. Its value may be missing."""
 
 MOST = 0.9
 """Share of the peers that a mean over time waits for."""
@@ -56,6 +56,17 @@ def over_rounds(rows: Sequence[MetricRow], measure: Measure | Headline = "accura
     rounds = sorted(by_round)
     means = [np.mean(by_round[t]) for t in rounds]
     return Curve(np.array(rounds, dtype=np.float64), np.array(means, dtype=np.float64))
+
+
+def over_rounds_by_cluster(
+    rows: Sequence[MetricRow], measure: Measure | Headline
+) -> dict[int, Curve]:
+    """Return `over_rounds` of each true cluster that has the measure, in the clusters' order."""
+    clusters = {row.cluster or 0 for row in rows if value_of(row, measure) is not None}
+    return {
+        cluster: over_rounds([row for row in rows if (row.cluster or 0) == cluster], measure)
+        for cluster in sorted(clusters)
+    }
 
 
 def over_time(

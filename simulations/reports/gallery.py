@@ -22,11 +22,15 @@ from simulations.reports.figures.single_run import (
     perplexity_figure,
     similarity_figure,
 )
-from simulations.reports.figures.studies import averaging_figure, bags_figure, learning_figure
+from simulations.reports.figures.studies import (
+    averaging_figure,
+    bags_figure,
+    learning_figure,
+    study_figure,
+)
 from simulations.reports.figures.timelines import moments, scenario_figure
 from simulations.reports.model_cosines import model_cosines
 from simulations.reports.purity_theory import stage_one
-from simulations.reports.study_tables import study_figure
 from simulations.scenarios.spec.scenario import SCENARIO, load
 
 DRAWN = 400
@@ -172,7 +176,7 @@ def _score_pictures(collection: Collection) -> Iterator[Drawn]:
         f"{metric} at the last round: the mean over seeds and one standard deviation.",
         study_figure(
             [group.line for group in collection.groups],
-            f"{metric} at the end: {collection.path.resolve().name}",
+            f"{metric} at the end: {collection.name}",
         ),
     )  # fmt: skip
 

@@ -17,7 +17,7 @@ from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, perplexity
 from simulations.reports.collection import Collection, Group, short_key
-from simulations.reports.study_tables import variants_note
+from simulations.reports.tables import variants_note
 
 NO_CONTESTANT = "oracle"
 """Is told the clusters, so that no column's best is among its figures."""
@@ -157,7 +157,7 @@ def study_sheet(collection: Collection) -> Sheet:
     ]  # fmt: skip
     over = f"means of {seeds} seeds ± standard deviation" if seeds > 1 else "one seed"
     return Sheet(
-        f"{collection.path.resolve().name}: {over}. {variants_note(lines)}".strip(),
+        f"{collection.name}: {over}. {variants_note(lines)}".strip(),
         {**labels, "method": [group.name for group in groups]},
         _present(columns[0 if text else 1 :]),
         _contests(groups),

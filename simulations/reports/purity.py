@@ -7,19 +7,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
 
-import matplotlib as mpl
-from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
-from matplotlib.ticker import MaxNLocator
-from rich import box
 from rich.table import Table
 
 from peer.errors import UserError
 from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.plan import Plan
 from peer.storage.run_directory import read_topology
-from simulations.reports.figures.single_run import MUTED, STYLE
+from simulations.reports.figures.style import MUTED, figure_title, round_axis, styled_figure
 from simulations.reports.purity_theory import all_true, nsmc, pens, share_pure
+from simulations.reports.tables import empty_table
 
 
 @dataclass(frozen=True)
@@ -72,9 +69,7 @@ def purity_rows(purities: Sequence[Purity]) -> list[dict[str, str]]:
 def purity_table(purities: Sequence[Purity], title: str) -> Table:
     """Return theory beside what was seen, for a terminal."""
     rows = purity_rows(purities)
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0), title=title, title_justify="left")
-    for column in rows[0]:
-        table.add_column(column, justify="right", no_wrap=True)
+    table = empty_table([], rows[0], title)
     for row in rows:
         if row["round"] == "1":
             table.add_section()
@@ -84,11 +79,9 @@ def purity_table(purities: Sequence[Purity], title: str) -> Table:
 
 def purity_figure(purities: Sequence[Purity], title: str) -> Figure:
     """Return a panel for each setting: theory broken, runs solid, over rounds."""
-    with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(4.2 * len(purities) + 1.6, 3.8), layout="constrained")
-        FigureCanvasAgg(figure)
+    with styled_figure(4.2 * len(purities) + 1.6, 3.8) as figure:
         panels = figure.subplots(1, len(purities), sharey=True, squeeze=False)[0]
-        figure.suptitle(title, x=0.01, ha="left", fontsize=13, fontweight="bold")
+        figure_title(figure, title)
         for panel, own in zip(panels, purities, strict=True):
             rounds = range(1, len(own.nsmc) + 1)
             panel.plot(rounds, own.nsmc, color=MUTED, ls=(0, (4, 2)), label="NSMC, theory")
@@ -96,9 +89,7 @@ def purity_figure(purities: Sequence[Purity], title: str) -> Figure:
             for place, (method, values) in enumerate(own.seen.items()):
                 panel.plot(rounds, values, color=CLUSTER_COLOURS[place], marker="o", label=method)
             panel.set_title(f"{own.label} clusters", loc="left", fontsize=10, color=MUTED)
-            panel.set_xlabel("round")
-            panel.xaxis.set_major_locator(MaxNLocator(integer=True))
-            panel.grid(axis="y")
+            round_axis(panel)
         panels[0].set_ylabel("P(all k neighbours true)")
         handles, labels = panels[0].get_legend_handles_labels()
         figure.legend(handles, labels, loc="outside right upper")

@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from rich import box
 from rich.table import Table
 from scipy import stats
 
 from peer.metrics.headline import ACCURACY, Headline, scores_in
 from peer.storage.run_directory import SUMMARY, read_json
+from simulations.reports.tables import empty_table
 from simulations.running.study import Line
 
 
@@ -75,10 +75,7 @@ def ranks_table(found: Sequence[Rank], own: str, headline: Headline = ACCURACY) 
     """Return the ranks for a terminal, differences in points or in the metric's unit."""
     lead = "above, points" if headline.share else f"better by, {headline.title}"
     form = "+.2f" if headline.share else "+.5g"
-    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1, 0, 0))
-    table.add_column("method", no_wrap=True)
-    for heading in ("mean rank", f"{own} {lead}", "p"):
-        table.add_column(heading, justify="right", no_wrap=True)
+    table = empty_table(["method"], ["mean rank", f"{own} {lead}", "p"])
     for rank in found:
         apart = "" if rank.method == own else format(headline.scale * rank.difference, form)
         p = "" if rank.p is None else f"{rank.p:.1g}"

@@ -7,8 +7,6 @@ runs, `report.csv` the tables, and `report.html` everything.
 
 from __future__ import annotations
 
-import csv
-import io
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -37,12 +35,12 @@ from simulations.reports.collection import is_collection, read_collection, setti
 from simulations.reports.curves import Measure, over_rounds
 from simulations.reports.devices import as_run, is_open, notes_of
 from simulations.reports.figures.bags import animate_bags
-from simulations.reports.figures.single_run import save, told_partition
+from simulations.reports.figures.style import describe_partition, save
 from simulations.reports.gallery import Drawn, pictures_of_collection, pictures_of_run, shown
 from simulations.reports.html import Page, Picture, write_page
-from simulations.reports.latex import latex, run_sheet, study_sheet
+from simulations.reports.latex import Sheet, latex, run_sheet, study_sheet
 from simulations.reports.partners import has_partners, partner_table
-from simulations.reports.study_tables import write_csv
+from simulations.reports.tables import write_csv, write_rows
 from simulations.reports.verdicts import verdict_table
 from simulations.running.run import check_out
 from simulations.scenarios.spec.scenario import SCENARIO
@@ -50,7 +48,7 @@ from simulations.scenarios.spec.scenario import SCENARIO
 PLOTS = "plots"
 REPORT = "report"
 ROUNDS = "rounds.csv"
-MEASURES: tuple[Measure, ...] = ("accuracy", "loss", "precision", "recall")
+MEASURES: tuple[Measure, ...] = ("accuracy", "loss", "precision", "recall", "payload_received")
 
 
 def locate(paths: Sequence[Path], out: Path | None, *, overwrite: bool = False) -> Path:
@@ -136,7 +134,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     return [
         write_page(page, run / f"{REPORT}.html"),
         _write_rounds([(labels, [rows])], run / ROUNDS, [headline_of(plan)]),
-        *_write_text(run / f"{REPORT}.tex", latex(sheet)),
+        _write_latex(sheet, run),
         *files,
     ]
 
@@ -151,7 +149,7 @@ def _report_collection(path: Path) -> list[Path]:
     first = collection.runs[0]
     plan = first.plan
     page = Page(
-        title=path.resolve().name,
+        title=collection.name,
         lead=_lead(plan, several=True),
         notes=notes,
         facts=[
@@ -185,7 +183,7 @@ def _report_collection(path: Path) -> list[Path]:
         write_page(page, path / f"{REPORT}.html"),
         write_csv(lines, path / f"{REPORT}.csv"),
         _write_rounds(told, path / ROUNDS, [run.headline for run in collection.runs]),
-        *_write_text(path / f"{REPORT}.tex", latex(sheet)),
+        _write_latex(sheet, path),
         *files,
     ]
 
@@ -204,7 +202,7 @@ def save_pictures(path: Path, drawn: Iterator[Drawn]) -> tuple[list[Path], list[
 def _lead(plan: Plan, *, several: bool = False) -> str:
     parts = [
         plan.data,
-        told_partition(plan),
+        describe_partition(plan),
         plan.model,
         f"{plan.n} peers",
         f"{plan.rounds} rounds",
@@ -235,30 +233,28 @@ def _facts(plan: Plan, summary: Mapping[str, Any]) -> list[tuple[str, str]]:
 
 
 def _write_rounds(
-    told: Sequence[tuple[Mapping[str, str], Sequence[Sequence[MetricRow]]]],
+    groups: Sequence[tuple[Mapping[str, str], Sequence[Sequence[MetricRow]]]],
     path: Path,
     headlines: Sequence[Headline],
 ) -> Path:
     """Write the means over peers (and seeds) of every round as CSV, and return `path`."""
-    text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    more = {own.name: own for own in headlines if own.name not in MEASURES}
-    measures: list[Measure | Headline] = [*more.values(), *MEASURES]
-    writer.writerow([*told[0][0], "round", *more, *MEASURES, "payload_received"])
-    for labels, runs in told:
+    measures: dict[str, Measure | Headline] = {
+        own.name: own for own in headlines if own.name not in MEASURES
+    }
+    measures |= {name: name for name in MEASURES}
+    lines = []
+    for labels, runs in groups:
         rows = [row for own in runs for row in own if not row.attacker]
-        curves = [over_rounds(rows, measure) for measure in measures]
-        tables = [dict(zip(curve.x, curve.y, strict=True)) for curve in curves]
-        received: dict[int, list[int]] = {}
-        for row in rows:
-            received.setdefault(row.t, []).append(row.payload_received)
-        for t, counts in sorted(received.items()):
-            figures = [table.get(t, "") for table in tables]
-            writer.writerow([*labels.values(), t, *figures, sum(counts) / len(counts)])
-    write_atomically(path, text.getvalue())
+        means = {
+            name: dict(zip(*over_rounds(rows, measure), strict=True))
+            for name, measure in measures.items()
+        }
+        for t in sorted({row.t for row in rows}):
+            lines.append({**labels, "round": t, **{name: means[name].get(t) for name in means}})
+    return write_rows(lines, path)
+
+
+def _write_latex(sheet: Sheet, folder: Path) -> Path:
+    path = folder / f"{REPORT}.tex"
+    write_atomically(path, latex(sheet))
     return path
-
-
-def _write_text(path: Path, text: str) -> list[Path]:
-    write_atomically(path, text)
-    return [path]

@@ -1,6 +1,6 @@
 """Figures of bags: membership at the end, as they form, precision and recall.
 
-Pure drawing, in the style of `simulations.reports.figures.single_run`. A peer's colour is its true
+Pure drawing, in the style of `simulations.reports.figures.style`. A peer's colour is its true
 cluster. A line joins two peers that have each other in their bags. An arrow leads from a peer to
 another that it has in its bag, if the other has not. Dark ones lead to other true clusters.
 """
@@ -19,29 +19,32 @@ from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.collections import LineCollection
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
-from matplotlib.ticker import MaxNLocator
 from PIL import Image
 
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows
-from simulations.reports.curves import Measure, over_rounds
-from simulations.reports.figures.single_run import (
+from simulations.reports.curves import Measure, over_rounds, over_rounds_by_cluster
+from simulations.reports.figures.single_run import by_cluster, peer_order
+from simulations.reports.figures.sites import name_ring, ring
+from simulations.reports.figures.style import (
     FAINT,
     INK,
     MAX_LABELS,
     MUTED,
     STYLE,
-    by_cluster,
     cluster_legend,
     cluster_marks,
     colour_of,
-    peer_order,
+    figure_title,
+    note_above,
+    panel_title,
+    round_axis,
     round_limits,
-    single_figure,
-    title,
+    run_note,
+    run_panel,
+    styled_figure,
 )
-from simulations.reports.figures.sites import name_ring, ring
 from simulations.reports.purity_theory import Theory, share_pure
 
 PANELS = 6
@@ -65,9 +68,9 @@ Places = Mapping[int, Place]
 
 def topology_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
     """Return every peer's last bag as a graph."""
-    with mpl.rc_context(STYLE):
-        large = plan.partition.names and plan.n > MAX_LABELS
-        figure, axes = single_figure(plan, "Final bags", (11.0, 10.0) if large else (7.0, 6.2))
+    size = (11.0, 10.0) if plan.partition.names and plan.n > MAX_LABELS else (7.0, 6.2)
+    with styled_figure(*size) as figure:
+        axes = run_panel(figure, plan, "Final bags")
         last = {row.index: row for row in final_rows(topology)}
         places = layout(plan, topology)
         _draw_bags(axes, plan, last, places, labels=True)
@@ -84,28 +87,23 @@ def evolution_figure(
     chosen = _spread(sorted(by_round), PANELS)
     places = layout(plan, topology)
     told = _told(rows)
-    with mpl.rc_context(STYLE):
-        columns = min(3, len(chosen))
-        lines = -(-len(chosen) // columns)
-        height = lines * (3.3 * _steepness(places) + 0.5) + 0.5
-        figure = Figure(figsize=(3.3 * columns, height), layout="constrained")
-        FigureCanvasAgg(figure)
+    columns = min(3, len(chosen))
+    lines = -(-len(chosen) // columns)
+    height = lines * (3.3 * _steepness(places) + 0.5) + 0.5
+    with styled_figure(3.3 * columns, height) as figure:
         panels = figure.subplots(lines, columns, squeeze=False).ravel().tolist()
         for axes in panels:
             axes.set_axis_off()
         for axes, t in zip(panels, chosen, strict=False):
             _draw_bags(axes, plan, by_round[t], places)
             axes.set_title(f"round {t}", loc="left", fontsize=10, fontweight="bold", pad=14)
-            _note(axes, told.get(t, ""))
+            note_above(axes, told.get(t, ""), gap=3, size=8)
         clusters = sorted({plan.cluster_of(index) for index in places})
         figure.legend(
             handles=[*cluster_marks(clusters), *_line_marks(plan)], loc="outside lower center",
             ncols=min(len(clusters), 8) + 3, frameon=False, fontsize=9,
         )  # fmt: skip
-        figure.suptitle(
-            f"How the bags formed: {plan.method}", x=0.01, ha="left", fontsize=13,
-            fontweight="bold",
-        )  # fmt: skip
+        figure_title(figure, f"How the bags formed: {plan.method}")
         return figure
 
 
@@ -130,13 +128,8 @@ def animate_bags(
             figure.text(
                 0.04, 1 - 0.3 / height, f"{plan.method}, round {t}", fontsize=13, fontweight="bold"
             )
-            figure.text(
-                0.04,
-                1 - 0.52 / height,
-                (_stage(plan, t) + told.get(t, "")).removesuffix(" · "),
-                fontsize=9,
-                color=MUTED,
-            )
+            note = (_stage(plan, t) + told.get(t, "")).removesuffix(" · ")
+            figure.text(0.04, 1 - 0.52 / height, note, fontsize=9, color=MUTED)
             shown = io.BytesIO()
             figure.savefig(shown, format="png", dpi=96)
             picture = Image.open(shown).convert("RGB")
@@ -154,16 +147,13 @@ def matching_figure(
 ) -> Figure:
     """Return precision and recall of the bags over rounds, and the share of peers whose neighbours
     are all true: the mean thick, each true cluster thin, the theory (if any) dashed."""
-    with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(11.0, 4.2), layout="constrained")
-        FigureCanvasAgg(figure)
+    with styled_figure(11.0, 4.2) as figure:
         panels = figure.subplots(1, 3, sharey=True)
-        title(panels[0], plan, "Precision of the bags")
+        panel_title(panels[0], "Precision of the bags", run_note(plan))
         for note in panels[0].texts:
             note.set_in_layout(False)  # it may reach over the next panel's column
-        panels[1].set_title("Recall", loc="left", fontsize=13, fontweight="bold", pad=24)
-        panels[2].set_title("All k neighbours true", loc="left", fontsize=13, fontweight="bold",
-                            pad=24)  # fmt: skip
+        panel_title(panels[1], "Recall")
+        panel_title(panels[2], "All k neighbours true")
         draw_matching(panels[0], rows, "precision")
         draw_matching(panels[1], rows, "recall")
         pure = share_pure(plan, topology)
@@ -177,18 +167,14 @@ def matching_figure(
         told = [] if theory is None else [theory_mark(f"{theory.name} in theory")]
         cluster_legend(panels[0], clusters, "lower right", [mean, *told], lines=True)
         for axes in panels:
-            axes.set_xlabel("round")
             axes.set_ylim(-0.02, 1.04)
-            axes.set_xlim(*round_limits(plan, rows))
-            axes.xaxis.set_major_locator(MaxNLocator(integer=True))
-            axes.grid(axis="y")
+            round_axis(axes, round_limits(plan, rows))
         return figure
 
 
 def draw_matching(axes: Axes, rows: Sequence[MetricRow], measure: Measure) -> None:
     """Draw the mean of precision or recall over rounds, thick, over that of each true cluster."""
-    for cluster in sorted({row.cluster or 0 for row in rows}):
-        own = over_rounds([row for row in rows if (row.cluster or 0) == cluster], measure)
+    for cluster, own in over_rounds_by_cluster(rows, measure).items():
         axes.plot(own.x, own.y, color=colour_of(cluster), lw=1.2, alpha=0.8)
     mean = over_rounds(rows, measure)
     axes.plot(mean.x, mean.y, color=INK, lw=2.4)
@@ -345,10 +331,3 @@ def _stage(plan: Plan, t: int) -> str:
     if not plan.traits.search:
         return ""
     return f"stage {1 if t <= plan.t1 else 2} · "
-
-
-def _note(axes: Axes, text: str) -> None:
-    axes.annotate(
-        text, (0, 1), xytext=(0, 3), xycoords="axes fraction", textcoords="offset points",
-        fontsize=8, color=MUTED,
-    )  # fmt: skip

@@ -7,24 +7,30 @@ those of norms and cosines for nodes of the parameter tree.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping, Sequence
-from statistics import fmean
 from typing import Any
 
-import matplotlib as mpl
+import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
-from matplotlib.ticker import MaxNLocator
 
-from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.metrics.headline import ACCURACY, Headline, headline_of
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.plan.catalog import model_of
-from simulations.reports.figures.single_run import FAINT, INK, MUTED, STYLE, score_axis, title
+from simulations.reports.curves import over_rounds_by_cluster
+from simulations.reports.figures.style import (
+    FAINT,
+    INK,
+    MUTED,
+    colour_of,
+    panel_title,
+    round_axis,
+    run_note,
+    score_axis,
+    styled_figure,
+)
 
 Attempt = dict[str, Any]
 """What a coordinator says of splitting one cluster in one round (`Attempt.to_json` of CFL)."""
@@ -57,9 +63,7 @@ def clustering_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
     attempts = attempts_of(rows)
     if not attempts:
         raise ValueError("the rows tell of no attempts to split")
-    with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(7.6, 9.0), layout="constrained")
-        FigureCanvasAgg(figure)
+    with styled_figure(7.6, 9.0) as figure:
         accuracy, norms, cosines = figure.subplots(3, 1, sharex=True)
         draw_accuracy(accuracy, rows, text=model_of(plan.model).text, headline=headline_of(plan))
         draw_norms(norms, attempts)
@@ -72,10 +76,8 @@ def clustering_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
             accuracy.annotate("splits" if len(rounds) > 1 else "split", (rounds[-1], 1), (3, -3),
                               xycoords=("data", "axes fraction"), textcoords="offset points",
                               va="top", fontsize=8, color=MUTED)  # fmt: skip
-        title(accuracy, plan, "How the clusters came apart")
-        cosines.set_xlabel("round")
-        cosines.set_xlim(1, max(2, *(row.t for row in rows)))
-        cosines.xaxis.set_major_locator(MaxNLocator(integer=True))
+        panel_title(accuracy, "How the clusters came apart", run_note(plan))
+        round_axis(cosines, (1, max(2, *(row.t for row in rows))))
         return figure
 
 
@@ -83,14 +85,10 @@ def draw_accuracy(
     axes: Axes, rows: Sequence[MetricRow], *, text: bool = False, headline: Headline = ACCURACY
 ) -> None:
     """Draw the mean score of each true cluster's peers, of `text` their perplexity."""
-    measured: dict[int, dict[int, list[float]]] = {}
-    for row in rows:
-        if (value := row.loss if text else headline.of(row)) is not None:
-            by_round = measured.setdefault(row.cluster or 0, {})
-            by_round.setdefault(row.t, []).append(value)
-    for cluster, by_round in sorted(measured.items()):
-        means = [(t, fmean(values)) for t, values in sorted(by_round.items())]
-        points = [(t, math.exp(mean) if text else headline.scale * mean) for t, mean in means]
+    measured = over_rounds_by_cluster(rows, "loss" if text else headline)
+    for cluster, curve in measured.items():
+        means = np.exp(curve.y) if text else headline.scale * curve.y
+        points = [*zip(curve.x, means, strict=True)]
         _draw(axes, points, cluster, label=f"cluster {cluster}")
     if text:
         axes.set_ylabel("perplexity")
@@ -129,7 +127,6 @@ def draw_cosines(axes: Axes, attempts: dict[int, list[Attempt]]) -> None:
         _draw(axes, _points(told, "gap"), v, ls=(0, (4, 2)), lw=1.2)
     axes.axhline(0, color=FAINT, lw=0.8, zorder=0)
     axes.set_ylabel("cosine")
-    axes.grid(axis="y")
     handles, labels = axes.get_legend_handles_labels()
     handles, labels = handles[:MAX_NAMED], labels[:MAX_NAMED]
     handles.append(Line2D([], [], color=INK, lw=1.2, ls=(0, (4, 2))))
@@ -144,6 +141,5 @@ def _points(told: Sequence[Attempt], name: str) -> Points:
 def _draw(axes: Axes, points: Points, number: int, **style: Any) -> None:
     """Draw a line in the colour of a number; one point alone as a dot."""
     if points:
-        colour = CLUSTER_COLOURS[number % len(CLUSTER_COLOURS)]
-        marker = "o" if len(points) == 1 else None
+        colour, marker = colour_of(number), "o" if len(points) == 1 else None
         axes.plot(*zip(*points, strict=True), **{"lw": 1.6, **style}, color=colour, marker=marker)

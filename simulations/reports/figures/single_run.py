@@ -1,24 +1,18 @@
 """Figures of a run: the headline metric over rounds, and who averaged with whom.
 
-Pure drawing: rows in, `Figure` out. One style for all of them; colours stand for true clusters and
-keep apart for colour-blind eyes.
+Pure drawing: rows in, `Figure` out.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from pathlib import Path
-from typing import Any, Literal
+from typing import Any
 
-import matplotlib as mpl
 import numpy as np
 import numpy.typing as npt
 from matplotlib.axes import Axes
-from matplotlib.backends.backend_agg import FigureCanvasAgg
-from matplotlib.colors import LinearSegmentedColormap
 from matplotlib.figure import Figure
 from matplotlib.image import AxesImage
-from matplotlib.lines import Line2D
 from matplotlib.patches import Rectangle
 from matplotlib.ticker import MaxNLocator
 
@@ -36,52 +30,27 @@ from simulations.reports.curves import (
     value_of,
 )
 from simulations.reports.figures.sites import alike_together, name_axes, side_of, site_label
+from simulations.reports.figures.style import (
+    COSINES,
+    COUNTS,
+    INK,
+    MAX_NUMBERS,
+    MUTED,
+    cluster_legend,
+    colour_of,
+    label_ends,
+    label_moment,
+    legible,
+    panel_title,
+    round_axis,
+    round_limits,
+    run_note,
+    run_panel,
+    score_axis,
+    styled_figure,
+)
 
-INK = "#1F2430"
-MUTED = "#6B7280"
-FAINT = "#D5D9E0"
-STYLE: Any = {
-    "font.family": "DejaVu Sans",
-    "font.size": 10,
-    "text.color": INK,
-    "axes.labelcolor": INK,
-    "axes.edgecolor": MUTED,
-    "axes.linewidth": 0.8,
-    "axes.spines.top": False,
-    "axes.spines.right": False,
-    "xtick.color": MUTED,
-    "ytick.color": MUTED,
-    "xtick.labelcolor": INK,
-    "ytick.labelcolor": INK,
-    "grid.color": FAINT,
-    "grid.linewidth": 0.6,
-    "legend.frameon": False,
-    "legend.fontsize": 9,
-    "figure.facecolor": "white",
-    "savefig.dpi": 160,
-    "savefig.bbox": "tight",
-    "savefig.pad_inches": 0.2,
-    "svg.fonttype": "none",
-    "svg.hashsalt": "panmesh",
-}
-COUNTS = LinearSegmentedColormap.from_list("counts", ["#FFFFFF", "#9DBEDB", "#2F6DA8", "#0B2545"])
-COSINES = LinearSegmentedColormap.from_list("cosines", ["#B35806", "#FFFFFF", "#0B4F8A"])
-METHOD_COLOURS = {
-    "panm-grad": CLUSTER_COLOURS[0],
-    "pens": CLUSTER_COLOURS[1],
-    "cfl": CLUSTER_COLOURS[2],
-    "random": CLUSTER_COLOURS[3],
-    "panm-loss": CLUSTER_COLOURS[4],
-    "ifca": CLUSTER_COLOURS[5],
-    "fixed": CLUSTER_COLOURS[6],
-    "fedavg": CLUSTER_COLOURS[7],
-    "local": MUTED,
-    "oracle": "#000000",
-}
-"""A method has the same colour in every picture; `local` and `oracle` are no contestants."""
 MAX_TICKS = 40
-MAX_NUMBERS = 12
-MAX_LABELS = 60
 
 Points = Sequence[tuple[float, float]]
 
@@ -97,8 +66,8 @@ def accuracy_figure(
     text = f"{headline.capitalised} on each peer's own test set"
     clusters = by_cluster(rows, headline)
     named = bool(plan.partition.names) and plan.n <= MAX_NUMBERS
-    with mpl.rc_context(STYLE):
-        figure, axes = single_figure(plan, text, (7.6, 4.6))
+    with styled_figure(7.6, 4.6) as figure:
+        axes = run_panel(figure, plan, text)
         ends: list[tuple[float, str, Any]] = []
         for cluster, peers in clusters.items():
             for index, points in peers.items():
@@ -115,11 +84,8 @@ def accuracy_figure(
             ends.append(
                 (curve[-1][1], f"{method} {headline.number(curve[-1][1])}", line[0].get_color())
             )
-        axes.set_xlabel("round")
         score_axis(axes, headline, scaled=False)
-        axes.xaxis.set_major_locator(MaxNLocator(integer=True))
-        axes.grid(axis="y")
-        axes.set_xlim(*round_limits(plan, rows))
+        round_axis(axes, round_limits(plan, rows))
         _mark_stage_two(axes, plan)
         label_ends(axes, ends)
         cluster_legend(
@@ -128,29 +94,10 @@ def accuracy_figure(
         return figure
 
 
-def round_limits(plan: Plan, rows: Sequence[MetricRow]) -> tuple[int, int]:
-    """Return the ends of an axis of rounds. Where a plan goes on, old rows may be gone."""
-    first = 1 if plan.until is None else min((row.t for row in rows), default=1)
-    return min(first, plan.rounds - 1), plan.rounds
-
-
-def score_axis(axes: Axes, headline: Headline, *, scaled: bool = True) -> None:
-    """Label the y axis of scores that are drawn already, times `headline.scale` if `scaled`."""
-    axes.set_ylabel(headline.heading + ("" if headline.maximise else " (lower is better)"))
-    if headline.name == "r2" and (low := axes.get_ylim()[0]) < -3:
-        # One site with nearly constant labels must not flatten all others.
-        axes.set_yscale("symlog", linthresh=1, linscale=2)
-        axes.set_ylim(low, 1.05)
-    if not headline.share:
-        axes.yaxis.set_major_formatter("{x:,.9g}")
-    elif not scaled:
-        axes.yaxis.set_major_formatter(lambda value, _: f"{100 * value:.0f}")
-
-
 def perplexity_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
     """Return perplexity over rounds: each peer thin, that of all peers' test words thick."""
-    with mpl.rc_context(STYLE):
-        figure, axes = single_figure(plan, "Perplexity on each peer's own test set", (7.6, 4.6))
+    with styled_figure(7.6, 4.6) as figure:
+        axes = run_panel(figure, plan, "Perplexity on each peer's own test set")
         clusters = by_cluster(rows, "loss")
         for cluster, peers in clusters.items():
             for points in peers.values():
@@ -161,11 +108,8 @@ def perplexity_figure(plan: Plan, rows: Sequence[MetricRow]) -> Figure:
             mean = np.exp(curve.y)
             axes.plot(curve.x, mean, color=INK, lw=2.8, zorder=4)
             label_ends(axes, [(float(mean[-1]), f"{plan.method} {mean[-1]:.1f}", INK)])
-        axes.set_xlabel("round")
         axes.set_ylabel("perplexity")
-        axes.xaxis.set_major_locator(MaxNLocator(integer=True))
-        axes.grid(axis="y")
-        axes.set_xlim(*round_limits(plan, rows))
+        round_axis(axes, round_limits(plan, rows))
         cluster_legend(axes, sorted(clusters), loc="upper right")
         return figure
 
@@ -175,10 +119,9 @@ def heatmap_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
 
     Peers are ordered by true cluster and framed by it, as in the heatmaps of the PANM paper.
     """
-    with mpl.rc_context(STYLE):
-        peers = _clusters(plan, topology)
-        side = side_of(plan, len(peers))
-        figure, axes = single_figure(plan, "Who averaged with whom", (side + 1.4, side + 0.9))
+    side = side_of(plan, len(_clusters(plan, topology)))
+    with styled_figure(side + 1.4, side + 0.9) as figure:
+        axes = run_panel(figure, plan, "Who averaged with whom")
         image, order, counts = draw_counts(axes, plan, topology)
         _name_peers(axes, plan, order)
         if len(order) <= MAX_NUMBERS:
@@ -196,10 +139,9 @@ def heatmap_figure(plan: Plan, topology: Sequence[TopologyRow]) -> Figure:
 
 def similarity_figure(plan: Plan, peers: Sequence[int], cosines: Values) -> Figure:
     """Return the cosines [m, m] between the models of `peers`, by true cluster and framed by it."""
-    with mpl.rc_context(STYLE):
-        side = side_of(plan, len(peers))
-        text = "How alike the final models are"
-        figure, axes = single_figure(plan, text, (side + 1.4, side + 0.9))
+    side = side_of(plan, len(peers))
+    with styled_figure(side + 1.4, side + 0.9) as figure:
+        axes = run_panel(figure, plan, "How alike the final models are")
         clusters = [plan.cluster_of(index) for index in peers]
         places = sorted(range(len(peers)), key=lambda place: (clusters[place], peers[place]))
         if plan.partition.kind == "sites":
@@ -207,23 +149,12 @@ def similarity_figure(plan: Plan, peers: Sequence[int], cosines: Values) -> Figu
         shown = cosines[np.ix_(places, places)]
         image = axes.imshow(shown, cmap=COSINES, vmin=-1, vmax=1, interpolation="nearest")
         _frame_clusters(axes, plan, [clusters[place] for place in places])
-        axes.set_xticks([])
-        axes.set_yticks([])
         _name_peers(axes, plan, [peers[place] for place in places])
         axes.set_xlabel("peer", labelpad=4.0 if len(peers) <= MAX_TICKS else 14.0)
         bar = figure.colorbar(image, ax=axes, shrink=0.82, pad=0.03, aspect=28)
         bar.set_label("cosine")
         bar.outline.set_visible(False)
         return figure
-
-
-def save(figure: Figure, stem: Path) -> list[Path]:
-    """Write `stem`.png and `stem`.svg and return both; the same figure gives the same files."""
-    paths = [stem.with_suffix(".png"), stem.with_suffix(".svg")]
-    with mpl.rc_context(STYLE):
-        figure.savefig(paths[0])
-        figure.savefig(paths[1], metadata={"Date": None})
-    return paths
 
 
 def draw_counts(
@@ -239,8 +170,6 @@ def draw_counts(
     axes.set_facecolor("#ECEEF1")  # what a peer has with itself
     others = np.ma.masked_array(counts, mask=np.eye(len(order), dtype=bool))
     image = axes.imshow(others, cmap=COUNTS, vmin=0, interpolation="nearest")
-    axes.set_xticks([])
-    axes.set_yticks([])
     _frame_clusters(axes, plan, [clusters[index] for index in order])
     return image, order, counts
 
@@ -265,39 +194,6 @@ def aggregation_counts(
             if j in place:
                 counts[place[row.index], place[j]] += 1
     return counts
-
-
-def single_figure(plan: Plan, text: str, size: tuple[float, float]) -> tuple[Figure, Axes]:
-    """Return a figure of `size` inches and its only axes, under a title."""
-    figure = Figure(figsize=size, layout="constrained")
-    FigureCanvasAgg(figure)
-    axes = figure.add_subplot()
-    title(axes, plan, text)
-    return figure, axes
-
-
-def title(axes: Axes, plan: Plan, text: str) -> None:
-    """Write a title above, and below it what was run."""
-    axes.set_title(text, loc="left", fontsize=13, fontweight="bold", pad=24)
-    axes.annotate(
-        f"{plan.method} · {plan.data} · {told_partition(plan)} · n={plan.n} · "
-        f"{plan.rounds} rounds · seed {plan.seed}",
-        (0, 1), xytext=(0, 8), xycoords="axes fraction", textcoords="offset points",
-        fontsize=9, color=MUTED,
-    )  # fmt: skip
-
-
-def told_partition(plan: Plan) -> str:
-    """Return in a few words how the data of a plan's peers differ, as far as anybody knows."""
-    label = plan.partition.label
-    if label != "none-1":
-        return label
-    return "one distribution" if plan.knows_clusters else "clusters not known"
-
-
-def colour_of(cluster: int | None) -> str:
-    """Return the colour of a true cluster, grey where it is not known."""
-    return MUTED if cluster is None else CLUSTER_COLOURS[cluster % len(CLUSTER_COLOURS)]
 
 
 def _clusters(plan: Plan, topology: Sequence[TopologyRow]) -> dict[int, int]:
@@ -326,59 +222,15 @@ def _draw_mean(axes: Axes, method: str, curve: Curve, headline: Headline) -> tup
     return float(curve.y[-1]), f"{method} {headline.number(curve.y[-1])}", INK
 
 
-def label_ends(axes: Axes, ends: Sequence[tuple[float, str, Any]]) -> None:
-    """Write each mean's name at its right end, kept apart where they would overlap."""
-    gap, above = 0.05, float("inf")
-    axes.get_ylim()  # settles the limits
-    to_axes = axes.transScale + axes.transLimits
-    for place, (height, text, colour) in enumerate(sorted(ends, key=lambda end: -end[0])):
-        room = gap * (len(ends) - 1 - place)  # for those below it
-        above = min(max(to_axes.transform((0, height))[1], room), above - gap)
-        axes.annotate(
-            text, (1, above), xytext=(6, 0), xycoords="axes fraction", parse_math=False,
-            textcoords="offset points", va="center", fontsize=9, color=colour,
-            fontweight="bold" if colour == INK else "normal", annotation_clip=False,
-        )  # fmt: skip
-
-
 def _mark_stage_two(axes: Axes, plan: Plan) -> None:
     if not plan.traits.search or plan.t1 >= plan.rounds or plan.t1 < axes.get_xlim()[0]:
         return
     axes.axvline(plan.t1 + 0.5, color=MUTED, lw=0.8, ls=(0, (1, 2)), zorder=1)
-    axes.annotate(
-        "stage 2", (plan.t1 + 0.5, 1), xytext=(3, -10), xycoords=("data", "axes fraction"),
-        textcoords="offset points", fontsize=8, color=MUTED,
-    )  # fmt: skip
-
-
-def cluster_legend(
-    axes: Axes,
-    clusters: Sequence[int],
-    loc: Literal["lower right", "upper left", "upper right"],
-    more: Sequence[Line2D] = (),
-    anchor: tuple[float, float] | None = None,
-    *,
-    lines: bool = False,
-) -> None:
-    """Name the colours of true clusters, as `lines` or as dots, and `more`; one cluster needs no
-    name."""
-    marks = cluster_marks(clusters, lines=lines)
-    if marks or more:
-        axes.legend(handles=[*marks, *more], loc=loc, bbox_to_anchor=anchor, handlelength=1.6)
-
-
-def cluster_marks(clusters: Sequence[int], *, lines: bool = False) -> list[Line2D]:
-    """Return what explains the colours of true clusters in a legend; none for a single one."""
-    look: dict[str, Any] = {"lw": 1.6} if lines else {"marker": "o", "ls": "", "ms": 7}
-    return [
-        Line2D([], [], color=colour_of(c), label=f"cluster {c}", **look)
-        for c in clusters
-        if len(clusters) > 1
-    ]
+    label_moment(axes, "stage 2", plan.t1 + 0.5)
 
 
 def _frame_clusters(axes: Axes, plan: Plan, clusters: Sequence[int]) -> None:
-    """Frame each cluster's block on the diagonal and colour its stretch of both axes."""
+    """Frame each cluster's block on the diagonal, and replace ticks by the clusters' colours."""
     for cluster in () if plan.partition.kind == "sites" else sorted(set(clusters)):
         start, count = clusters.index(cluster), clusters.count(cluster)
         corner = start - 0.5
@@ -394,6 +246,8 @@ def _frame_clusters(axes: Axes, plan: Plan, clusters: Sequence[int]) -> None:
                 Rectangle(spot, *size, color=colour_of(cluster), lw=0, transform=transform,
                           clip_on=False)
             )  # fmt: skip
+    axes.set_xticks([])
+    axes.set_yticks([])
     for spine in axes.spines.values():
         spine.set_visible(False)
 
@@ -426,39 +280,25 @@ def cost_figure(
     headline = headline_of(plan)
     times, scores, payload = over_time(plan.n, rows, headline=headline)
     timed = has_time(rows)
-    with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(11.0 if timed else 7.6, 4.6), layout="constrained")
-        FigureCanvasAgg(figure)
+    with styled_figure(11.0 if timed else 7.6, 4.6) as figure:
         panels = figure.subplots(1, 1 + timed, sharey=True, squeeze=False)[0]
-        title(panels[0], plan, f"{headline.capitalised} against bytes")
+        panel_title(panels[0], f"{headline.capitalised} against bytes", run_note(plan))
         _draw_band(panels[0], payload, scores)
         panels[0].set_xlabel("payload received by a peer")
         panels[0].xaxis.set_major_formatter(lambda value, _: human_bytes(value))
         panels[0].xaxis.set_major_locator(MaxNLocator(5))
         if timed:
-            panels[1].set_title("and time", loc="left", fontsize=13, fontweight="bold", pad=24)
+            panel_title(panels[1], "and time")
             _draw_band(panels[1], times, scores)
             panels[1].set_xlabel("seconds")
         for _, second in moments:
             panels[-1].axvline(second, color=MUTED, lw=0.9, ls=(0, (3, 2)), zorder=1)
         for event, second in legible(moments, 0.1 * float(np.max(times, initial=0.0))):
-            panels[-1].annotate(
-                event, (second, 1), xycoords=("data", "axes fraction"), xytext=(3, -10),
-                textcoords="offset points", fontsize=8, color=MUTED,
-            )  # fmt: skip
+            label_moment(panels[-1], event, second)
         score_axis(panels[0], headline, scaled=False)
         for axes in panels:
             axes.grid(axis="y")
         return figure
-
-
-def legible(labels: Sequence[tuple[str, float]], room: float) -> list[tuple[str, float]]:
-    """Return the labels, each with its place, that cover no earlier one when each takes `room`."""
-    shown: list[tuple[str, float]] = []
-    for text, place in sorted(labels, key=lambda label: label[1]):
-        if not shown or place >= shown[-1][1] + room:
-            shown.append((text, place))
-    return shown
 
 
 def _draw_band(axes: Axes, x: Values, scores: Values) -> None:

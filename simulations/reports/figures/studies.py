@@ -1,6 +1,6 @@
-"""Figures of many runs: the headline metric over rounds, bytes and time.
+"""Figures of many runs: the headline metric over rounds, bytes and time, and at the end.
 
-Pure drawing, in the style of `simulations.reports.figures.single_run`. A line is the mean of the
+Pure drawing, in the style of `simulations.reports.figures.style`. A line is the mean of the
 runs that differ in their seed, its band one sample standard deviation to either side. A method has
 the same colour in every picture.
 """
@@ -13,31 +13,36 @@ from typing import Any
 import matplotlib as mpl
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
 from peer.metrics.formatting import CLUSTER_COLOURS, human_bytes
-from peer.metrics.headline import Headline
+from peer.metrics.headline import Headline, common_headline
 from simulations.reports.collection import Collection, Group, Run, setting_name
 from simulations.reports.curves import Band, Curve, Measure, band, has_time, over_rounds
 from simulations.reports.figures.bags import draw_theory, theory_mark
-from simulations.reports.figures.single_run import (
+from simulations.reports.figures.single_run import draw_counts
+from simulations.reports.figures.sites import name_axes
+from simulations.reports.figures.style import (
     COUNTS,
     MAX_NUMBERS,
     METHOD_COLOURS,
     MUTED,
-    STYLE,
-    draw_counts,
+    colour_of,
+    figure_title,
     label_ends,
+    panel_title,
     score_axis,
+    styled_figure,
 )
-from simulations.reports.figures.sites import name_axes
 from simulations.reports.purity_theory import stage_one
+from simulations.reports.tables import variants_note
+from simulations.running.study import Line
 
 BROKEN = {"local": (0, (1, 1.5)), "oracle": (0, (5, 2))}
 """Dashes of those that are no contestants: who learns alone, and who is told the clusters."""
 DASHES: Sequence[Any] = ("-", (0, (4, 2)), (0, (1, 1.5)), (0, (5, 1.5, 1, 1.5)))
+MARKERS = "osD^vP*X"
 MOST_SETTINGS = 6
 """Settings that one picture shows."""
 
@@ -54,17 +59,9 @@ def learning_figure(collection: Collection) -> Figure:
     if all(has_time(run.rows) for run in collection.runs):
         axes["seconds"] = lambda run: run.timed[0]
     settings = _shown(collection)
-    with mpl.rc_context(STYLE):
-        width, height = 3.6 * len(axes) + 2.2, 3.3 * len(settings) + 0.7
-        note = _over_seeds(collection)
-        figure, panels = _grid(
-            collection,
-            headline.capitalised,
-            note,
-            settings,
-            columns=len(axes),
-            size=(width, height),
-        )
+    with styled_figure(3.6 * len(axes) + 2.2, 3.3 * len(settings) + 0.7) as figure:
+        text = f"{headline.capitalised}: {collection.name}"
+        panels = _grid(figure, text, _over_seeds(collection), [*settings], columns=len(axes))
         for line, groups in zip(panels, settings.values(), strict=True):
             for panel, (name, curve_of) in zip(line, axes.items(), strict=True):
                 bands = {_name(g, groups): _band(g, curve_of) for g in groups}
@@ -87,10 +84,9 @@ def bags_figure(collection: Collection) -> Figure:
     a row for each setting. Raises ValueError when no run has bags."""
     settings = _shown(collection)
     measures: tuple[Measure, ...] = ("precision", "recall")
-    with mpl.rc_context(STYLE):
-        size = (10.4, 3.3 * len(settings) + 0.7)
-        note = _over_seeds(collection)
-        figure, panels = _grid(collection, "Bags", note, settings, columns=2, size=size)
+    with styled_figure(10.4, 3.3 * len(settings) + 0.7) as figure:
+        text = f"Bags: {collection.name}"
+        panels = _grid(figure, text, _over_seeds(collection), [*settings], columns=2)
         drawn = False
         for line, groups in zip(panels, settings.values(), strict=True):
             for panel, measure in zip(line, measures, strict=True):
@@ -121,15 +117,12 @@ def averaging_figure(collection: Collection) -> Figure:
     if not settings:
         raise ValueError("nobody averaged with anybody")
     columns = max(len(groups) for groups in settings.values())
-    with mpl.rc_context(STYLE):
-        named = all(
-            run.plan.partition.names and run.plan.n <= MAX_NUMBERS for run in collection.runs
-        )
-        size = ((2.5 + named) * columns + 0.6, (2.75 + named) * len(settings) + 0.9)
-        text, note = "Who averaged with whom", f"seed {collection.runs[0].plan.seed}"
-        figure, panels = _grid(
-            collection, text, note, settings, columns=columns, size=size, shared=not named
-        )
+    named = all(run.plan.partition.names and run.plan.n <= MAX_NUMBERS for run in collection.runs)
+    size = ((2.5 + named) * columns + 0.6, (2.75 + named) * len(settings) + 0.9)
+    with styled_figure(*size) as figure:
+        text = f"Who averaged with whom: {collection.name}"
+        note = f"seed {collection.runs[0].plan.seed}"
+        panels = _grid(figure, text, note, [*settings], columns=columns, shared=not named)
         for line, groups in zip(panels, settings.values(), strict=True):
             for panel in line[len(groups) :]:
                 panel.set_axis_off()
@@ -151,11 +144,8 @@ def over_payload(run: Run) -> Curve:
     if has_time(run.rows):
         return run.timed[1]
     score = over_rounds(run.rows, run.headline)
-    received: dict[int, list[int]] = {}
-    for row in run.rows:
-        received.setdefault(row.t, []).append(row.payload_received)
-    payload = [float(np.mean(received[int(t)])) for t in score.x]
-    return Curve(np.array(payload), score.y)
+    received = over_rounds(run.rows, "payload_received")
+    return Curve(received.y[np.isin(received.x, score.x)], score.y)
 
 
 def _measured(measure: Measure) -> Axis:
@@ -191,8 +181,8 @@ def _style(group: Group, groups: Sequence[Group]) -> dict[str, Any]:
     method = group.runs[0].plan.method
     if len(same) == len(groups) or method not in METHOD_COLOURS:
         place = groups.index(group)
-        colour = CLUSTER_COLOURS[place % len(CLUSTER_COLOURS)]
-        return {"color": colour, "ls": DASHES[place // len(CLUSTER_COLOURS) % len(DASHES)]}
+        dashes = DASHES[place // len(CLUSTER_COLOURS) % len(DASHES)]
+        return {"color": colour_of(place), "ls": dashes}
     dashes = BROKEN.get(method, DASHES[same.index(group) % len(DASHES)])
     return {"color": METHOD_COLOURS[method], "ls": dashes}
 
@@ -235,26 +225,102 @@ def _draw_theories(axes: Axes, groups: Sequence[Group], measure: Measure) -> Non
 
 
 def _grid(
-    collection: Collection,
+    figure: Figure,
     text: str,
     note: str,
-    settings: Mapping[str, Sequence[Group]],
+    settings: Sequence[str],
     *,
     columns: int,
-    size: tuple[float, float],
     shared: bool = True,
-) -> tuple[Figure, Any]:
-    """Return a figure of a row of panels for each setting, and the panels [settings, columns]."""
-    figure = Figure(figsize=size, layout="constrained")
-    FigureCanvasAgg(figure)
+) -> Any:
+    """Title a figure, and return its panels [settings, columns]: a named row for each setting."""
     panels = figure.subplots(
         len(settings), columns, squeeze=False, sharey="row" if shared else "none"
     )
-    figure.suptitle(
-        f"{text}: {collection.path.resolve().name}", x=0.01, ha="left", fontsize=13,
-        fontweight="bold",
-    )  # fmt: skip
+    figure_title(figure, text)
     figure.text(0.99, 0.995, note, ha="right", va="top", fontsize=9, color=MUTED)
     for line, name in zip(panels, settings, strict=True):
         line[0].set_title(name, loc="left", fontsize=10, color=MUTED)
-    return figure, panels
+    return panels
+
+
+def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
+    """Return the mean score with its deviation over seeds.
+
+    Settings that are the numbers of one key lie on a line each method has; other settings lie side
+    by side, and a single one has its methods side by side.
+    """
+    variants = list(dict.fromkeys(line.variant for line in lines))
+    names = list(dict.fromkeys(_setting(line) for line in lines))
+    numbers = _numbers(lines)
+    headline = common_headline(line.headline for line in lines)
+    if len(names) == 1:
+        slots, shifts = len(variants), [float(place) for place in range(len(variants))]
+    else:
+        slots = len(names)
+        shifts = [0.6 * ((place + 0.5) / len(variants) - 0.5) for place in range(len(variants))]
+    width = max(6.4, 1.2 * slots + (3.4 if len(names) > 1 else 0))
+    with styled_figure(width, 4.4) as figure:
+        axes = figure.add_subplot()
+        panel_title(axes, title, note, pad=24 if note else 8)
+        for place, variant in enumerate(variants):
+            own = [line for line in lines if line.variant == variant]
+            if numbers:
+                x = [numbers[_setting(line)] for line in own]
+            else:
+                x = [names.index(_setting(line)) + shifts[place] for line in own]
+            _draw_means(axes, x, own, variant, place, scale=headline.scale, joined=bool(numbers))
+        if numbers:
+            axes.set_xlabel(next(iter(lines[0].labels)))
+            axes.set_xticks(sorted(numbers.values()))
+        else:
+            if len(names) == 1:
+                axes.set_xticks(shifts, variants)
+            else:
+                axes.set_xticks(range(len(names)), [name.replace(" ", "\n") for name in names])
+            axes.set_xlim(-0.5, slots - 0.5)
+        score_axis(axes, headline)
+        axes.grid(axis="y")
+        if differing := variants_note(lines):
+            figure.supxlabel(differing, fontsize=8, color=MUTED, wrap=True)
+        if numbers or len(names) > 1:
+            figure.legend(loc="outside right center")
+        return figure
+
+
+def _setting(line: Line) -> str:
+    return " ".join(line.labels.values())
+
+
+def _numbers(lines: Sequence[Line]) -> dict[str, float]:
+    """Return {text: number} of the settings' only label, {} if they are no numbers or but one."""
+    if len(lines[0].labels) != 1:
+        return {}
+    texts = {text for line in lines for text in line.labels.values()}
+    try:
+        found = {text: float(text) for text in texts}
+    except ValueError:
+        return {}
+    return found if len(found) > 1 else {}
+
+
+def _draw_means(
+    axes: Axes,
+    x: Sequence[float],
+    lines: Sequence[Line],
+    label: str,
+    place: int,
+    *,
+    scale: int,
+    joined: bool,
+) -> None:
+    means = np.array([np.nan if line.score_mean is None else line.score_mean for line in lines])
+    deviations = None
+    if any(line.score_sd is not None for line in lines):
+        deviations = [scale * (line.score_sd or 0.0) for line in lines]
+    marker = MARKERS[(place + place // len(MARKERS)) % len(MARKERS)]  # no pair of both comes twice
+    axes.errorbar(
+        x, scale * means, yerr=deviations, label=label, ms=6, capsize=2.5, elinewidth=1,
+        color=METHOD_COLOURS.get(label, colour_of(place)), marker=marker,
+        ls="-" if joined else "", lw=1.4,
+    )  # fmt: skip

@@ -1,6 +1,6 @@
 """Figures of a scenario: its plan, and its results over time and bytes.
 
-Pure drawing, in the style of `simulations.reports.figures.single_run`.
+Pure drawing, in the style of `simulations.reports.figures.style`.
 """
 
 from __future__ import annotations
@@ -8,26 +8,25 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-import matplotlib as mpl
 import networkx as nx
 import numpy as np
 from matplotlib.axes import Axes
-from matplotlib.backends.backend_agg import FigureCanvasAgg
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import MaxNLocator
 
-from peer.metrics.formatting import CLUSTER_COLOURS
 from peer.metrics.rows import MetricRow
 from simulations.reports.curves import start_of
-from simulations.reports.figures.single_run import (
+from simulations.reports.figures.style import (
     FAINT,
     INK,
     MAX_LABELS,
     MUTED,
-    STYLE,
     colour_of,
+    figure_title,
+    label_moment,
     legible,
+    styled_figure,
 )
 from simulations.scenarios.spec.devices import USUAL
 from simulations.scenarios.spec.scenario import Scenario
@@ -47,14 +46,12 @@ def scenario_figure(scenario: Scenario) -> Figure:
     rounds = [event for event in scenario.script if event.round is not None]
     seconds = [event for event in scenario.script if event.round is None]
     lines = [events for events in (rounds, seconds) if events] or [[]]
-    with mpl.rc_context(STYLE):
-        figure = Figure(figsize=(12.5, 5.6), layout="constrained")
-        FigureCanvasAgg(figure)
+    with styled_figure(12.5, 5.6) as figure:
         grid = figure.add_gridspec(len(lines), 2, width_ratios=(1, 1.25))
         _draw_topology(figure.add_subplot(grid[:, 0]), scenario)
         for place, events in enumerate(lines):
             _draw_timeline(figure.add_subplot(grid[place, 1]), scenario, events)
-        figure.suptitle(scenario.name, x=0.01, ha="left", fontsize=14, fontweight="bold")
+        figure_title(figure, scenario.name, 14)
         return figure
 
 
@@ -115,7 +112,7 @@ def _draw_timeline(axes: Axes, scenario: Scenario, events: Sequence[Happening]) 
     for row, place in enumerate(drawn):
         event, start = events[place], times[place]
         end = next((times[p] for p in order if times[p] > start and ends(events[p], event)), last)
-        colour = CLUSTER_COLOURS[row % len(CLUSTER_COLOURS)]
+        colour = colour_of(row)
         axes.barh(row, end - start, left=start, height=0.42, color=colour, alpha=0.35)
         axes.plot(start, row, marker="|", ms=14, mew=2.4, color=colour)
         late = start > first + 0.6 * (last - first)
@@ -131,10 +128,7 @@ def _draw_timeline(axes: Axes, scenario: Scenario, events: Sequence[Happening]) 
     for _, at in restored:
         axes.axvline(at, color=MUTED, lw=1, ls=(0, (3, 2)))
     for text, at in legible(restored, 0.2 * (last - first)):
-        axes.annotate(
-            text, (at, 1), xycoords=("data", "axes fraction"), xytext=(3, -10),
-            textcoords="offset points", fontsize=8, color=MUTED,
-        )  # fmt: skip
+        label_moment(axes, text, at)
     if not events:
         axes.annotate("nothing happens", (0.5, 0.5), xycoords="axes fraction", color=MUTED,
                       ha="center")  # fmt: skip

@@ -20,9 +20,10 @@ from peer.storage.run_directory import read_plan
 from simulations.experiments.paper import _study, reading, run_paper, table_names
 from simulations.experiments.paper_tables import TABLES, PaperClaim
 from simulations.populations.reference import ReferencePopulation
+from simulations.reports.figures.studies import study_figure
 from simulations.reports.purity import purity_rows
 from simulations.reports.purity_theory import share_pure
-from simulations.reports.study_tables import study_figure, study_table
+from simulations.reports.tables import study_table
 from simulations.running.run import ComputeOptions
 from simulations.running.study import Line, StudySetting
 

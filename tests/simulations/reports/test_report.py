@@ -22,11 +22,11 @@ from peer.plan import Plan
 from peer.storage.run_directory import RunWriter, read_metrics, read_plan, read_topology, summarise
 from simulations.reports.figures.bags import topology_figure
 from simulations.reports.figures.single_run import (
-    INK,
     accuracy_figure,
     aggregation_counts,
     heatmap_figure,
 )
+from simulations.reports.figures.style import INK
 from simulations.reports.model_cosines import model_cosines
 from simulations.reports.report import locate, write_report
 

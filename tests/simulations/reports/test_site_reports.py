@@ -17,7 +17,7 @@ from simulations.reports.latex import latex, study_sheet
 from simulations.reports.partners import named_partners, partners
 from simulations.reports.ranks import ranks
 from simulations.reports.report import write_report
-from simulations.reports.study_tables import write_csv
+from simulations.reports.tables import write_csv
 from simulations.running.study import line_of
 from tests.support.site_runs import NAMES, site_plan, site_run
 

@@ -19,7 +19,8 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, final_rows, read_json, read_metrics
 from simulations.experiments.compare import compare, parse_seeds, parse_single
-from simulations.reports.study_tables import study_figure, study_table, write_csv
+from simulations.reports.figures.studies import study_figure
+from simulations.reports.tables import study_table, write_csv
 from simulations.running import run_tasks
 from simulations.running import study as studies
 from simulations.running.run import ComputeOptions, run_population

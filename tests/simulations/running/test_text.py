@@ -18,7 +18,7 @@ from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import perplexity, read_metrics, read_plan, read_topology
 from simulations.engine.pool import Engine
 from simulations.reports.gallery import pictures_of_run
-from simulations.reports.study_tables import study_table
+from simulations.reports.tables import study_table
 from simulations.running.run import ComputeOptions, PopulationMaker, run_population
 from simulations.running.study import Line
 
