@@ -7,7 +7,7 @@ import pytest
 from panmesh import PeerSettings, Plan
 from peer.errors import UserError
 from peer.network.security.membership_file import MembershipFile
-from simulations.running.study import toml_value
+from simulations.experiments.grid import toml_value
 from simulations.scenarios.spec.scenario import is_scenario, load
 
 READERS = {

@@ -7,14 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    Progress,
-    TaskProgressColumn,
-    TextColumn,
-    TimeElapsedColumn,
-    TimeRemainingColumn,
-)
 
 from peer.base.files.atomic import write_atomically
 from peer.metrics.formatting import human_bytes
@@ -23,12 +15,13 @@ from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_text import counts_line
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
-from simulations.experiments.compare import make_console
-from simulations.experiments.sweep import parse_grid, run_sweep, sweep_table, write_csv
+from simulations.experiments.grid import parse_grid
+from simulations.experiments.sweep import run_sweep, sweep_table, write_csv
 from simulations.reports.figures.style import save
 from simulations.reports.report import write_report
-from simulations.reports.tables import comparison_table
+from simulations.reports.tables import comparison_table, make_console
 from simulations.running.divergence import tell_divergence
+from simulations.running.jobs import progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.plans import shipped_plans
 from simulations.running.run import ComputeOptions
@@ -66,11 +59,10 @@ def run(
     out = out or Path("runs") / f"{scenario.name}-{scenario.plan.method}"
     console = Console(highlight=False)
     console.print(f"{scenario.name}: {describe_graph(scenario.graph)}")
-    with _progress(console) as progress:
-        task = progress.add_task("", total=scenario.plan.rounds * scenario.plan.n)
+    with progress_bar(console, scenario.plan.rounds * scenario.plan.n) as update:
 
         def show(row: MetricRow) -> None:
-            progress.update(task, advance=1, description=_passed(row, virtual=isolation is None))
+            update(advance=1, description=_passed(row, virtual=isolation is None))
 
         if isolation is None:
             summary = run_scenario(
@@ -132,14 +124,6 @@ def _account(summary: Mapping[str, Any], isolation: Isolation | None) -> str:
             "which speed it can keep to"
         )
     return text
-
-
-def _progress(console: Console) -> Progress:
-    return Progress(
-        TextColumn("{task.description}"), BarColumn(), TaskProgressColumn(), TimeElapsedColumn(),
-        TextColumn("left"), TimeRemainingColumn(elapsed_when_finished=False),
-        console=console, disable=not console.is_terminal, speed_estimate_period=600,
-    )  # fmt: skip
 
 
 def show(path: Path, out: Path | None) -> None:

@@ -66,7 +66,7 @@ def sites(
 ) -> None:
     """Run one peer per site of your data, and compare with training alone and with pooling."""
     from peer.data.tables.table import Dialect
-    from simulations.experiments.compare import parse_seeds, parse_single
+    from simulations.experiments.grid import parse_seeds, parse_single
     from simulations.experiments.sites.experiment import check_out, run_sites
     from simulations.experiments.sites.planning import plan_sites
     from simulations.running.study import check_methods

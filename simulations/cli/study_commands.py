@@ -42,6 +42,7 @@ from simulations.cli.options import (
     task_option,
     threat_of,
 )
+from simulations.experiments.grid import parse_list
 
 
 def _track(run: Path, targets: list[Target]) -> None:
@@ -98,7 +99,8 @@ def compare(
     """Run methods x seeds x settings, and put them in one table. The same command goes on."""
     from simulations.cli.scenarios import sweep as sweep_scenario
     from simulations.experiments.compare import compare as run_comparison
-    from simulations.experiments.compare import parse_seeds, usual_methods
+    from simulations.experiments.compare import usual_methods
+    from simulations.experiments.grid import parse_seeds
     from simulations.running.run import ComputeOptions, changed
     from simulations.scenarios.spec.scenario import find, is_scenario, load
 
@@ -133,9 +135,7 @@ def compare(
     )
     run_comparison(
         chosen,
-        usual_methods(chosen)
-        if methods is None
-        else [name.strip() for name in methods.split(",") if name.strip()],
+        usual_methods(chosen) if methods is None else parse_list(methods),
         parse_seeds(seeds),
         variations or [],
         out or Path("runs") / f"{chosen.name}-compare",
@@ -197,7 +197,7 @@ def attacks(
 ) -> None:
     """Run methods under attacks, with and without a defence, in one table. It can be resumed."""
     from simulations.experiments.attack_matrix import Matrix, parse_defences, run_matrix
-    from simulations.experiments.compare import parse_seeds, parse_single
+    from simulations.experiments.grid import parse_seeds, parse_single
     from simulations.populations.attacks import attack_names
     from simulations.running.plans import SET_N, load_plan, simulated
     from simulations.running.run import ComputeOptions, changed
@@ -209,7 +209,7 @@ def attacks(
     matrix = Matrix(
         chosen,
         [threat for threat in threats if threat is not None],
-        [name.strip() for name in methods.split(",") if name.strip()],
+        parse_list(methods),
         parse_defences(defences),
         parse_seeds(seeds),
         undefended=undefended,
@@ -248,7 +248,7 @@ def paper(
     overwrite: Again = False,
 ) -> None:
     """Make a table or figure of a paper, and say which of its claims were seen."""
-    from simulations.experiments.compare import parse_seeds
+    from simulations.experiments.grid import parse_seeds
     from simulations.experiments.paper import run_paper, table_names
     from simulations.running.run import ComputeOptions
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from pydantic import ValidationError
 from rich.table import Table
@@ -23,23 +23,20 @@ from peer.plan import DefencePlan, Plan
 from peer.plan.methods import traits_of
 from peer.plan.mistakes import describe
 from peer.plan.tables.protection import UNDEFENDED
-from simulations.experiments.compare import make_console
+from simulations.experiments.grid import toml_value
 from simulations.populations.attacks import Threat
-from simulations.reports.tables import empty_table, write_csv
+from simulations.reports.tables import empty_table, make_console, write_csv
 from simulations.running.run import ComputeOptions
 from simulations.running.study import (
     Line,
     Study,
+    StudyOptions,
     StudySetting,
     Variant,
     check_methods,
     run_studies,
     study_lines,
-    toml_value,
 )
-
-if TYPE_CHECKING:
-    from simulations.running.ray_cluster import RayOptions
 
 NOBODY = "none"
 """The attack of the runs without one, and the defence of plans without one."""
@@ -118,25 +115,16 @@ class Matrix:
 
 
 def run_matrix(
-    matrix: Matrix,
-    out: Path,
-    *,
-    compute: ComputeOptions,
-    evaluate_every: int | None = None,
-    overwrite: bool = False,
-    ray: RayOptions | None = None,
+    matrix: Matrix, out: Path, *, compute: ComputeOptions, **options: Unpack[StudyOptions]
 ) -> list[Line]:
     """Run unfinished variants (all with `overwrite`), print a table a defence, and write a CSV.
 
-    Peers are evaluated as in `run_study`. Raises UserError before anything runs when a method or a
-    threat cannot be used.
+    Raises UserError before anything runs when a method or a threat cannot be used.
     """
     check_methods(matrix.methods)
     studies = [(study, replace(compute, threat=threat)) for threat, study in matrix.studies()]
     console = make_console()
-    run_studies(
-        studies, out, evaluate_every=evaluate_every, overwrite=overwrite, console=console, ray=ray
-    )
+    run_studies(studies, out, console=console, **options)
     found = [line for study, armed in studies for line in study_lines(study, out, armed)]
     for name in matrix.defences:
         console.print(matrix_table(found, name))

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from rich.console import Console
 
 from peer.base.files.atomic import write_atomically
 from peer.data.loading.loading import load_dataset
 from peer.errors import UserError
-from simulations.experiments.compare import make_console, parse_single
+from simulations.experiments.grid import parse_single
 from simulations.experiments.paper_tables import (
     ON_DIGITS,
     OURS,
@@ -26,12 +26,9 @@ from simulations.reports.figures.studies import study_figure
 from simulations.reports.figures.style import save
 from simulations.reports.purity import purity, purity_figure, purity_rows, purity_table
 from simulations.reports.ranks import ranks, ranks_table
-from simulations.reports.tables import study_table, write_csv, write_rows
+from simulations.reports.tables import make_console, study_table, write_csv, write_rows
 from simulations.running.run import ComputeOptions, changed
-from simulations.running.study import Line, Study, StudySetting, note_of, run_study
-
-if TYPE_CHECKING:
-    from simulations.running.ray_cluster import RayOptions
+from simulations.running.study import Line, Study, StudyOptions, StudySetting, note_of, run_study
 
 FULL_SEEDS = (0, 1, 2)
 LEAST = 0.002
@@ -47,8 +44,7 @@ def run_paper(
     seeds: Sequence[int] | None = None,
     overrides: Sequence[str] = (),
     compute: ComputeOptions,
-    overwrite: bool = False,
-    ray: RayOptions | None = None,
+    **options: Unpack[StudyOptions],
 ) -> None:
     """Run unfinished runs of a table (all with `overwrite`), print it, write CSV, picture, reading.
 
@@ -62,7 +58,7 @@ def run_paper(
     table, console = TABLES[name], make_console()
     study = _study(table, full=full, seeds=seeds, overrides=overrides)
     study = _with_data(_part(study, only), compute, console)
-    lines = run_study(study, out, compute=compute, overwrite=overwrite, console=console, ray=ray)
+    lines = run_study(study, out, compute=compute, console=console, **options)
     if only:
         out /= "part"  # the files of the whole table stay
     out.mkdir(parents=True, exist_ok=True)

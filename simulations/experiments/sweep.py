@@ -7,11 +7,10 @@ where it was; an extended one runs what is new.
 from __future__ import annotations
 
 import itertools
-import math
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -19,14 +18,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    Progress,
-    TaskProgressColumn,
-    TextColumn,
-    TimeElapsedColumn,
-    TimeRemainingColumn,
-)
 from rich.table import Table
 
 from peer.base.files.atomic import write_atomically
@@ -36,15 +27,17 @@ from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.storage.run_directory import METRICS, SUMMARY, read_json
 from simulations.engine import children
 from simulations.engine.machine import cores
+from simulations.experiments.grid import Grid, combinations
 from simulations.reports.tables import terminal_table, write_rows
 from simulations.running.earlier_studies import warn_of_former_rules
+from simulations.running.jobs import Show, run_jobs
 from simulations.running.run import ComputeOptions
-from simulations.running.study import check_collection, check_count, toml_value
+from simulations.running.study import check_collection
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario, load
 
 if TYPE_CHECKING:
-    from simulations.running.ray_cluster import RayOptions
+    from simulations.running.ray_cluster import RayOptions, RemoteRun
     from simulations.scenarios.run_scenario import Progress as OnMetrics
 
 CELLS = "cells"
@@ -82,34 +75,28 @@ class SweepCell:
         except OSError:
             return 0
 
+    def remote(self, name: str, _ray: RayOptions, /) -> RemoteRun:
+        """Return the run for a Ray cluster. Raises UserError when it needs a local file."""
+        from simulations.running.ray_cluster import RemoteRun
 
-def parse_grid(texts: Sequence[str]) -> list[tuple[str, list[str]]]:
-    """Return the keys with their values, as written, of texts KEY=V1,V2. Raises UserError."""
-    grid = []
-    for text in texts:
-        key, equals, values = text.partition("=")
-        parts = [part.strip() for part in values.split(",") if part.strip()]
-        if not equals or not key.strip() or not parts:
-            raise UserError(f"cannot read {text!r}", "write --grid KEY=V1,V2")
-        grid.append((key.strip(), parts))
-    if len({key for key, _ in grid}) < len(grid):
-        raise UserError("a key is varied twice", "write its values as --grid KEY=V1,V2")
-    return grid
+        if getattr(self.scenario.topology, "file", None):
+            raise UserError(
+                "topology.file: nodes of a Ray cluster do not have this file",
+                'write the links into the scenario: kind = "edges", edges = [[0, 1], ...]',
+            )
+        work = partial(_run_there, self.scenario.to_toml())
+        return RemoteRun(name, self.folder, work, self.scenario.plan)
 
 
-def make_cells(
-    scenario: Scenario, grid: Sequence[tuple[str, Sequence[str]]], out: Path
-) -> list[SweepCell]:
+def make_cells(scenario: Scenario, grid: Grid, out: Path) -> list[SweepCell]:
     """Return every combination. Raises UserError when one of them makes no scenario."""
-    check_count(math.prod(len(values) for _, values in grid))
     # By content: the digests in the names differ between releases.
     done = (file.with_name(SCENARIO) for file in sorted((out / CELLS).glob(f"*/{SUMMARY}")))
     kept = {load(file).digest: file.parent for file in done if file.is_file()}
     warn_of_former_rules(out / CELLS)
     cells = []
-    for chosen in itertools.product(*(values for _, values in grid)):
-        labels = dict(zip((key for key, _ in grid), chosen, strict=True))
-        own = scenario.changed({key: toml_value(text) for key, text in labels.items()})
+    for labels, changes in combinations(grid):
+        own = scenario.changed(changes)
         folder = kept.get(own.digest, out / CELLS / f"{own.plan.method}-{own.digest}")
         cells.append(SweepCell(labels, own, folder))
     return cells
@@ -117,7 +104,7 @@ def make_cells(
 
 def run_sweep(
     scenario: Scenario,
-    grid: Sequence[tuple[str, Sequence[str]]],
+    grid: Grid,
     out: Path,
     *,
     processes: int | None = None,
@@ -130,43 +117,21 @@ def run_sweep(
     With `ray` they run on its cluster. A terminal shows progress and time left. Raises UserError
     when a combination is no scenario, FederationError when a run fails; finished runs stay.
     """
-    console = console or Console()
     cells = make_cells(scenario, grid, out)
     for cell in cells:
         ComputeOptions().check(cell.scenario.plan)
     check_collection(out)
     wanted = [cell for cell in cells if overwrite or not cell.finished]
     pending = [*{cell.folder: cell for cell in wanted}.values()]
-    at_once = processes or cores()
-    columns = (
-        TextColumn("{task.description}"), BarColumn(), TaskProgressColumn(), TimeElapsedColumn(),
-        TextColumn("left"), TimeRemainingColumn(elapsed_when_finished=False),
-    )  # fmt: skip
-    quiet = not console.is_terminal
-    # Runs differ in speed: the time left is by the mean of the last hour, not of the last seconds.
-    with Progress(*columns, console=console, disable=quiet, speed_estimate_period=3600) as progress:
-        task = progress.add_task("", total=sum(cell.rows for cell in pending))
-
-        def show(done: int, finished: int) -> None:
-            told = f"{finished} of {len(pending)} runs"
-            progress.update(task, completed=done, description=told)
-
-        try:
-            if ray is None:
-                _run_all(pending, at_once, show)
-            elif pending:
-                _run_on_ray(pending, ray, show)
-        except KeyboardInterrupt:
-            if not quiet:
-                console.print(f"stopped; finished runs stay in {out}: the same command goes on")
-            raise
+    here = partial(_run_here, pending, processes or cores())
+    run_jobs(pending, here, out, console=console or Console(), ray=ray)
     return [(cell, read_json(cell.folder / SUMMARY)) for cell in cells]
 
 
-def _run_all(cells: Sequence[SweepCell], at_once: int, show: Callable[[int, int], None]) -> None:
-    """Run cells in processes of their own; whatever ends this ends them."""
+def _run_here(cells: Sequence[SweepCell], at_once: int, show: Show) -> Generator[SweepCell]:
+    """Run cells in processes of their own, and yield each that ends. Closing kills the others."""
     running: dict[Path, tuple[SweepCell, subprocess.Popen[bytes]]] = {}
-    waiting, finished, done = [*cells], 0, 0
+    waiting = [*cells]
     environment = children.environment() | {"OMP_NUM_THREADS": "1"}
     with ExitStack() as stack:
         while waiting or running:
@@ -181,48 +146,16 @@ def _run_all(cells: Sequence[SweepCell], at_once: int, show: Callable[[int, int]
                 if process.returncode:
                     raise FederationError(f"a run failed\n{_log(cell).read_text()[-3000:]}")
                 _log(cell).unlink()
-                finished, done = finished + 1, done + cell.rows
-            show(done + sum(cell.written() for cell, _ in running.values()), finished)
+                yield cell
+            show(sum(cell.written() for cell, _ in running.values()), "")
 
 
-def _run_on_ray(
-    cells: Sequence[SweepCell], ray: RayOptions, show: Callable[[int, int], None]
-) -> None:
-    """Run cells on a Ray cluster."""
-    from simulations.running.ray_cluster import RayCluster, RemoteRun
-
-    for cell in cells:
-        if getattr(cell.scenario.topology, "file", None):
-            raise UserError(
-                "topology.file: nodes of a Ray cluster do not have this file",
-                'write the links into the scenario: kind = "edges", edges = [[0, 1], ...]',
-            )
-    runs = [
-        RemoteRun(
-            name=str(number),
-            folder=cell.folder,
-            work=partial(_run_there, cell.scenario.to_toml()),
-            plan=cell.scenario.plan,
-        )
-        for number, cell in enumerate(cells)
-    ]
-    done: list[int] = []
-
-    def told(rows: Mapping[str, int]) -> None:
-        show(sum(done) + sum(rows.values()), len(done))
-
-    with RayCluster(ray) as cluster:
-        for run in cluster.finish(runs, told):
-            done.append(cells[int(run.name)].rows)
-            told({})
-
-
-def _run_there(text: str, folder: Path, told: Callable[[int], None]) -> None:
-    """Run the scenario of a text in a Ray worker; `told` gets the number of rows so far."""
+def _run_there(text: str, folder: Path, on_rows: Callable[[int], None]) -> None:
+    """Run the scenario of a text in a Ray worker; `on_rows` gets the number of rows so far."""
     file = folder.with_suffix(".toml")
     write_atomically(file, text)
     rows = itertools.count(1)
-    _run_cell(file, folder, lambda _row: told(next(rows)))
+    _run_cell(file, folder, lambda _row: on_rows(next(rows)))
 
 
 def _start(

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from rich import box
+from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
@@ -17,6 +18,15 @@ from peer.metrics.formatting import columns_of, human_bytes, ratio
 from peer.metrics.headline import common_headline, headline_in, scores_in
 from peer.plan.methods import VARIANTS
 from simulations.running.study import SCORES, Line
+
+WIDTH = 120
+"""Columns of a table that is not written to a terminal."""
+
+
+def make_console() -> Console:
+    """Return a console that is wide enough for a table wherever it goes."""
+    console = Console(highlight=False)
+    return console if console.is_terminal else Console(highlight=False, width=WIDTH)
 
 
 def empty_table(left: Iterable[str], right: Iterable[str], title: str = "") -> Table:

@@ -12,11 +12,10 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from statistics import fmean, stdev
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
 from rich.console import Console
 
-from peer.base.files.user_files import parse_toml
 from peer.errors import UserError
 from peer.matching.registry import method_names
 from peer.metrics.headline import ACCURACY, Headline, headline_in
@@ -119,29 +118,6 @@ def canonical(plan: Plan) -> Plan:
     return plan.model_copy(update=update)
 
 
-def parse_variation(text: str) -> list[tuple[str, str, Any]]:
-    """Return (key, text, value) of each TOML value of KEY=V1,V2; other values are strings.
-
-    So partition.kind=rotation needs no quotes. Raises UserError.
-    """
-    key, equals, values = text.partition("=")
-    key = key.strip()
-    if not equals or not key or not values.strip():
-        raise UserError(f"cannot read {text!r}", "write --set KEY=VALUE or --set KEY=V1,V2")
-    if key in ("method", "seed"):
-        raise UserError(f"{key} is not set by --set", f"use --{key}s")
-    parts = [part.strip() for part in values.split(",") if part.strip()]
-    return [(key, part, toml_value(part)) for part in parts]
-
-
-def toml_value(text: str) -> Any:
-    """Return the value that `text` is in TOML; what is none is a text itself."""
-    try:
-        return parse_toml(f"value = {text}")["value"]
-    except (ValueError, KeyError):
-        return text
-
-
 def note_of(study: Study) -> str:
     """Return in a line what all runs of a study have in common."""
     told = [
@@ -218,27 +194,25 @@ class Line:
         return {name: value for name, value in vars(self).items() if name not in skipped}
 
 
+class StudyOptions(TypedDict, total=False):
+    """How the runs of a study are made: keywords that are passed on to `run_studies`."""
+
+    evaluate_every: int | None
+    overwrite: bool
+    ray: RayOptions | None
+    finished: Callable[[Path], None] | None
+
+
 def run_study(
     study: Study,
     out: Path,
     *,
     compute: ComputeOptions,
-    evaluate_every: int | None = None,
-    overwrite: bool = False,
     console: Console | None = None,
-    ray: RayOptions | None = None,
-    finished: Callable[[Path], None] | None = None,
+    **options: Unpack[StudyOptions],
 ) -> list[Line]:
-    """Run what is not finished of a study in `out`, and return its lines, by setting and variant.
-
-    Finished runs stay and count, unless told to `overwrite` them. The rest is as in `run_tasks`.
-    Raises UserError.
-    """
-    armed = [(study, compute)]
-    run_studies(
-        armed, out, evaluate_every=evaluate_every, overwrite=overwrite, console=console, ray=ray,
-        finished=finished,
-    )  # fmt: skip
+    """Run one study as `run_studies` does, and return its lines, by setting and variant."""
+    run_studies([(study, compute)], out, console=console, **options)
     return study_lines(study, out, compute)
 
 
@@ -252,30 +226,26 @@ def run_studies(
     ray: RayOptions | None = None,
     finished: Callable[[Path], None] | None = None,
 ) -> None:
-    """Run what is not finished of several studies, which may share runs, like `run_study`."""
+    """Run what is not finished of the studies in `out`, which may share runs.
+
+    Finished runs stay and count, unless `overwrite` is set. `evaluate_every` is as in `RunTask`,
+    the rest as in `run_tasks`. Raises UserError.
+    """
     tasks = {}
     for study, compute in studies:
         for plan in _plans(study).values():
             compute.check(plan)
-            task = RunTask(plan, cell_folder(out, plan, compute), compute)
+            task = RunTask(plan, cell_folder(out, plan, compute), compute, evaluate_every)
             tasks[task.folder] = task
     check_collection(out)
     if overwrite:
         for folder in tasks:
             (folder / SUMMARY).unlink(missing_ok=True)
     warn_of_former_rules(out / CELLS)
-    console = console or Console()
     pending = [task for task in tasks.values() if not task.is_finished]
     kept = {own: _as_begun(own, out) for own in {t.compute for t in pending}}
     pending = [replace(task, compute=kept[task.compute]) for task in pending]
-    try:
-        run_tasks(
-            pending, evaluate_every=evaluate_every, console=console, ray=ray, finished=finished
-        )
-    except KeyboardInterrupt:
-        if console.is_terminal:
-            console.print(f"stopped; finished runs stay in {out}, and the same command goes on")
-        raise
+    run_tasks(pending, out, console=console or Console(), ray=ray, finished=finished)
 
 
 def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:

@@ -20,7 +20,7 @@ from peer.plan import Plan
 from simulations.engine import machine
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.run import ComputeOptions, PopulationMaker
-from simulations.running.run_tasks import RunTask, remote_runs, run_one
+from simulations.running.run_tasks import RunTask
 
 ScalingRow = dict[str, Any]
 """JSON-able: `nodes` (0: without Ray), `runs`, `seconds`, `runs_per_minute`, `efficiency`."""
@@ -96,17 +96,18 @@ def _seconds_here(cores: int) -> float:
         PopulationMaker(workers=0 if cores == 1 else cores) as maker,
     ):
         first, *tasks = _tasks(RUNS + 1, Path(folder))
-        run_one(first, maker)
+        first.run(maker)
         began = time.monotonic()
         for task in tasks:
-            run_one(task, maker)
+            task.run(maker)
         return time.monotonic() - began
 
 
 def _seconds(nodes: int, options: RayOptions) -> float:
     """Return the seconds of the runs on some nodes, after one on each."""
     with tempfile.TemporaryDirectory() as folder, RayCluster(options) as cluster:
-        runs = remote_runs(_tasks((RUNS + 1) * nodes, Path(folder)), options)
+        tasks = _tasks((RUNS + 1) * nodes, Path(folder))
+        runs = [task.remote(task.folder.name, options) for task in tasks]
         for _ in cluster.finish(runs[:nodes], lambda _: None):
             pass
         began = time.monotonic()

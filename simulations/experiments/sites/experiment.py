@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
 import tomli_w
 from rich.console import Console
-from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
@@ -20,7 +20,6 @@ from peer.metrics.headline import headline_of
 from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
-from simulations.experiments.compare import make_console
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
 from simulations.experiments.sites.planning import Planned, read_sites
 from simulations.experiments.sites.results import Results
@@ -32,8 +31,10 @@ from simulations.reports.html import Page, write_page
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import partner_table
 from simulations.reports.report import PLOTS, save_pictures
+from simulations.reports.tables import make_console
 from simulations.reports.verdicts import VerdictTable
 from simulations.running.divergence import tell_divergence
+from simulations.running.jobs import progress_bar
 from simulations.running.run import ComputeOptions, changed
 from simulations.running.study import CELLS
 
@@ -146,17 +147,14 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
 
 
 def _run(trial: Trial, methods: Sequence[str], workers: Workers, console: Console) -> None:
-    columns = (TextColumn(f"seed {trial.plan.seed}"), BarColumn(), TimeElapsedColumn())
-    with Progress(
-        *columns, console=console, transient=True, disable=not console.is_terminal
-    ) as bar:
-        task = bar.add_task("", total=None)
+    seed, count = f"seed {trial.plan.seed}", itertools.count(1)
+    with progress_bar(console, None, "jobs", transient=True) as update:
+        update(description=seed)
 
         def done(name: str, total: int) -> None:
-            bar.update(task, total=total, advance=1)
+            update(total=total, advance=1)
             if not console.is_terminal:
-                count = f"{bar.tasks[0].completed:.0f} of {total}"
-                print(f"seed {trial.plan.seed}, job {count}: {name}", flush=True)
+                print(f"{seed}, job {next(count)} of {total}: {name}", flush=True)
 
         run_trial(trial, methods, workers, done)
 

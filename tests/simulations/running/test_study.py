@@ -18,7 +18,8 @@ from rich.console import Console
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, final_rows, read_json, read_metrics
-from simulations.experiments.compare import compare, parse_seeds, parse_single
+from simulations.experiments.compare import compare
+from simulations.experiments.grid import combinations, parse_grid, parse_seeds, parse_single
 from simulations.reports.figures.studies import study_figure
 from simulations.reports.tables import study_table, write_csv
 from simulations.running import run_tasks
@@ -33,7 +34,6 @@ from simulations.running.study import (
     canonical,
     cell_folder,
     note_of,
-    parse_variation,
     run_study,
 )
 
@@ -84,17 +84,19 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[Plan]:
 
 
 def test_variations_are_read_as_toml_and_else_as_text() -> None:
-    assert parse_variation("matching.l=6, 10") == [("matching.l", "6", 6), ("matching.l", "10", 10)]
-    assert parse_variation("partition.kind=rotation") == [
-        ("partition.kind", "rotation", "rotation")
-    ]
-    assert [value for *_, value in parse_variation("x=0.5,true,'a b'")] == [0.5, True, "a b"]
+    def values(text: str) -> list[tuple[str, str, Any]]:
+        found = combinations(parse_grid([text], "--set"))
+        return [(key, texts[key], changes[key]) for texts, changes in found for key in texts]
+
+    assert values("matching.l=6, 10") == [("matching.l", "6", 6), ("matching.l", "10", 10)]
+    assert values("partition.kind=rotation") == [("partition.kind", "rotation", "rotation")]
+    assert [value for *_, value in values("x=0.5,true,'a b'")] == [0.5, True, "a b"]
     assert parse_single("n=20") == ("n", 20)
     assert parse_seeds("0, 2") == [0, 2]
     assert parse_seeds("7, 0 - 3,5-5") == [7, 0, 1, 2, 3, 5]
-    for text in ("n", "=3", "n=", "seed=3", "method=pens"):
+    for text in ("n", "=3", "n=", "n=,", "seed=3", "method=pens"):
         with pytest.raises(UserError):
-            parse_variation(text)
+            values(text)
     with pytest.raises(UserError, match="several values"):
         parse_single("n=20,30")
     for text in ("", ",", "a", "1;2", "-1", "3-1", "1-", "1-2-3", "²"):

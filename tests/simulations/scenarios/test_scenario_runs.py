@@ -14,7 +14,8 @@ from peer.errors import FederationError, UserError
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.cli.main import app
 from simulations.engine.pool import Engine
-from simulations.experiments.sweep import SweepCell, make_cells, parse_grid, run_sweep
+from simulations.experiments.grid import parse_grid
+from simulations.experiments.sweep import SweepCell, make_cells, run_sweep
 from simulations.populations.stacked import StackedPopulation
 from simulations.reports.curves import over_time
 from simulations.reports.figures.timelines import moments

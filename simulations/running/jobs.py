@@ -1,0 +1,100 @@
+"""Makes many runs under one progress bar, on this machine or on a Ray cluster.
+
+Studies and sweeps differ only in what a run is, and in how this machine works through them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from rich import progress
+from rich.console import Console
+
+if TYPE_CHECKING:
+    from simulations.running.ray_cluster import RayOptions, RemoteRun
+
+Show = Callable[[int, str], None]
+"""Takes the number of rows that the unfinished runs have written, and what is running."""
+
+
+class Job(Protocol):
+    """A run that is yet to be made."""
+
+    @property
+    def rows(self) -> int:
+        """How many rows, peers times rounds, it will have."""
+        ...
+
+    def remote(self, name: str, ray: RayOptions, /) -> RemoteRun:
+        """Return the run for a Ray cluster. Raises UserError when it cannot be made there."""
+        ...
+
+
+AnyJob = TypeVar("AnyJob", bound=Job)
+
+
+@contextmanager
+def progress_bar(
+    console: Console, total: int | None, unit: str = "peer rounds", *, transient: bool = False
+) -> Iterator[Callable[..., None]]:
+    """Show a bar on a terminal, and yield its `update`, which takes rich's keywords."""
+    columns = (
+        progress.TextColumn("{task.description}"), progress.BarColumn(),
+        progress.MofNCompleteColumn(), unit, progress.TimeElapsedColumn(), "left",
+        progress.TimeRemainingColumn(),
+    )  # fmt: skip
+    # Runs differ in speed: the time left is by the last hour's mean, not the last seconds'.
+    with progress.Progress(
+        *columns, console=console, disable=not console.is_terminal, transient=transient,
+        speed_estimate_period=3600,
+    ) as bar:  # fmt: skip
+        yield partial(bar.update, bar.add_task("", total=total))
+
+
+def run_jobs(
+    jobs: Sequence[AnyJob],
+    here: Callable[[Show], Generator[AnyJob]],
+    out: Path,
+    *,
+    console: Console,
+    ray: RayOptions | None,
+    finished: Callable[[AnyJob], None] = lambda _: None,
+) -> None:
+    """Make the runs of the directory `out`, and call `finished` with each when it has ended.
+
+    Without `ray` they are made by `here`, which yields each job that has ended, and stops the
+    others when it is closed. Finished runs stay when this is interrupted or a run fails.
+    """
+    done: list[int] = []
+    try:
+        with progress_bar(console, sum(job.rows for job in jobs)) as update:
+
+            def show(rows: int, running: str) -> None:
+                text = f"{len(done)} of {len(jobs)} runs done{running and ', '}{running}"
+                update(completed=sum(done) + rows, description=text)
+
+            with closing(_on_ray(jobs, ray, show) if ray and jobs else here(show)) as ended:
+                for job in ended:
+                    finished(job)
+                    done.append(job.rows)
+                    show(0, "")
+    except KeyboardInterrupt:
+        if console.is_terminal:
+            console.print(f"stopped; finished runs stay in {out}, and the same command goes on")
+        raise
+
+
+def _on_ray(jobs: Sequence[AnyJob], ray: RayOptions, show: Show) -> Generator[AnyJob]:
+    from simulations.running.ray_cluster import RayCluster
+
+    def show_all(rows: Mapping[str, int]) -> None:
+        show(sum(rows.values()), f"{len(rows)} under way")
+
+    runs = [job.remote(str(number), ray) for number, job in enumerate(jobs)]
+    with RayCluster(ray) as cluster:
+        for run in cluster.finish(runs, show_all):
+            yield jobs[int(run.name)]
