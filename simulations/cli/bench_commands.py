@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, TypeVar
 
 import typer
 
 from peer.errors import UserError
+from peer.storage.run_directory import write_json
 from simulations.cli.options import (
     ComputeDevice,
     OnDevice,
@@ -21,6 +24,9 @@ from simulations.cli.options import (
     app,
     plan_argument,
 )
+from simulations.experiments.bench.harness import Row, announce
+
+Result = TypeVar("Result")
 
 
 @app.command()
@@ -33,51 +39,55 @@ def bench(
         str, typer.Option(help="Numbers of peers, separated by commas.")
     ] = "20,100,1000",
     precisions: Annotated[
-        str, typer.Option(help="Of the products: float32, bfloat16, or both, separated by commas.")
+        str,
+        typer.Option(help="Precision of matrix products: float32, bfloat16 or float32,bfloat16."),
     ] = "float32",
-    repeats: Annotated[int, typer.Option(min=1, help="Measurements; the best counts.")] = 5,
+    repeats: Annotated[
+        int, typer.Option(min=1, help="How often to measure; the best time counts.")
+    ] = 5,
     workers: Annotated[
-        int | None, typer.Option(min=0, help="Worker processes; a core each if not given.")
+        int | None, typer.Option(min=0, help="Worker processes; one per core if not given.")
     ] = None,
     device: OnDevice = ComputeDevice.CPU,
     table: Annotated[
-        Path | None, typer.Option("--json", help="File for the rows, as JSON.", dir_okay=False)
+        Path | None,
+        typer.Option("--json", help="Write the results to this JSON file.", dir_okay=False),
     ] = None,
     rules: Annotated[
-        Path | None, typer.Option(help="File for the rules' rows, as JSON.", dir_okay=False)
+        Path | None, typer.Option(help="Write the rules' times to this JSON file.", dir_okay=False)
     ] = None,
     large: Annotated[
         int | None,
         typer.Option(
             "--large",
             min=1,
-            help="Measure instead what real peers with a model of so many MB need: memory, the "
-            "event loop, seconds a round.",
+            help="Instead, run real peers with a model of this many MB, and measure their memory, "
+            "stalls of the event loop and seconds per round.",
         ),
     ] = None,
-    large_method: Annotated[str, typer.Option(help="With --large: their method.")] = "panm-grad",
+    large_method: Annotated[str, typer.Option(help="With --large: the method.")] = "panm-grad",
     large_k: Annotated[
-        str, typer.Option(help="With --large: k, several separated by commas.")
+        str, typer.Option(help="With --large: numbers of neighbours k, separated by commas.")
     ] = "1",
     images: Annotated[
         int | None,
         typer.Option(
             "--images",
             min=10,
-            help="Measure instead the memory of real peers with so many images of 224 px.",
+            help="Instead, measure the memory of real peers with this many images of 224 px.",
         ),
     ] = None,
     tables: Annotated[
         bool,
-        typer.Option("--tables", help="Measure instead how CSV files are read, beside pandas."),
+        typer.Option("--tables", help="Instead, compare the reading of CSV files with pandas."),
     ] = False,
     relay: Annotated[
-        bool, typer.Option("--relay", help="Measure instead a relay's throughput, beside direct.")
+        bool, typer.Option("--relay", help="Instead, compare relayed with direct throughput.")
     ] = False,
     live: Annotated[
         str | None,
         typer.Option(
-            help="Measure instead live peers of this plan, beside the exact laboratory.",
+            help="Instead, compare live peers of this plan with the laboratory's --exact.",
             metavar="PLAN",
         ),
     ] = None,
@@ -87,122 +97,125 @@ def bench(
     ] = False,
     sites: Annotated[
         Path | None,
-        typer.Option(
-            help="Measure instead the training of the sites in this table.", metavar="FILE"
-        ),
+        typer.Option(help="Instead, time the training of this table's sites.", metavar="FILE"),
     ] = None,
     label: Annotated[
         str | None, typer.Option(help="With --sites: the column to predict.", metavar="COLUMN")
     ] = None,
     site: Annotated[
-        str | None, typer.Option(help="With --sites: the column of the sites.", metavar="COLUMN")
+        str | None, typer.Option(help="With --sites: the column of site names.", metavar="COLUMN")
     ] = None,
     profile: Annotated[
         bool,
-        typer.Option("--profile", help="Show instead where the training of --models spends time."),
+        typer.Option("--profile", help="Instead, show where training --models spends its time."),
     ] = False,
     ray: RayAddress = None,
     ray_cores: RayCores = 1,
     ray_wait: RayWait = 0,
 ) -> None:
-    """Measure the laboratory's speed against a naive loop and the machine's own peak, and rules."""
-    others: dict[str, tuple[object, Callable[[], None]]] = {
-        "--tables": (tables, lambda: _bench_tables(repeats, table)),
-        "--relay": (relay, lambda: _bench_relay(repeats, table)),
-        "--images": (images, lambda: _bench_images(images or 0, _built_in(models), table)),
-        "--large": (large, lambda: _bench_peers(large or 0, large_k, large_method, table)),
-        "--ray": (ray, lambda: _bench_ray(ray or "", ray_cores, ray_wait, table)),
-        "--live": (live, lambda: _bench_live(live or "", repeats, table)),
-        "--whole": (whole, lambda: _bench_whole(repeats, table)),
-        "--sites": (
-            sites or label or site,
-            lambda: _bench_sites(sites, label, site, repeats, table),
-        ),
-        "--profile": (profile, lambda: _bench_operations(_built_in(models), table)),
-    }
-    if asked := [flag for flag, (given, _) in others.items() if given not in (None, False)]:
-        if len(asked) > 1:
-            print(f"warning: measures {asked[0]} alone, not {asked[1]}", file=sys.stderr)
-        others[asked[0]][1]()
-        return
-    from peer.storage.run_directory import write_json
+    """Measure the laboratory's speed against a plain PyTorch loop and the machine's own peak.
+
+    It also times the rules of matching and clustering. Other benchmarks are chosen by a flag.
+    """
+    from simulations.experiments.bench import end_to_end, operations, peer_needs, table_speed
+    from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
+    from simulations.experiments.bench.relay_speed import relay_table, run_relay
+
+    modes = {
+        "--tables": tables, "--relay": relay, "--images": images, "--large": large, "--ray": ray,
+        "--live": live, "--whole": whole, "--sites": sites or label or site, "--profile": profile,
+    }  # fmt: skip
+    asked = [flag for flag, given in modes.items() if given not in (None, False)]
+    if len(asked) > 1:
+        print(f"warning: measures {asked[0]} alone, not {asked[1]}", file=sys.stderr)
+    if tables:
+        rows = table_speed.run_tables(table_speed.SHAPES, repeats=repeats)
+        print(table_speed.reading_table(_recorded(rows, table)))
+    elif relay:
+        print(relay_table(_measured(partial(run_relay, repeats=repeats), table)))
+    elif images is not None:
+        for row in _recorded(peer_needs.measure_images(images, _built_in(models)), table):
+            print(peer_needs.images_line(row), flush=True)
+    elif large is not None:
+        ks = _numbers("--large-k", large_k, "1,2", least=1)
+        rows = peer_needs.run_peers(large, ks, method=large_method)
+        print(peer_needs.peers_table(_recorded(rows, table)))
+    elif ray is not None:
+        print(scaling_table(_recorded(run_scaling(ray, cores=ray_cores, wait=ray_wait), table)))
+    elif live is not None:
+        _bench_live(live, repeats, table)
+    elif whole:
+        announce(f"a whole run, the loop, and the run beside a busy core: {repeats} turns")
+        row = _measured(partial(end_to_end.run_end_to_end, repeats=repeats), table)
+        print(end_to_end.end_to_end_line(row))
+    elif "--sites" in asked:
+        _bench_sites(sites, label, site, repeats, table)
+    elif profile:
+        names = _built_in(models)
+        shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
+        print(operations.shares_text(shares))
+    else:
+        _bench_engine(
+            models, sizes, precisions,
+            repeats=repeats, workers=workers, device=device, table=table, rules=rules,
+        )  # fmt: skip
+
+
+def _measured(measure: Callable[[], Result], file: Path | None) -> Result:
+    """Return the result of `measure`, and write it to `file` as JSON if there is one."""
+    if file is None:
+        return measure()
+    file.touch()  # to fail now, not after all the measuring
+    write_json(file, found := measure())
+    return found
+
+
+def _recorded(rows: Iterable[Row], file: Path | None) -> Iterator[Row]:
+    """Yield rows as they are measured; `file` has all of them so far, so they outlive Ctrl-C."""
+    if file is not None:
+        file.touch()
+    found = []
+    for row in rows:
+        found.append(row)
+        if file is not None:
+            write_json(file, found)
+        yield row
+
+
+def _bench_engine(
+    models: str,
+    sizes: str,
+    precisions: str,
+    *,
+    repeats: int,
+    workers: int | None,
+    device: ComputeDevice,
+    table: Path | None,
+    rules: Path | None,
+) -> None:
+    """Print the speed of the engine, of the rules, and on the CPU that of a whole run."""
     from simulations.experiments.bench.end_to_end import end_to_end_line, run_end_to_end
     from simulations.experiments.bench.engine_speed import bench_data, bench_table, run_bench
     from simulations.experiments.bench.rule_speed import rules_table, run_rules
 
-    names = _built_in(models)
-    try:
-        numbers = [int(size) for size in sizes.split(",")]
-    except ValueError:
-        raise UserError(f"--sizes {sizes} is not a list of numbers", "write 20,100,1000") from None
+    names, numbers = _built_in(models), _numbers("--sizes", sizes, "20,100,1000")
     if min(numbers) < 2:
         raise UserError(f"--sizes {sizes}: a population has at least 2 peers")
     chosen = precisions.split(",")
     if unknown := set(chosen) - set(Precision):
         raise UserError(f"no precision {sorted(unknown)[0]!r}", f"there are {', '.join(Precision)}")
     if bench_data() == "digits":
-        print("without Fashion-MNIST: measures on the embedded digits", file=sys.stderr)
+        announce("without Fashion-MNIST: measures on the embedded digits")
         names = [name for name in names if name != "lenet"] or ["mlp"]  # it needs larger images
-    for file in filter(None, (table, rules)):
-        file.touch()  # to fail now, not after all the measuring
-    rows = []
-    for row in run_bench(
-        names,
-        numbers,
-        chosen,
-        repeats=repeats,
-        workers=workers,
-        device=device.resolved,
-        progress=_progress,
-    ):
-        rows.append(row)
-        if table is not None:
-            write_json(table, rows)  # after every row: what is measured outlives Ctrl-C
-    of_rules = run_rules(repeats=repeats)
     if rules is not None:
-        write_json(rules, of_rules)
+        rules.touch()
+    of_engine = run_bench(
+        names, numbers, chosen, repeats=repeats, workers=workers, device=device.resolved
+    )
+    rows = [*_recorded(of_engine, table)]
+    of_rules = _measured(partial(run_rules, repeats=repeats), rules)
     line = end_to_end_line(run_end_to_end()) if device.resolved == "cpu" else ""
     print(bench_table(rows), rules_table(of_rules), line, sep="\n\n")
-
-
-def _progress(what: str) -> None:
-    print(what, file=sys.stderr, flush=True)
-
-
-def _report(measure: Callable[[], Any], show: Callable[[Any], str], table: Path | None) -> None:
-    """Measure, write the result to the file `table` if there is one, and print it."""
-    from peer.storage.run_directory import write_json
-
-    if table is not None:
-        table.touch()  # to fail now, not after all the measuring
-    found = measure()
-    if table is not None:
-        write_json(table, found)
-    print(show(found))
-
-
-def _bench_tables(repeats: int, table: Path | None) -> None:
-    """Print time and memory of reading long and wide tables."""
-    from simulations.experiments.bench.table_speed import SHAPES, reading_table, run_tables
-
-    _report(
-        lambda: [*run_tables(SHAPES, repeats=repeats, progress=_progress)], reading_table, table
-    )
-
-
-def _bench_relay(repeats: int, table: Path | None) -> None:
-    """Print the throughput of pulls on loopback."""
-    from simulations.experiments.bench.relay_speed import relay_table, run_relay
-
-    _report(partial(run_relay, repeats=repeats), relay_table, table)
-
-
-def _bench_ray(address: str, cores: int, wait: int, table: Path | None) -> None:
-    """Print how many runs a minute a Ray cluster makes, by its number of nodes."""
-    from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
-
-    measure = partial(run_scaling, address, cores=cores, wait=wait, progress=_progress)
-    _report(lambda: [*measure()], scaling_table, table)
 
 
 def _bench_live(plan: str, repeats: int, table: Path | None) -> None:
@@ -217,15 +230,7 @@ def _bench_live(plan: str, repeats: int, table: Path | None) -> None:
             f"{plan} is a scenario, and --live takes a plan", "simulate list shows both"
         )
     NO_INPUTS.check(simulated(plan_argument(Path(plan))))
-    _report(partial(run_live, plan, repeats=repeats, progress=_progress), live_table, table)
-
-
-def _bench_whole(repeats: int, table: Path | None) -> None:
-    """Print the speed of a whole run."""
-    from simulations.experiments.bench.end_to_end import end_to_end_line, run_end_to_end
-
-    _progress(f"a whole run, the loop, and the run beside a busy core: {repeats} turns")
-    _report(partial(run_end_to_end, repeats=repeats), end_to_end_line, table)
+    print(live_table(_measured(partial(run_live, plan, repeats=repeats), table)))
 
 
 def _bench_sites(
@@ -243,14 +248,15 @@ def _bench_sites(
     roles = table_options.roles_of(label, None, group=site)
     spec = table_options.table_spec([file], Dialect(), roles)
     with table_options.in_terms_of_flags():
-        _report(partial(run_sites, spec, roles, repeats=repeats), sites_line, table)
+        print(sites_line(_measured(partial(run_sites, spec, roles, repeats=repeats), table)))
 
 
-def _bench_operations(models: list[str], table: Path | None) -> None:
-    """Print the shares of the kinds of operations in each model's training."""
-    from simulations.experiments.bench.operations import shares_of, shares_text
-
-    _report(lambda: {model: shares_of(model) for model in models}, shares_text, table)
+def _numbers(flag: str, text: str, example: str, least: float = -math.inf) -> list[int]:
+    """Return the whole numbers, none below `least`, that a flag lists. Raises UserError."""
+    with suppress(ValueError):
+        if min(numbers := [int(part) for part in text.split(",")]) >= least:
+            return numbers
+    raise UserError(f"{flag} {text} is not a list of numbers", f"write {example}")
 
 
 def _built_in(models: str) -> list[str]:
@@ -265,34 +271,3 @@ def _built_in(models: str) -> list[str]:
             f"no built-in model of images {sorted(unknown)[0]!r}", f"there are {', '.join(known)}"
         )
     return names
-
-
-def _bench_images(count: int, models: list[str], table: Path | None) -> None:
-    """Print what real peers with a large folder of images need."""
-    from peer.storage.run_directory import write_json
-    from simulations.experiments.bench.image_memory import measure_images
-
-    rows = []
-    for row in measure_images(count, models):
-        rows.append(row)
-        print(
-            f"{row['model']}, {count:,} images: {row['peak_mb']:,.0f} MB at the peak, "
-            f"{row['multiple']:.2f} times the pixels' bytes",
-            flush=True,
-        )
-        if table is not None:
-            write_json(table, rows)
-
-
-def _bench_peers(megabytes: int, ks: str, method: str, table: Path | None) -> None:
-    """Print what real peers with a large model need."""
-    from simulations.experiments.bench.large_models import peers_table, run_peers
-
-    try:
-        numbers = [int(k) for k in ks.split(",")]
-    except ValueError:
-        numbers = []
-    if not numbers or min(numbers) < 1:
-        raise UserError(f"--large-k {ks} is not a list of numbers", "write 1,2")
-    measure = partial(run_peers, megabytes, numbers, method=method, progress=_progress)
-    _report(lambda: [*measure()], peers_table, table)

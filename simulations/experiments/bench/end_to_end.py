@@ -14,8 +14,8 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import torch
@@ -30,6 +30,7 @@ from simulations.experiments.bench.engine_speed import (
     naive_module,
     train_naively,
 )
+from simulations.experiments.bench.harness import Row, timed
 from simulations.running.run import PopulationMaker, run_population
 
 ROUNDS = 5
@@ -57,7 +58,7 @@ def whole_plan(n: int = 100) -> Plan:
     )
 
 
-def run_end_to_end(plan: Plan | None = None, *, repeats: int = 3) -> dict[str, Any]:
+def run_end_to_end(plan: Plan | None = None, *, repeats: int = 3) -> Row:
     """Return client_rounds_per_s and loop_client_rounds_per_s, each the best of `repeats` turns,
     and their ratio; and busy_ratio, how many times as long the run takes beside a program that
     keeps a core busy. Raises UserError when the data are not there."""
@@ -65,17 +66,12 @@ def run_end_to_end(plan: Plan | None = None, *, repeats: int = 3) -> dict[str, A
     torch.set_num_threads(1)
     here = beside = loop = math.inf
     with PopulationMaker() as maker, tempfile.TemporaryDirectory() as folder:
-
-        def round_seconds() -> float:
-            start = time.perf_counter()
-            run_population(plan, Path(folder), maker=maker, models=False, overwrite=True)
-            return (time.perf_counter() - start) / plan.rounds
-
-        round_seconds()  # starts the engine
+        run = partial(run_population, plan, Path(folder), maker=maker, models=False, overwrite=True)
+        run()  # starts the engine
         for _ in range(repeats):
-            here, loop = min(here, round_seconds()), min(loop, loop_seconds(plan))
+            here, loop = min(here, timed(run) / plan.rounds), min(loop, loop_seconds(plan))
             with _busy_core():
-                beside = min(beside, round_seconds())
+                beside = min(beside, timed(run) / plan.rounds)
     speeds = {"client_rounds_per_s": plan.n / here, "loop_client_rounds_per_s": plan.n / loop}
     return {"n": plan.n, **speeds, "ratio": loop / here, "busy_ratio": beside / here}
 
@@ -117,7 +113,7 @@ def _evaluate(module: nn.Module, inputs: torch.Tensor, labels: torch.Tensor) -> 
         return float((logits.argmax(dim=1) == labels).float().mean()), float(loss)
 
 
-def end_to_end_line(row: dict[str, Any]) -> str:
+def end_to_end_line(row: Row) -> str:
     """Return the row as two sentences."""
     return (
         f"A whole run (random, k = 1, n = {row['n']}, mlp, one epoch of 500 images): "

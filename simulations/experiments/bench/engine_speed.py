@@ -12,7 +12,7 @@ import itertools
 import math
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -30,12 +30,8 @@ from peer.learning.modules.models import build_model
 from peer.plan import Plan, TrainingPlan
 from peer.plan.catalog import CUSTOM
 from simulations.engine.pool import Engine
+from simulations.experiments.bench.harness import Row, announce, markdown_table
 from simulations.populations.stacked import StackedPopulation
-
-BenchRow = dict[str, Any]
-"""One setting's figures, JSON-able: see `run_bench`."""
-
-Progress = Callable[[str], None]
 
 NAIVE_SECONDS = 30.0
 """The longest turn of the naive loop, whose time grows with the number of clients exactly: what is
@@ -111,8 +107,7 @@ def run_bench(
     repeats: int = 5,
     workers: int | None = None,
     device: str = "cpu",
-    progress: Progress = lambda _: None,
-) -> Iterator[BenchRow]:
+) -> Iterator[Row]:
     """Measure every setting and yield a row for each, as soon as there is one.
 
     A row has model, e, n, l, k, device, precision (of the engine's products), workers;
@@ -122,12 +117,12 @@ def run_bench(
     machine's matrix products in that precision, all workers together; round_s, a whole round's,
     and shares of it {train, match, aggregate, evaluate}; memory_mb, of all processes of the engine
     after a round, and gpu_memory_mb, the most that its tensors took of a GPU (0 on the CPU); load,
-    the average number of processes that wanted a core meanwhile. `progress` is told what comes
-    next. Raises UserError when the data or the device are not there.
+    the average number of processes that wanted a core meanwhile. Raises UserError when the data or
+    the device are not there.
     """
     for setting, precision in itertools.product(settings(models, sizes), precisions):
         plan, matching = setting.plan, setting.plan.matching
-        progress(f"{setting.model}, n = {plan.n}, l = {matching.l}, k = {matching.k}, {precision}")
+        announce(f"{setting.model}, n = {plan.n}, l = {matching.l}, k = {matching.k}, {precision}")
         yield measure(setting, repeats=repeats, workers=workers, device=device, precision=precision)
 
 
@@ -138,7 +133,7 @@ def measure(
     workers: int | None = None,
     device: str = "cpu",
     precision: str = "float32",
-) -> BenchRow:
+) -> Row:
     """Measure one setting: see `run_bench`."""
     plan = setting.plan
     torch.set_num_threads(1)
@@ -270,24 +265,21 @@ def training_flops(setting: Setting, dataset: Dataset) -> int:
     return per_sample * samples * plan.training.epochs
 
 
-def bench_table(rows: Iterable[BenchRow]) -> str:
+def bench_table(rows: Iterable[Row]) -> str:
     """Return the rows as a Markdown table."""
-    head = (
-        "model | e | n | l | k | precision | client-rounds/s | naive | ratio | by CPU time "
-        "| of peak | round, s | train | match | aggregate | evaluate | MiB | load"
+    return markdown_table(
+        "| model | e | n | l | k | precision | client-rounds/s | naive | ratio | by CPU time "
+        "| of peak | round, s | train | match | aggregate | evaluate | MiB | load |",
+        "| {model} | {e} | {n} | {l} | {k} | {precision} | {client_rounds_per_s:.1f} "
+        "| {naive_client_rounds_per_s:.1f} | {ratio_naive:.2f} | {ratio_naive_cpu:.2f} "
+        "| {peak:.0f} % | {round_s:.3f} | {shares} | {memory_mb:.0f}{gpu} | {load:.1f} |",
+        (
+            {
+                **row,
+                "peak": 100 * row["peak_share"],
+                "shares": " | ".join(f"{100 * share:.1f} %" for share in row["shares"].values()),
+                "gpu": f", GPU {row['gpu_memory_mb']:.0f}" if row["gpu_memory_mb"] else "",
+            }
+            for row in rows
+        ),
     )
-    lines = [f"| {head} |", "|" + "---|" * (head.count("|") + 1)]
-    for row in rows:
-        shares = " | ".join(f"{100 * share:.1f} %" for share in row["shares"].values())
-        memory = f"{row['memory_mb']:.0f}"
-        if row["gpu_memory_mb"]:
-            memory += f", GPU {row['gpu_memory_mb']:.0f}"
-        lines.append(
-            f"| {row['model']} | {row['e']} | {row['n']} | {row['l']} | {row['k']} "
-            f"| {row['precision']} | {row['client_rounds_per_s']:.1f} "
-            f"| {row['naive_client_rounds_per_s']:.1f} "
-            f"| {row['ratio_naive']:.2f} | {row['ratio_naive_cpu']:.2f} "
-            f"| {100 * row['peak_share']:.0f} % | {row['round_s']:.3f} "
-            f"| {shares} | {memory} | {row['load']:.1f} |"
-        )
-    return "\n".join(lines)

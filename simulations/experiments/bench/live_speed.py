@@ -5,29 +5,28 @@ from __future__ import annotations
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from peer.errors import FederationError
 from peer.storage.run_directory import SUMMARY, read_json, read_metrics
 from simulations.engine import children
+from simulations.experiments.bench.harness import Row, announce, markdown_table
 
 BACKENDS = {"live": ["--backend", "processes"], "exact": ["--backend", "laboratory", "--exact"]}
 PARTS = ("command_s", "run_s", "rounds_s")
 
 
-def run_live(plan: str, *, repeats: int, progress: Callable[[str], None]) -> dict[str, Any]:
+def run_live(plan: str, *, repeats: int) -> Row:
     """Return for `live` and `exact` the best of `repeats` turns, in seconds: command_s, with its
     imports and its report; run_s, as the summary has it; rounds_s. `live` has memory_mb, the
     largest peak of all processes' PSS. `same` tells whether all runs ended with the same scores.
 
     `plan` is a file or the name of a shipped plan. Raises FederationError when a run fails.
     """
-    turns: dict[str, list[dict[str, Any]]] = {name: [] for name in BACKENDS}
+    turns: dict[str, list[Row]] = {name: [] for name in BACKENDS}
     for turn in range(1, repeats + 1):
         for name, flags in BACKENDS.items():
-            progress(f"{name}, turn {turn} of {repeats}")
+            announce(f"{name}, turn {turn} of {repeats}")
             turns[name].append(_run(plan, flags))
     best = {
         name: {part: min(run[part] for run in runs) for part in PARTS}
@@ -37,7 +36,7 @@ def run_live(plan: str, *, repeats: int, progress: Callable[[str], None]) -> dic
     return {**best, "same": len({run["scores"] for runs in turns.values() for run in runs}) == 1}
 
 
-def _run(plan: str, flags: list[str]) -> dict[str, Any]:
+def _run(plan: str, flags: list[str]) -> Row:
     with tempfile.TemporaryDirectory() as folder:
         out, start = Path(folder) / "run", time.perf_counter()
         command = [*children.python("simulations"), "run", plan, *flags, "--out", str(out)]
@@ -60,15 +59,16 @@ def _run(plan: str, flags: list[str]) -> dict[str, Any]:
     }
 
 
-def live_table(found: dict[str, Any]) -> str:
+def live_table(found: Row) -> str:
     """Return the result as a Markdown table and a sentence."""
     live, exact = found["live"], found["exact"]
-    lines = ["| | live, s | exact laboratory, s | ratio |", "|---|---|---|---|"]
+    rows = []
     for part in PARTS:
         ratio = f"{live[part] / exact[part]:.2f}" if exact[part] else "-"
         name = part.removesuffix("_s")
-        lines.append(f"| {name} | {live[part]:.1f} | {exact[part]:.1f} | {ratio} |")
-    return "\n".join(lines) + (
+        rows.append({"name": name, "live": live[part], "exact": exact[part], "ratio": ratio})
+    head = "| | live, s | exact laboratory, s | ratio |"
+    return markdown_table(head, "| {name} | {live:.1f} | {exact:.1f} | {ratio} |", rows) + (
         f"\n\nAll live processes hold {live['memory_mb']:,.0f} MB (PSS). The final losses are "
         f"{'' if found['same'] else 'NOT '}the same."
     )

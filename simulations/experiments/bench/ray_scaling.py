@@ -9,21 +9,18 @@ from __future__ import annotations
 
 import os
 import tempfile
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any
 
 from peer.plan import Plan
 from simulations.engine import machine
+from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.run import ComputeOptions, PopulationMaker
 from simulations.running.run_tasks import RunTask
-
-ScalingRow = dict[str, Any]
-"""JSON-able: `nodes` (0: without Ray), `runs`, `seconds`, `runs_per_minute`, `efficiency`."""
 
 RUNS = 6
 """Runs for each node."""
@@ -40,13 +37,12 @@ PLAN = Plan.model_validate(
 )
 
 
-def run_scaling(
-    address: str, *, cores: int = 1, wait: float = 0.0, progress: Callable[[str], None]
-) -> Iterator[ScalingRow]:
+def run_scaling(address: str, *, cores: int = 1, wait: float = 0.0) -> Iterator[Row]:
     """Yield a row without Ray, and one for 1, 2, ... nodes of the cluster.
 
-    `cores`: of a run. `wait`: see `RayOptions`. `efficiency` is the share of nodes x the rate of
-    one node. Raises UserError.
+    `cores`: of a run. `wait`: see `RayOptions`. A row has `nodes` (0: without Ray), `runs`,
+    `seconds`, `runs_per_minute` and `efficiency`, the share of nodes x the rate of one node.
+    Raises UserError.
     """
     with ExitStack() as stack:
         options = RayOptions(address, cores, wait=wait)
@@ -56,29 +52,30 @@ def run_scaling(
         with RayCluster(options) as cluster:
             cluster.check_resources()
             nodes = cluster.nodes()
-        progress("without Ray")
+        announce("without Ray")
         yield _row(0, RUNS, _seconds_here(cores), None)
         one = 0.0
         for count in range(1, len(nodes) + 1):
-            progress(f"{count} of {len(nodes)} nodes")
+            announce(f"{count} of {len(nodes)} nodes")
             seconds = _seconds(count, replace(options, nodes=tuple(nodes[:count])))
             one = one or 60 * RUNS / seconds
             yield _row(count, RUNS * count, seconds, one)
 
 
-def scaling_table(rows: Sequence[ScalingRow]) -> str:
+def scaling_table(rows: Iterable[Row]) -> str:
     """Return the rows as a Markdown table."""
-    lines = ["| nodes | runs | seconds | runs a minute | efficiency |", "|---|---|---|---|---|"]
+    lines = []
     for row in rows:
-        share = row["efficiency"]
-        lines.append(
-            f"| {row['nodes'] or 'without Ray'} | {row['runs']} | {row['seconds']:.1f} "
-            f"| {row['runs_per_minute']:.1f} | {'' if share is None else f'{100 * share:.0f} %'} |"
-        )
-    return "\n".join(lines)
+        share = "" if row["efficiency"] is None else f"{100 * row['efficiency']:.0f} %"
+        lines.append({**row, "nodes": row["nodes"] or "without Ray", "efficiency": share})
+    return markdown_table(
+        "| nodes | runs | seconds | runs a minute | efficiency |",
+        "| {nodes} | {runs} | {seconds:.1f} | {runs_per_minute:.1f} | {efficiency} |",
+        lines,
+    )
 
 
-def _row(nodes: int, runs: int, seconds: float, one: float | None) -> ScalingRow:
+def _row(nodes: int, runs: int, seconds: float, one: float | None) -> Row:
     rate = 60 * runs / seconds
     return {
         "nodes": nodes,
@@ -97,10 +94,7 @@ def _seconds_here(cores: int) -> float:
     ):
         first, *tasks = _tasks(RUNS + 1, Path(folder))
         first.run(maker)
-        began = time.monotonic()
-        for task in tasks:
-            task.run(maker)
-        return time.monotonic() - began
+        return sum(timed(partial(task.run, maker)) for task in tasks)
 
 
 def _seconds(nodes: int, options: RayOptions) -> float:
@@ -108,12 +102,8 @@ def _seconds(nodes: int, options: RayOptions) -> float:
     with tempfile.TemporaryDirectory() as folder, RayCluster(options) as cluster:
         tasks = _tasks((RUNS + 1) * nodes, Path(folder))
         runs = [task.remote(task.folder.name, options) for task in tasks]
-        for _ in cluster.finish(runs[:nodes], lambda _: None):
-            pass
-        began = time.monotonic()
-        for _ in cluster.finish(runs[nodes:], lambda _: None):
-            pass
-        return time.monotonic() - began
+        list(cluster.finish(runs[:nodes], lambda _: None))
+        return timed(lambda: list(cluster.finish(runs[nodes:], lambda _: None)))
 
 
 def _tasks(runs: int, folder: Path) -> list[RunTask]:

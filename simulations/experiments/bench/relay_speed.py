@@ -28,6 +28,7 @@ from peer.network.wire.address import HostPort, with_key
 from peer.network.wire.messages import Share, shared
 from peer.plan import Plan
 from peer.storage.admission import Admission, key_in
+from simulations.experiments.bench.harness import Row, markdown_table
 from simulations.running.launcher import UNSEEN, free_port
 
 PLAIN: Final = "ZeroMQ alone"
@@ -36,12 +37,12 @@ PATIENCE: Final = 60.0
 """Seconds in which the processes must have found each other."""
 _SENDERS: Final = {Way.DIRECT: "127.0.0.1", Way.RELAYED: UNSEEN.strip("[]")}
 
-RelayRow = dict[str, Any]
-"""One way's figures, JSON-able: way, megabytes_per_s, and its ratios of_direct and of_plain."""
 
+def run_relay(*, megabytes: int = 8, pulls: int = 16, repeats: int = 5) -> list[Row]:
+    """Measure `pulls` answers of so many `megabytes`, one after the other, on each way.
 
-def run_relay(*, megabytes: int = 8, pulls: int = 16, repeats: int = 5) -> list[RelayRow]:
-    """Measure `pulls` answers of so many `megabytes`, one after the other, on each way."""
+    A row has `way`, `megabytes_per_s`, and its ratios `of_direct` and `of_plain`.
+    """
     with tempfile.TemporaryDirectory(prefix="panmesh-") as folder:
         root, address = Path(folder), Addresses(listen=f"127.0.0.1:{free_port()}")
         directory = FederationDirectory.found(root / "node", Plan(data="own").to_toml(), address)
@@ -71,15 +72,10 @@ def run_relay(*, megabytes: int = 8, pulls: int = 16, repeats: int = 5) -> list[
     ]
 
 
-def relay_table(rows: Sequence[RelayRow]) -> str:
+def relay_table(rows: Sequence[Row]) -> str:
     """Return the rows as a Markdown table."""
-    lines = ["| way | MB/s | of direct | of ZeroMQ alone |", "|---|---|---|---|"]
-    lines += [
-        f"| {row['way']} | {row['megabytes_per_s']:.0f} | {row['of_direct']:.0%} "
-        f"| {row['of_plain']:.0%} |"
-        for row in rows
-    ]
-    return "\n".join(lines)
+    line = "| {way} | {megabytes_per_s:.0f} | {of_direct:.0%} | {of_plain:.0%} |"
+    return markdown_table("| way | MB/s | of direct | of ZeroMQ alone |", line, rows)
 
 
 def _run(work: Any, *arguments: Any) -> None:

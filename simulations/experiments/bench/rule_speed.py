@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -12,13 +10,14 @@ import numpy as np
 from bootstrap.methods.bipartition import bipartition, contrast, cosines, gram
 from peer.matching.mixture import fit_two_gaussians
 from peer.matching.selection import most_similar
-
-RuleRow = dict[str, Any]
-"""One rule's figures, JSON-able: rule, size (in words), ms."""
+from simulations.experiments.bench.harness import Row, markdown_table, timed
 
 
-def run_rules(*, clients: int = 1000, repeats: int = 5) -> list[RuleRow]:
-    """Measure CFL's cut of `clients` clients, and NSMC's and NAEM's choices of one peer."""
+def run_rules(*, clients: int = 1000, repeats: int = 5) -> list[Row]:
+    """Measure CFL's cut of `clients` clients, and NSMC's and NAEM's choices of one peer.
+
+    A row has `rule`, `size` (in words) and `ms`.
+    """
     rng = np.random.default_rng(0)
     # Four directions and noise: what the cut has to tell apart.
     directions = rng.normal(size=(4, 2000))
@@ -36,23 +35,11 @@ def run_rules(*, clients: int = 1000, repeats: int = 5) -> list[RuleRow]:
         ("NSMC, selection", "5 of 15", lambda: most_similar(similarities, 5)),
     )
     return [
-        {"rule": rule, "size": size, "ms": 1000 * _best(call, repeats)}
+        {"rule": rule, "size": size, "ms": 1000 * min(timed(call) for _ in range(repeats))}
         for rule, size, call in measured
     ]
 
 
-def _best(call: Callable[[], Any], repeats: int) -> float:
-    """Return the seconds of the fastest call."""
-    best = math.inf
-    for _ in range(repeats):
-        start = time.perf_counter()
-        call()
-        best = min(best, time.perf_counter() - start)
-    return best
-
-
-def rules_table(rows: Sequence[RuleRow]) -> str:
+def rules_table(rows: Sequence[Row]) -> str:
     """Return the rows as a Markdown table."""
-    lines = ["| rule | size | ms |", "|---|---|---|"]
-    lines += [f"| {row['rule']} | {row['size']} | {row['ms']:.3g} |" for row in rows]
-    return "\n".join(lines)
+    return markdown_table("| rule | size | ms |", "| {rule} | {size} | {ms:.3g} |", rows)

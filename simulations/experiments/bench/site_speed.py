@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import itertools
 import math
-import time
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import torch
 from torch import nn
@@ -25,10 +23,11 @@ from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import TablePlan
 from simulations.engine.pool import Engine
+from simulations.experiments.bench.harness import Row, timed
 from simulations.experiments.sites.planning import plan_sites
 
 
-def run_sites(spec: str, roles: TablePlan, *, repeats: int) -> dict[str, Any]:
+def run_sites(spec: str, roles: TablePlan, *, repeats: int) -> Row:
     """Return the sites' number n, least and most training rows, task, and the best seconds of a
     round in `repeats` turns: batched_s, exact_s and loop_s, the first two by so many workers.
     Raises UserError."""
@@ -45,9 +44,7 @@ def run_sites(spec: str, roles: TablePlan, *, repeats: int) -> dict[str, Any]:
         }
         best = dict.fromkeys(turns, math.inf)
         for _, (name, work) in itertools.product(range(repeats + 1), turns.items()):
-            start = time.perf_counter()
-            work()
-            best[name] = min(best[name], time.perf_counter() - start)
+            best[name] = min(best[name], timed(work))
         rows = batched.samples
         best["workers"] = batched.workers
     return {"n": plan.n, "least": min(rows), "most": max(rows), "task": plan.task.kind, **best}
@@ -68,7 +65,7 @@ def _loop(modules: list[nn.Module], sites: list[PeerData], plan: Plan) -> None:
             optimiser.step()
 
 
-def sites_line(row: dict[str, Any]) -> str:
+def sites_line(row: Row) -> str:
     """Return the result as a sentence."""
     loop, batched, exact = row["loop_s"], row["batched_s"], row["exact_s"]
     return (

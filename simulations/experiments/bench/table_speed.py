@@ -7,10 +7,8 @@ import json
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import psutil
@@ -18,21 +16,14 @@ import psutil
 from peer.errors import UserError, pip_install
 from simulations.engine import children
 from simulations.engine.machine import peak_memory
-
-TableRow = dict[str, Any]
-"""One reader on one file, JSON-able: see `run_tables`."""
+from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
 
 SHAPES = ((100_000, 20), (1_000_000, 20), (20, 20_000))
 READERS = ("pandas", "read_table", "pandas, split", "load_dataset")
 """Two pairs of equal work: a typed table; and float32 arrays with a stratified test set."""
 
 
-def run_tables(
-    shapes: Sequence[tuple[int, int]] = SHAPES,
-    *,
-    repeats: int = 5,
-    progress: Callable[[str], None] = print,
-) -> Iterator[TableRow]:
+def run_tables(shapes: Sequence[tuple[int, int]] = SHAPES, *, repeats: int = 5) -> Iterator[Row]:
     """Yield a row for each shape (rows, features) and reader; the best repeat counts.
 
     Each row has `rows`, `columns`, `reader`, wall `seconds`, `peak_mb` above the memory after the
@@ -43,7 +34,7 @@ def run_tables(
         raise UserError("this benchmark compares with pandas", pip_install("pandas"))
     times: dict[tuple[float, int, str], float] = {}
     for rows, columns in shapes:
-        progress(f"{rows:,} rows, {columns:,} columns")
+        announce(f"{rows:,} rows, {columns:,} columns")
         with tempfile.TemporaryDirectory(prefix="panmesh-bench-") as folder:
             path = Path(folder, "table.csv")
             _write(path, rows, columns)
@@ -65,17 +56,15 @@ def run_tables(
             }
 
 
-def reading_table(rows: Iterable[TableRow]) -> str:
+def reading_table(rows: Iterable[Row]) -> str:
     """Return the rows as a Markdown table."""
-    head = "rows | columns | reader | s | of pandas | peak, MB | of pandas | of a tenth of the rows"
-    lines = [f"| {head} |", "|" + "---|" * (head.count("|") + 1)]
-    lines += [
-        f"| {row['rows']:,} | {row['columns']:,} | {row['reader']} | {row['seconds']:.2f} "
-        f"| {row['time_ratio']:.2f} | {row['peak_mb']:.0f} | {row['memory_ratio']:.2f} "
-        f"| {format(row['growth'], '.1f') if row['growth'] else ''} |"
-        for row in rows
-    ]
-    return "\n".join(lines)
+    return markdown_table(
+        "| rows | columns | reader | s | of pandas | peak, MB | of pandas "
+        "| of a tenth of the rows |",
+        "| {rows:,} | {columns:,} | {reader} | {seconds:.2f} | {time_ratio:.2f} | {peak_mb:.0f} "
+        "| {memory_ratio:.2f} | {growth} |",
+        ({**row, "growth": f"{row['growth']:.1f}" if row["growth"] else ""} for row in rows),
+    )
 
 
 def _write(path: Path, rows: int, columns: int) -> None:
@@ -118,6 +107,5 @@ def _reading(reader: str, path: Path) -> Callable[[], object]:
 
 if __name__ == "__main__":
     read = _reading(sys.argv[1], Path(sys.argv[2]))
-    before, start = psutil.Process().memory_info().rss, time.perf_counter()
-    read()
-    print(json.dumps([time.perf_counter() - start, peak_memory() - before]))
+    before = psutil.Process().memory_info().rss
+    print(json.dumps([timed(read), peak_memory() - before]))

@@ -6,13 +6,13 @@ import json
 
 import pytest
 
-from simulations.experiments.bench import rule_speed
+from simulations.experiments.bench import harness
 from simulations.experiments.bench.rule_speed import rules_table, run_rules
 
 
 def test_a_row_for_every_rule_and_the_best_time_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = iter([0.0, 0.3, 1.0, 1.25, 2.0, 2.5] * 5)
-    monkeypatch.setattr(rule_speed.time, "perf_counter", lambda: next(clock))
+    monkeypatch.setattr(harness.time, "perf_counter", lambda: next(clock))
     rows = run_rules(clients=40, repeats=3)
     assert [row["rule"] for row in rows] == [
         "bipartition", "contrast of a cut", "cosines from products", "NAEM, two Gaussians",

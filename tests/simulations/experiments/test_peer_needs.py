@@ -11,8 +11,8 @@ import pytest
 from typer.testing import CliRunner
 
 from simulations.cli.main import app
-from simulations.experiments.bench import large_models, measured_peer
-from simulations.experiments.bench.large_models import large_plan, peers_table, run_peers
+from simulations.experiments.bench import measured_peer, peer_needs
+from simulations.experiments.bench.peer_needs import large_plan, peers_table, run_peers
 
 ROW = {
     "method": "panm-grad", "k": 1, "model_mb": 500, "peer": 0, "peak_mb": 3300.4, "multiple": 6.6,
@@ -41,7 +41,7 @@ def test_the_command_prints_a_table(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         asked.append(arguments)
         yield ROW
 
-    monkeypatch.setattr(large_models, "run_peers", run)
+    monkeypatch.setattr(peer_needs, "run_peers", run)
     file = tmp_path / "rows.json"
     done = CliRunner().invoke(
         app, ["bench", "--large", "500", "--large-k", "1,2", "--json", str(file)]
