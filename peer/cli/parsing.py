@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable
+from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import Annotated, Any, get_args, get_type_hints
 
@@ -73,16 +74,29 @@ class Commands(typer.Typer):
 
 
 def _for_typer(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a wrapper of a command that has a parameter for each flag, and expands paths."""
+    """Return a wrapper of a command that has a parameter for each flag, and expands paths.
+
+    A keyword parameter whose type is a dataclass stands for a group of flags with defaults.
+    """
     hints, signature = get_type_hints(function, include_extras=True), inspect.signature(function)
-    parameters, groups = [], {}
+    parameters = []
+    groups: dict[str, tuple[Callable[..., Any], dict[str, Any]]] = {}
     for name, parameter in signature.parameters.items():
         match get_args(hints[name]):
             case (_, FlagGroup() as group):
-                groups[name] = group
+                groups[name] = dict, group
                 parameters += [
                     parameter.replace(name=key, annotation=annotation, default=None)
                     for key, annotation in group.items()
+                ]
+            case _ if is_dataclass(hints[name]):
+                flags = get_type_hints(hints[name], include_extras=True)
+                groups[name] = hints[name], flags
+                parameters += [
+                    parameter.replace(
+                        name=own.name, annotation=flags[own.name], default=own.default
+                    )
+                    for own in fields(hints[name])
                 ]
             case _:
                 parameters.append(parameter.replace(annotation=hints[name]))
@@ -90,7 +104,10 @@ def _for_typer(function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def wrapper(**given: Any) -> Any:
         values = {k: user_path(v) if isinstance(v, Path) else v for k, v in given.items()}
-        grouped = {name: {key: values.pop(key) for key in group} for name, group in groups.items()}
+        grouped = {
+            name: make(**{key: values.pop(key) for key in keys})
+            for name, (make, keys) in groups.items()
+        }
         return function(**values, **grouped)
 
     # Typer reads the flags from these two.

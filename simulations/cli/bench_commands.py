@@ -14,19 +14,10 @@ import typer
 
 from peer.errors import UserError
 from peer.storage.run_directory import write_json
-from simulations.cli.options import (
-    ComputeDevice,
-    OnDevice,
-    Precision,
-    RayAddress,
-    RayCores,
-    RayWait,
-    app,
-    plan_argument,
-)
+from simulations.cli.options import ComputeDevice, OnDevice, Precision, RayFlags, app, plan_argument
 from simulations.experiments.bench.harness import Row, announce
 
-Result = TypeVar("Result")
+Result = TypeVar("Result", Row, list[Row])
 
 
 @app.command()
@@ -109,9 +100,7 @@ def bench(
         bool,
         typer.Option("--profile", help="Instead, show where training --models spends its time."),
     ] = False,
-    ray: RayAddress = None,
-    ray_cores: RayCores = 1,
-    ray_wait: RayWait = 0,
+    cluster: RayFlags,
 ) -> None:
     """Measure the laboratory's speed against a plain PyTorch loop and the machine's own peak.
 
@@ -122,8 +111,9 @@ def bench(
     from simulations.experiments.bench.relay_speed import relay_table, run_relay
 
     modes = {
-        "--tables": tables, "--relay": relay, "--images": images, "--large": large, "--ray": ray,
-        "--live": live, "--whole": whole, "--sites": sites or label or site, "--profile": profile,
+        "--tables": tables, "--relay": relay, "--images": images, "--large": large,
+        "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
+        "--profile": profile,
     }  # fmt: skip
     asked = [flag for flag, given in modes.items() if given not in (None, False)]
     if len(asked) > 1:
@@ -140,8 +130,8 @@ def bench(
         ks = _numbers("--large-k", large_k, "1,2", least=1)
         rows = peer_needs.run_peers(large, ks, method=large_method)
         print(peer_needs.peers_table(_recorded(rows, table)))
-    elif ray is not None:
-        print(scaling_table(_recorded(run_scaling(ray, cores=ray_cores, wait=ray_wait), table)))
+    elif (ray := cluster.options()) is not None:
+        print(scaling_table(_recorded(run_scaling(ray), table)))
     elif live is not None:
         _bench_live(live, repeats, table)
     elif whole:

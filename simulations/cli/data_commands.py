@@ -16,7 +16,7 @@ app.add_typer(data_app, name="data")
 
 @data_app.command("list")
 def list_data() -> None:
-    """Say which data sets there are, and where each is on this machine."""
+    """List the data sets, and where each is on this machine."""
     from peer.data.sources.downloads import SOURCES, fetch_hint
     from peer.data.sources.standard import found_in
     from peer.metrics.formatting import human_bytes

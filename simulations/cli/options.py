@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from peer.base.user_code import import_module
 from peer.cli.parsing import VERSION_HELP, Commands
+from peer.plan.catalog import OWN
 
 if TYPE_CHECKING:
     from peer.plan import Plan
     from simulations.populations.attacks import Threat
     from simulations.running.ray_cluster import RayOptions
+    from simulations.running.run import ComputeOptions
 
 app = Commands(
     epilog=VERSION_HELP,
@@ -52,7 +56,7 @@ class ComputeDevice(StrEnum):
 
 
 class Precision(StrEnum):
-    """What the laboratory's products take."""
+    """The precision of the laboratory's matrix products."""
 
     FLOAT32 = "float32"
     BFLOAT16 = "bfloat16"
@@ -66,60 +70,26 @@ ScenarioFile = Annotated[
 ]
 DataSpec = Annotated[
     str | None,
-    typer.Option(help="Data to deal to the peers, instead of the plan's.", metavar="SPEC"),
-]
-ModelPath = Annotated[
-    str | None,
-    typer.Option(
-        help="hf:NAME (may download it) or hf:FOLDER, instead of the plan's; or "
-        "MODULE:FUNCTION, the factory of a custom plan."
-    ),
-]
-TaskName = Annotated[
-    str | None,
-    typer.Option(
-        help="classification, regression, language-model or MODULE:NAME, instead of the plan's."
-    ),
+    typer.Option(help="Data to split among the peers, instead of the plan's.", metavar="SPEC"),
 ]
 Exact = Annotated[
     bool,
-    typer.Option("--exact", help="Train one peer at a time: bit by bit as live peers, slower."),
+    typer.Option("--exact", help="Train one peer at a time: slower, but identical to live peers."),
 ]
 OnDevice = Annotated[ComputeDevice, typer.Option(help="Where to compute.")]
 InPrecision = Annotated[
     Precision,
-    typer.Option(help="What the laboratory's products take: bfloat16 is faster and rounds more."),
-]
-AttackName = Annotated[
-    str | None,
-    typer.Option("--attack", help="What some peers do, in the laboratory (simulate attacks)."),
+    typer.Option(
+        help="Precision of matrix products in the laboratory; bfloat16 is faster but coarser."
+    ),
 ]
 EvaluateEvery = Annotated[
     int | None,
-    typer.Option(help="Rounds from one evaluation to the next; a 20th of all if not given.", min=1),
+    typer.Option(help="Evaluate every N rounds; a 20th of all rounds if not given.", min=1),
 ]
-Attackers = Annotated[
-    float, typer.Option("--attackers", help="Share of every cluster that attacks.", metavar="SHARE")
-]
-AttackScale = Annotated[
-    float | None, typer.Option(help="How strongly; the attack's usual if not given.")
-]
-Feign = Annotated[
-    bool, typer.Option("--feign", help="Attackers lie about g, which nobody can check.")
-]
-Overwrite = Annotated[
-    bool, typer.Option("--overwrite", help="Replace a finished run, which stays otherwise.")
-]
+Overwrite = Annotated[bool, typer.Option("--overwrite", help="Replace a finished run in --out.")]
 Again = Annotated[
-    bool, typer.Option("--overwrite", help="Run again what is finished, which counts otherwise.")
-]
-Models = Annotated[
-    bool | None,
-    typer.Option(
-        "--models/--no-models",
-        help="Whether the laboratory and the virtual network leave every peer's final model; of "
-        "100 peers at most if not given.",
-    ),
+    bool, typer.Option("--overwrite", help="Repeat finished runs instead of reusing them.")
 ]
 Modules = Annotated[
     list[str] | None,
@@ -130,35 +100,12 @@ Modules = Annotated[
 PlanOrScenario = Annotated[
     Path, typer.Argument(help="Plan or scenario file, or a name that simulate list shows.")
 ]
-Method = Annotated[str | None, typer.Option(help="Method, instead of the plan's.")]
-Seed = Annotated[int | None, typer.Option(help="Seed, instead of the plan's.")]
 Rounds = Annotated[int | None, typer.Option(help="Rounds, instead of the plan's.")]
 Peers = Annotated[int | None, typer.Option(help="Peers, instead of the plan's n.")]
 Seeds = Annotated[str, typer.Option(help="Seeds, as 0,1,2 or 0-9.")]
 Overrides = Annotated[
     list[str] | None,
     typer.Option("--set", help="A key of the plan and its value in all runs.", metavar="KEY=VALUE"),
-]
-
-
-RayAddress = Annotated[
-    str | None,
-    typer.Option(
-        "--ray",
-        help="Run on a Ray cluster: HOST:PORT or ray://HOST:PORT; without an address that of "
-        "RAY_ADDRESS or of this machine, else a new one here. Needs the extra ray.",
-        metavar="[ADDRESS]",
-    ),
-]
-RayCores = Annotated[int, typer.Option("--ray-cores", min=1, help="With --ray: cores of each run.")]
-RayWait = Annotated[
-    int,
-    typer.Option(
-        "--ray-wait",
-        min=0,
-        help="With --ray: how long a cluster that scales up may take to add the nodes it needs.",
-        metavar="SECONDS",
-    ),
 ]
 Track = Annotated[
     list[str] | None,
@@ -168,34 +115,112 @@ Track = Annotated[
         metavar="KIND:PLACE",
     ),
 ]
-RayShards = Annotated[
-    int | None,
-    typer.Option(
-        "--ray-shards",
-        min=1,
-        help="With --ray: parts of the population, each with its cores; one a node if not given.",
-    ),
-]
 
 
-def ray_options(
-    address: str | None,
-    cores: int,
-    *,
-    wait: float = 0.0,
-    gpu: bool = False,
-    modules: list[str] | None = None,
-    model: str | None = None,
-    task: str | None = None,
-) -> RayOptions | None:
-    """Return the cluster that the options name, None without --ray."""
-    from simulations.running.ray_cluster import RayOptions
+@dataclass(frozen=True)
+class AttackFlags:
+    """The flags that say who attacks, and how strongly."""
 
-    if address is None:
-        return None
-    paths = (None if model_option(model) else model, task)
-    own = [*(modules or []), *(path.partition(":")[0] for path in paths if path)]
-    return RayOptions(address, cores, gpus=int(gpu), modules=tuple(own), wait=wait)
+    attackers: Annotated[
+        float, typer.Option(help="Share of attackers in every cluster.", metavar="SHARE")
+    ] = 0.2
+    attack_scale: Annotated[
+        float | None, typer.Option(help="Strength of the attack; its own default if not given.")
+    ] = None
+    feign: Annotated[
+        bool,
+        typer.Option(
+            "--feign",
+            help="Attackers publish their honest update g, not that of the model they send.",
+        ),
+    ] = False
+
+    def threat(self, attack: str) -> Threat:
+        """Return the threat of an attack by its name. Raises UserError."""
+        from simulations.populations.attacks import Threat
+
+        return Threat(attack, self.attackers, self.attack_scale, self.feign)
+
+
+@dataclass(frozen=True)
+class ComputeFlags:
+    """The flags that say with which data, model and engine a plan is run."""
+
+    data: DataSpec = None
+    model: Annotated[
+        str | None,
+        typer.Option(
+            help="hf:NAME (may download it) or hf:FOLDER, instead of the plan's; or "
+            "MODULE:FUNCTION, the factory of a custom plan."
+        ),
+    ] = None
+    task: Annotated[
+        str | None,
+        typer.Option(
+            help="classification, regression, language-model or MODULE:NAME, instead of the plan's."
+        ),
+    ] = None
+    exact: Exact = False
+    device: OnDevice = ComputeDevice.CPU
+    precision: InPrecision = Precision.FLOAT32
+    modules: Modules = None
+    attack: Annotated[
+        str | None,
+        typer.Option(help="Laboratory: the attack that some peers make; see simulate attacks."),
+    ] = None
+
+    def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
+        """Import the modules; return the options, and the changes to the plan. Raises UserError."""
+        from peer.learning.task_check import task_kind
+        from simulations.running.run import ComputeOptions
+
+        import_methods(self.modules)
+        threat = None if self.attack is None else attackers.threat(self.attack)
+        kind = None if self.task is None else task_kind(self.task)
+        compute = ComputeOptions(
+            False, self.exact, self.device.resolved, self.data, self.model, threat,
+            self.precision.value, self.task if kind == "custom" else None,
+        )  # fmt: skip
+        data = None if self.data is None else OWN  # no run says that it had the plan's
+        return compute, {"task.kind": kind, "model": model_option(self.model), "data": data}
+
+
+@dataclass(frozen=True)
+class RayFlags:
+    """The flags that name a Ray cluster."""
+
+    ray: Annotated[
+        str | None,
+        typer.Option(
+            help="Run on a Ray cluster: HOST:PORT or ray://HOST:PORT; without an address that of "
+            "RAY_ADDRESS or of this machine, else a new one here. Needs the extra ray.",
+            metavar="[ADDRESS]",
+        ),
+    ] = None
+    ray_cores: Annotated[int, typer.Option(min=1, help="With --ray: cores of each run.")] = 1
+    ray_wait: Annotated[
+        int,
+        typer.Option(
+            min=0,
+            help="With --ray: how long to wait for a cluster that scales up to add nodes.",
+            metavar="SECONDS",
+        ),
+    ] = 0
+
+    def options(
+        self, compute: ComputeOptions | None = None, modules: Sequence[str] | None = None
+    ) -> RayOptions | None:
+        """Return the cluster for runs with `compute` and `modules`; None without --ray."""
+        from simulations.running.ray_cluster import RayOptions
+
+        if self.ray is None:
+            return None
+        imports, gpus = [*(modules or [])], 0
+        if compute is not None:
+            paths = (None if model_option(compute.model) else compute.model, compute.task)
+            imports += [path.partition(":")[0] for path in paths if path]
+            gpus = int(compute.device == "cuda")
+        return RayOptions(self.ray, self.ray_cores, gpus, tuple(imports), wait=self.ray_wait)
 
 
 def plan_argument(given: Path) -> Plan:
@@ -204,14 +229,6 @@ def plan_argument(given: Path) -> Plan:
     from simulations.scenarios.spec.scenario import shipped
 
     return load_plan(given, others=[own.name for own in shipped()])
-
-
-def task_option(task: str | None) -> tuple[str | None, str | None]:
-    """Return the task.kind that --task sets, and the path of a custom task. Raises UserError."""
-    from peer.learning.task_check import task_kind
-
-    kind = None if task is None else task_kind(task)
-    return kind, task if kind == "custom" else None
 
 
 def model_option(model: str | None) -> str | None:
@@ -225,12 +242,3 @@ def import_methods(modules: list[str] | None) -> None:
     """Import modules that register methods. Raises UserError when one cannot be imported."""
     for name in modules or []:
         import_module(name, "--import")
-
-
-def threat_of(
-    attack: str | None, attackers: float, scale: float | None, feign: bool
-) -> Threat | None:
-    """Return the threat that the options name. Raises UserError."""
-    from simulations.populations.attacks import Threat
-
-    return None if attack is None else Threat(attack, attackers, scale, feign)

@@ -4,66 +4,28 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
-from dataclasses import replace
 from enum import StrEnum
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated
 
 import typer
 
 from peer.cli.parsing import WebToken
 from peer.errors import FederationError, UserError
-from peer.metrics.headline import headline_of
-from peer.metrics.verdict_text import counts_line
-from peer.plan import Plan
-from peer.plan.catalog import OWN
 from peer.views.tracking.targets import Target
-from peer.views.tracking.tracker import FederationTrackers
 from simulations.cli.options import (
-    Attackers,
-    AttackName,
-    AttackScale,
+    AttackFlags,
     Backend,
-    ComputeDevice,
-    DataSpec,
-    Exact,
-    Feign,
-    InPrecision,
-    Method,
-    ModelPath,
-    Models,
-    Modules,
-    OnDevice,
+    ComputeFlags,
     Overwrite,
     Peers,
     PlanOrScenario,
-    Precision,
-    RayAddress,
-    RayCores,
-    RayShards,
-    RayWait,
+    RayFlags,
     Rounds,
-    Seed,
-    TaskName,
     Track,
     app,
-    import_methods,
-    model_option,
     plan_argument,
-    ray_options,
-    task_option,
-    threat_of,
 )
-
-if TYPE_CHECKING:
-    from simulations.running.ray_cluster import RayOptions
-    from simulations.running.run import ComputeOptions
-    from simulations.scenarios.run_scenario import Isolation
-
-EQUIPMENT = "--exact, --device and --precision are for"
-ATTACKERS_HINT = "a scenario says for itself who attacks, in [peers] or in a class of peers"
 
 
 @app.command()
@@ -80,7 +42,7 @@ def demo(
         bool, typer.Option("--open/--no-open", help="Open the pictures, where there is a screen.")
     ] = True,
 ) -> None:
-    """Eight real peers in two hidden clusters find out who is like them."""
+    """Run eight real peers in two hidden clusters, which find the peers with similar data."""
     from simulations.experiments.demo import run_demo
 
     files = run_demo(out, peers=peers, rounds=rounds, seed=seed, overwrite=overwrite)
@@ -92,8 +54,8 @@ def demo(
 def run(
     plan: PlanOrScenario,
     *,
-    method: Method = None,
-    seed: Seed = None,
+    method: Annotated[str | None, typer.Option(help="Method, instead of the plan's.")] = None,
+    seed: Annotated[int | None, typer.Option(help="Seed, instead of the plan's.")] = None,
     rounds: Rounds = None,
     peers: Peers = None,
     backend: Annotated[
@@ -111,79 +73,53 @@ def run(
     animate: Annotated[
         bool, typer.Option("--animate", help="Scenarios: make a GIF of the bags forming, too.")
     ] = False,
-    data: DataSpec = None,
-    model: ModelPath = None,
-    task: TaskName = None,
-    exact: Exact = False,
-    device: OnDevice = ComputeDevice.CPU,
-    precision: InPrecision = Precision.FLOAT32,
+    flags: ComputeFlags,
+    attack: AttackFlags,
     evaluate_every: Annotated[
-        int,
-        typer.Option(min=1, help="Laboratory: evaluate in every so many rounds, and in the last."),
+        int, typer.Option(min=1, help="Laboratory: evaluate every N rounds, and in the last.")
     ] = 1,
-    modules: Modules = None,
-    attack: AttackName = None,
-    attackers: Attackers = 0.2,
-    attack_scale: AttackScale = None,
-    feign: Feign = False,
-    ray: RayAddress = None,
-    ray_cores: RayCores = 1,
-    ray_wait: RayWait = 0,
-    ray_shards: RayShards = None,
+    cluster: RayFlags,
+    ray_shards: Annotated[
+        int | None,
+        typer.Option(
+            min=1, help="With --ray: parts to split the peers into; one per node if not given."
+        ),
+    ] = None,
     track: Track = None,
     out: Annotated[
         Path | None, typer.Option(help="Run directory; runs/NAME-METHOD if not given.")
     ] = None,
-    models: Models = None,
+    models: Annotated[
+        bool | None,
+        typer.Option(
+            "--models/--no-models",
+            help="Laboratory and virtual network: save every peer's final model; by default only "
+            "in runs of up to 100 peers.",
+        ),
+    ] = None,
     overwrite: Overwrite = False,
 ) -> None:
-    """Run a plan or a scenario on this machine, and draw it; a plan's population on many nodes."""
-    from simulations.cli.scenarios import run as run_scenario
+    """Run a plan or a scenario, and write its report. --ray spreads a plan's peers over nodes."""
+    from simulations.cli import runs
     from simulations.running.plans import simulated
-    from simulations.running.run import ComputeOptions, changed
-    from simulations.scenarios.spec.scenario import find, is_scenario
+    from simulations.running.run import changed
+    from simulations.scenarios.spec.scenario import find, is_scenario, load
 
-    import_methods(modules)
+    compute, changes = flags.resolve(attack)
+    changes |= {"method": method, "seed": seed, "rounds": rounds, "n": peers}
     targets = [Target.parse(text) for text in track or []]
-    threat = threat_of(attack, attackers, attack_scale, feign)
-    kind, task = task_option(task)
-    compute = ComputeOptions(
-        False, exact, device.resolved, data, model, threat, precision.value, task
-    )
-    plain = compute == ComputeOptions(data=data, model=model, task=task)
-    usual = compute == ComputeOptions() and not modules and evaluate_every == 1
-    changes = {"method": method, "seed": seed, "rounds": rounds, "n": peers, "task.kind": kind}
-    changes["model"] = model_option(model)
-    changes["data"] = None if data is None else OWN  # no run says that it had the plan's
-    cluster = ray_options(
-        ray,
-        ray_cores,
-        wait=ray_wait,
-        gpu=device.resolved == "cuda",
-        modules=modules,
-        model=model,
-        task=task,
-    )
+    request = runs.RunRequest(backend, compute, flags.modules or [], out, models, overwrite)
+    ray = cluster.options(compute, flags.modules)
     if is_scenario(found := find(plan)):
-        if cluster is not None:
+        if ray is not None:
             raise UserError("--ray is for plans", "simulate sweep runs many scenarios on Ray")
         if targets:
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
         if evaluate_every != 1:
             raise UserError("--evaluate-every is for plans, not for scenarios")
-        isolation = _isolation(backend, netns=netns)
-        if threat is not None:
-            raise UserError("--attack is for plans", ATTACKERS_HINT)
-        if isolation is not None and not plain:
-            raise UserError(f"{EQUIPMENT} the virtual network", "leave out --backend")
-        own = {f"plan.{key}": value for key, value in changes.items()}
-        if isolation is not None:
-            _check_models(models)
-        run_scenario(
-            found, own, out,
-            compute=compute, modules=modules or [], isolation=isolation, animate=animate,
-            models=models, overwrite=overwrite,
-        )  # fmt: skip
+        isolation = runs.isolation_of(request, netns=netns)
+        scenario = load(found).changed({f"plan.{key}": value for key, value in changes.items()})
+        runs.run_one_scenario(scenario, request, isolation, animate=animate)
         return
     chosen = plan_argument(plan)
     if backend in (Backend.VIRTUAL, Backend.DOCKER) or animate or netns:
@@ -191,125 +127,10 @@ def run(
             f"{plan} is a plan, not a scenario: there is no network to simulate",
             "docs/scenarios.md says how to make one of it",
         )
-    _run_plan(
-        simulated(changed(chosen, changes), "--peers 8"), backend, compute,
-        modules=modules or [], usual=usual, out=out, models=models, overwrite=overwrite,
-        cluster=cluster, shards=ray_shards, targets=targets, evaluate_every=evaluate_every,
+    runs.run_plan(
+        simulated(changed(chosen, changes), "--peers 8"), request,
+        cluster=ray, shards=ray_shards, targets=targets, evaluate_every=evaluate_every,
     )  # fmt: skip
-
-
-def _check_models(models: bool | None) -> None:
-    """Raise UserError when live peers are told about their models, which they always leave."""
-    if models is not None:
-        raise UserError(
-            "--models and --no-models are for the laboratory and the virtual network",
-            "live peers always leave their models",
-        )
-
-
-def _isolation(backend: Backend | None, *, netns: bool) -> Isolation | None:
-    """Return what a scenario is run on, None for the virtual network. Raises UserError."""
-    from simulations.scenarios.run_scenario import Isolation
-
-    if backend is Backend.ONE_PROCESS:
-        raise UserError("scenarios do not run by one-process", "leave out --backend")
-    if netns:
-        if backend not in (None, Backend.PROCESSES):
-            raise UserError("--netns is for real processes", "use --backend processes")
-        return Isolation.NAMESPACES
-    real = {Backend.PROCESSES: Isolation.PROCESSES, Backend.DOCKER: Isolation.CONTAINERS}
-    return None if backend is None else real.get(backend)
-
-
-def _run_plan(
-    plan: Plan,
-    backend: Backend | None,
-    compute: ComputeOptions,
-    *,
-    modules: list[str],
-    usual: bool,
-    out: Path | None,
-    models: bool | None,
-    overwrite: bool,
-    cluster: RayOptions | None,
-    shards: int | None,
-    targets: Sequence[Target],
-    evaluate_every: int,
-) -> None:
-    """Run a plan, by default where it can be with that compute, and say what came of it."""
-    from rich.console import Console
-
-    from peer.storage.run_directory import SUMMARY
-    from simulations.reports.report import write_report
-    from simulations.reports.tables import comparison_table
-    from simulations.running.divergence import tell_divergence
-    from simulations.running.run import ComputeOptions
-
-    target = out or Path("runs") / f"{plan.name}-{plan.method}"
-    if backend is None:
-        live = usual and not plan.traits.is_central and cluster is None
-        backend = Backend.PROCESSES if live else Backend.LABORATORY
-    if cluster is not None and backend is not Backend.LABORATORY:
-        raise UserError("--ray is for the laboratory", "use --backend laboratory")
-    if backend is Backend.PROCESSES:
-        if compute != ComputeOptions(data=compute.data, model=compute.model, task=compute.task):
-            raise UserError(f"--attack, {EQUIPMENT} the laboratory", "use --backend laboratory")
-        if evaluate_every != 1:
-            raise UserError("live peers evaluate in every round", "use --backend laboratory")
-        _check_models(models)
-        run = partial(_run_processes, compute=compute, modules=modules)
-    else:
-        compute = replace(compute, reference=backend is Backend.ONE_PROCESS)
-        run = partial(
-            _run_population, compute=compute, cluster=cluster, shards=shards, models=models,
-            evaluate_every=evaluate_every,
-        )  # fmt: skip
-    with FederationTrackers(targets, target.name, plan) as trackers:
-        on_row = trackers.add if targets else None
-        summary = run(plan, target, overwrite=overwrite, on_row=on_row)
-    Console(highlight=False).print(comparison_table([(backend.value, summary)]))
-    if "attack" in summary:
-        names = ", ".join(map(str, summary["attackers"]))
-        print(f"Attack:   {summary['attack']} by peers {names}; all figures are of the others")
-    if "verdicts" in summary:
-        print(f"Verdict:  {counts_line(headline_of(plan), summary['verdicts'])}")
-    print(f"Summary:  {target / SUMMARY}")
-    print(f"Report:   {write_report(target)[0]}")
-    tell_divergence([summary])
-
-
-def _run_processes(
-    plan: Plan, out: Path, *, compute: ComputeOptions, modules: Sequence[str], **options: Any
-) -> dict[str, Any]:
-    """Run a plan by real processes; return its summary."""
-    from simulations.running.launcher import ProcessInputs
-    from simulations.running.run import run_processes
-
-    inputs = ProcessInputs(compute.data, compute.model, tuple(modules), compute.task)
-    return run_processes(plan, out, inputs=inputs, **options)
-
-
-def _run_population(
-    plan: Plan,
-    out: Path,
-    *,
-    compute: ComputeOptions,
-    cluster: RayOptions | None,
-    shards: int | None,
-    **options: Any,
-) -> dict[str, Any]:
-    """Run a population, here or with its shards on the nodes of a cluster; return its summary."""
-    from simulations.running.ray_cluster import RayCluster
-    from simulations.running.ray_shards import sharded_engine
-    from simulations.running.run import PopulationMaker, run_population
-
-    if cluster is None:
-        with PopulationMaker(compute) as maker:
-            return run_population(plan, out, maker=maker, **options)
-    with RayCluster(cluster) as ray:
-        start = partial(sharded_engine, ray, compute=compute, shards=shards)
-        with PopulationMaker(compute, sharded=start) as maker:
-            return run_population(plan, out, maker=maker, **options)
 
 
 @app.command()
@@ -322,7 +143,7 @@ def report(
         ),
     ],
     out: Annotated[
-        Path | None, typer.Option(help="Run directory to merge several peers' into.")
+        Path | None, typer.Option(help="Run directory to merge several peers' directories into.")
     ] = None,
     overwrite: Overwrite = False,
 ) -> None:
@@ -367,7 +188,7 @@ def export(
         raise UserError(f"where is the tracker, {to.value}?", "give --out: folder, URI or project")
     target = Target.parse(f"{to.value}:{out}")  # as a text, it has no password
     if track_run(run, [target]):
-        raise FederationError(f"{target} has not taken all")
+        raise FederationError(f"{target} has not received the whole run")
     print(f"put {run} into {target}")
 
 

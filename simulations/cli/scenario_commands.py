@@ -3,21 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from simulations.cli.options import (
-    Again,
-    Peers,
-    RayAddress,
-    RayCores,
-    RayWait,
-    Rounds,
-    ScenarioFile,
-    app,
-    ray_options,
-)
+from peer.plan import Plan
+from simulations.cli.options import Again, Peers, RayFlags, Rounds, ScenarioFile, app
+
+if TYPE_CHECKING:
+    from simulations.scenarios.spec.scenario import Scenario
 
 
 @app.command()
@@ -29,27 +23,50 @@ def show(
     ] = None,
 ) -> None:
     """Draw a scenario's topology and script before anything runs."""
-    from simulations.cli.scenarios import show as show_scenario
-    from simulations.scenarios.spec.scenario import find
+    from simulations.reports.figures.style import save
+    from simulations.reports.figures.timelines import scenario_figure, tell
+    from simulations.scenarios.spec.topology import describe_graph
 
-    show_scenario(find(scenario), out)
+    own = _load(scenario)
+    print(f"{own.name}: {own.claim}" if own.claim else own.name)
+    plan = own.plan
+    print(f"{plan.method}, {plan.data}, {plan.partition.label}, {plan.rounds} rounds")
+    print(f"{own.topology.kind}: {describe_graph(own.graph)}")
+    for event in sorted(own.script, key=lambda event: (event.round or 0, event.second or 0.0)):
+        when = f"round {event.round}" if event.round is not None else f"second {event.second:g}"
+        print(f"{when:<12} {tell(event)}")
+    stem = out.with_suffix("") if out is not None else Path("runs") / f"{own.name}-scenario"
+    stem.parent.mkdir(parents=True, exist_ok=True)
+    for picture in save(scenario_figure(own), stem):
+        print(picture)
 
 
 @app.command()
 def calibrate(scenario: ScenarioFile, *, peers: Peers = None) -> None:
-    """Measure how fast a scenario's peers train here, all at a time: what peers.speed may be."""
-    from simulations.cli.scenarios import calibrate as calibrate_scenario
-    from simulations.scenarios.spec.scenario import find
+    """Measure how fast a scenario's peers train here, all at once, to choose peers.speed."""
+    from simulations.scenarios import run_scenario
 
-    calibrate_scenario(find(scenario), {"plan.n": peers})
+    own = _load(scenario).changed({"plan.n": peers})
+    speeds = run_scenario.calibrate(own)
+    print(
+        f"{own.plan.n} peers train {speeds.median:.0f} samples a second each (median), the "
+        f"slowest {speeds.slowest:.0f}\nReal processes keep to peers.speed up to about "
+        f"{speeds.slowest / 2:.2g}"
+    )
 
 
 @app.command("list")
 def list_scenarios() -> None:
-    """Say which scenarios and plans there are, and what each shows."""
-    from simulations.cli.scenarios import listing
+    """List the scenarios and plans that come with panmesh, and what each shows."""
+    from simulations.running.plans import shipped_plans
+    from simulations.scenarios.spec.scenario import shipped
 
-    listing()
+    for own in shipped():
+        print(f"{own.name:<24} {own.claim}")
+    for name, path in shipped_plans().items():
+        plan = Plan.load(path)
+        setup = f"{plan.method}, {plan.data}, {plan.partition.label}, {plan.model}"
+        print(f"{name:<24} A plan: {setup}, {plan.n} peers, {plan.rounds} rounds")
 
 
 @app.command()
@@ -65,21 +82,22 @@ def sweep(
     ],
     rounds: Rounds = None,
     processes: Annotated[
-        int | None, typer.Option(min=1, help="Runs at a time; a core each if not given.")
+        int | None, typer.Option(min=1, help="Runs at a time; one per core if not given.")
     ] = None,
-    ray: RayAddress = None,
-    ray_cores: RayCores = 1,
-    ray_wait: RayWait = 0,
+    cluster: RayFlags,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/NAME-sweep if not given.")
     ] = None,
     overwrite: Again = False,
 ) -> None:
-    """Run a scenario with every combination of some keys' values. The same command goes on."""
-    from simulations.cli.scenarios import sweep as sweep_scenario
-    from simulations.scenarios.spec.scenario import find
+    """Run a scenario with every combination of some keys' values. Repeat it to resume."""
+    from simulations.cli import runs
 
-    sweep_scenario(
-        find(scenario), grid, {"plan.rounds": rounds}, out,
-        processes=processes, overwrite=overwrite, ray=ray_options(ray, ray_cores, wait=ray_wait),
-    )  # fmt: skip
+    own = _load(scenario).changed({"plan.rounds": rounds})
+    runs.sweep(own, grid, out, processes=processes, overwrite=overwrite, ray=cluster.options())
+
+
+def _load(given: Path) -> Scenario:
+    from simulations.scenarios.spec.scenario import find, load
+
+    return load(find(given))

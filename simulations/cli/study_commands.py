@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -12,44 +13,25 @@ from peer.plan.catalog import OWN
 from peer.views.tracking.targets import Target
 from simulations.cli.options import (
     Again,
-    Attackers,
-    AttackName,
-    AttackScale,
+    AttackFlags,
     ComputeDevice,
+    ComputeFlags,
     DataSpec,
     EvaluateEvery,
     Exact,
-    Feign,
     InPrecision,
-    ModelPath,
-    Modules,
     OnDevice,
     Overrides,
     PlanFile,
     PlanOrScenario,
     Precision,
-    RayAddress,
-    RayCores,
-    RayWait,
+    RayFlags,
     Seeds,
-    TaskName,
     Track,
     app,
-    import_methods,
-    model_option,
     plan_argument,
-    ray_options,
-    task_option,
-    threat_of,
 )
 from simulations.experiments.grid import parse_list
-
-
-def _track(run: Path, targets: list[Target]) -> None:
-    """Put a finished run into trackers; what fails is logged."""
-    from peer.views.tracking.exports import track_run
-
-    track_run(run, targets)
 
 
 @app.command()
@@ -72,49 +54,34 @@ def compare(
             metavar="KEY=V1,V2",
         ),
     ] = None,
-    data: DataSpec = None,
-    model: ModelPath = None,
-    task: TaskName = None,
-    exact: Exact = False,
-    device: OnDevice = ComputeDevice.CPU,
-    precision: InPrecision = Precision.FLOAT32,
-    modules: Modules = None,
-    attack: AttackName = None,
-    attackers: Attackers = 0.2,
-    attack_scale: AttackScale = None,
-    feign: Feign = False,
+    flags: ComputeFlags,
+    attack: AttackFlags,
     baseline: Annotated[
         bool, typer.Option(help="Run local too, and count the peers that do better alone.")
     ] = True,
     evaluate_every: EvaluateEvery = None,
-    ray: RayAddress = None,
-    ray_cores: RayCores = 1,
-    ray_wait: RayWait = 0,
+    cluster: RayFlags,
     track: Track = None,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/NAME-compare if not given.")
     ] = None,
     overwrite: Again = False,
 ) -> None:
-    """Run methods x seeds x settings, and put them in one table. The same command goes on."""
-    from simulations.cli.scenarios import sweep as sweep_scenario
+    """Run methods x seeds x settings, and put them in one table. Repeat it to resume."""
+    from peer.views.tracking.exports import track_run
+    from simulations.cli import runs
     from simulations.experiments.compare import compare as run_comparison
     from simulations.experiments.compare import usual_methods
     from simulations.experiments.grid import parse_seeds
     from simulations.running.run import ComputeOptions, changed
     from simulations.scenarios.spec.scenario import find, is_scenario, load
 
-    import_methods(modules)
+    compute, changes = flags.resolve(attack)
     targets = [Target.parse(text) for text in track or []]
-    threat = threat_of(attack, attackers, attack_scale, feign)
-    kind, task = task_option(task)
-    compute = ComputeOptions(
-        False, exact, device.resolved, data, model, threat, precision.value, task
-    )
     if is_scenario(found := find(plan)):
         if targets:
             raise UserError("--track is for plans", "simulate export puts a run into a tracker")
-        if compute != ComputeOptions() or modules or kind:
+        if compute != ComputeOptions() or flags.modules or changes["task.kind"]:
             raise UserError(
                 "scenarios say for themselves who attacks, and run with built-in things on the cpu",
                 "leave these options out: methods, --seeds and --set remain",
@@ -122,17 +89,12 @@ def compare(
         if evaluate_every or not baseline:
             raise UserError("--evaluate-every and --no-baseline are for plans, not for scenarios")
         listed = ",".join(map(str, parse_seeds(seeds)))
-        named = methods or ",".join(usual_methods(load(found).plan))
+        scenario = load(found)
+        named = methods or ",".join(usual_methods(scenario.plan))
         grid = [f"plan.method={named}", f"plan.seed={listed}", *(variations or [])]
-        sweep_scenario(
-            found, grid, {}, out,
-            processes=None, overwrite=overwrite, ray=ray_options(ray, ray_cores, wait=ray_wait),
-        )  # fmt: skip
+        runs.sweep(scenario, grid, out, overwrite=overwrite, ray=cluster.options())
         return
-    chosen = changed(
-        plan_argument(plan),
-        {"data": None if data is None else OWN, "task.kind": kind, "model": model_option(model)},
-    )
+    chosen = changed(plan_argument(plan), changes)
     run_comparison(
         chosen,
         usual_methods(chosen) if methods is None else parse_list(methods),
@@ -143,16 +105,8 @@ def compare(
         baseline=baseline,
         evaluate_every=evaluate_every,
         overwrite=overwrite,
-        ray=ray_options(
-            ray,
-            ray_cores,
-            wait=ray_wait,
-            gpu=device.resolved == "cuda",
-            modules=modules,
-            model=model,
-            task=task,
-        ),
-        finished=(lambda run: _track(run, targets)) if targets else None,
+        ray=cluster.options(compute, flags.modules),
+        finished=partial(track_run, targets=targets) if targets else None,
     )
 
 
@@ -171,25 +125,21 @@ def attacks(
         list[str] | None,
         typer.Option(
             "--defence",
-            help="Keys of [defence] as gate=true,clip=2, beside no defence; repeatable.",
+            help="A defence to try: keys of [defence], as gate=true,clip=2; repeatable.",
             metavar="KEY=V,KEY=V",
         ),
     ] = None,
     undefended: Annotated[
-        bool, typer.Option(help="Attack plans without a defence too, not only those with one.")
+        bool, typer.Option(help="Also run the attacks without any defence.")
     ] = True,
-    attackers: Attackers = 0.2,
-    attack_scale: AttackScale = None,
-    feign: Feign = False,
+    attack: AttackFlags,
     seeds: Seeds = "0",
     overrides: Overrides = None,
     data: DataSpec = None,
     device: OnDevice = ComputeDevice.CPU,
     precision: InPrecision = Precision.FLOAT32,
     evaluate_every: EvaluateEvery = None,
-    ray: RayAddress = None,
-    ray_cores: RayCores = 1,
-    ray_wait: RayWait = 0,
+    cluster: RayFlags,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/NAME-attacks if not given.")
     ] = None,
@@ -205,22 +155,22 @@ def attacks(
     changes = {"data": None if data is None else OWN} | dict(map(parse_single, overrides or []))
     chosen = simulated(changed(load_plan(plan), changes), SET_N)
     listed = attack_names() if names is None else [part.strip() for part in names.split(",")]
-    threats = [threat_of(name, attackers, attack_scale, feign) for name in listed]
     matrix = Matrix(
         chosen,
-        [threat for threat in threats if threat is not None],
+        [attack.threat(name) for name in listed],
         parse_list(methods),
         parse_defences(defences),
         parse_seeds(seeds),
         undefended=undefended,
     )
+    compute = ComputeOptions(device=device.resolved, data=data, precision=precision.value)
     run_matrix(
         matrix,
         out or Path("runs") / f"{chosen.name}-attacks",
-        compute=ComputeOptions(device=device.resolved, data=data, precision=precision.value),
+        compute=compute,
         evaluate_every=evaluate_every,
         overwrite=overwrite,
-        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device.resolved == "cuda"),
+        ray=cluster.options(compute),
     )
 
 
@@ -228,8 +178,10 @@ def attacks(
 def paper(
     table: Annotated[str | None, typer.Argument(help="Table or figure; see --list.")] = None,
     *,
-    full: Annotated[bool, typer.Option("--full", help="The paper's size: many hours.")] = False,
-    show: Annotated[bool, typer.Option("--list", help="Say which tables there are.")] = False,
+    full: Annotated[
+        bool, typer.Option("--full", help="Use the paper's sizes; takes hours.")
+    ] = False,
+    show: Annotated[bool, typer.Option("--list", help="List the tables and figures.")] = False,
     seeds: Annotated[str | None, typer.Option(help="Seeds, as 0,1,2 or 0-9.")] = None,
     only: Annotated[
         list[str] | None,
@@ -239,15 +191,13 @@ def paper(
     exact: Exact = False,
     device: OnDevice = ComputeDevice.CPU,
     precision: InPrecision = Precision.FLOAT32,
-    ray: RayAddress = None,
-    ray_cores: RayCores = 1,
-    ray_wait: RayWait = 0,
+    cluster: RayFlags,
     out: Annotated[
         Path | None, typer.Option(help="Directory of all runs; runs/paper-TABLE if not given.")
     ] = None,
     overwrite: Again = False,
 ) -> None:
-    """Make a table or figure of a paper, and say which of its claims were seen."""
+    """Reproduce a table or figure of a paper, and say which of its claims hold here."""
     from simulations.experiments.grid import parse_seeds
     from simulations.experiments.paper import run_paper, table_names
     from simulations.running.run import ComputeOptions
@@ -257,6 +207,7 @@ def paper(
             print(f"{name:<11} {runs:>3} runs  {title}")
         return
     size = "-full" if full else ""
+    compute = ComputeOptions(exact=exact, device=device.resolved, precision=precision.value)
     run_paper(
         table,
         out or Path("runs") / f"paper-{table}{size}",
@@ -264,7 +215,7 @@ def paper(
         only=only or [],
         seeds=None if seeds is None else parse_seeds(seeds),
         overrides=overrides or [],
-        compute=ComputeOptions(False, exact, device.resolved, precision=precision.value),
+        compute=compute,
         overwrite=overwrite,
-        ray=ray_options(ray, ray_cores, wait=ray_wait, gpu=device.resolved == "cuda"),
+        ray=cluster.options(compute),
     )

@@ -78,7 +78,7 @@ def run_tasks(
     *,
     console: Console,
     ray: RayOptions | None = None,
-    finished: Callable[[Path], None] | None = None,
+    finished: Callable[[Path], object] | None = None,
 ) -> None:
     """Make the runs of the study in `out`: here one after the other, with `ray` on its cluster.
 

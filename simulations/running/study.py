@@ -200,7 +200,7 @@ class StudyOptions(TypedDict, total=False):
     evaluate_every: int | None
     overwrite: bool
     ray: RayOptions | None
-    finished: Callable[[Path], None] | None
+    finished: Callable[[Path], object] | None
 
 
 def run_study(
@@ -224,7 +224,7 @@ def run_studies(
     overwrite: bool = False,
     console: Console | None = None,
     ray: RayOptions | None = None,
-    finished: Callable[[Path], None] | None = None,
+    finished: Callable[[Path], object] | None = None,
 ) -> None:
     """Run what is not finished of the studies in `out`, which may share runs.
 

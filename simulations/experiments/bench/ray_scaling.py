@@ -37,23 +37,21 @@ PLAN = Plan.model_validate(
 )
 
 
-def run_scaling(address: str, *, cores: int = 1, wait: float = 0.0) -> Iterator[Row]:
+def run_scaling(options: RayOptions) -> Iterator[Row]:
     """Yield a row without Ray, and one for 1, 2, ... nodes of the cluster.
 
-    `cores`: of a run. `wait`: see `RayOptions`. A row has `nodes` (0: without Ray), `runs`,
-    `seconds`, `runs_per_minute` and `efficiency`, the share of nodes x the rate of one node.
-    Raises UserError.
+    A row has `nodes` (0: without Ray), `runs`, `seconds`, `runs_per_minute` and `efficiency`, the
+    share of nodes x the rate of one node. Raises UserError.
     """
     with ExitStack() as stack:
-        options = RayOptions(address, cores, wait=wait)
         RayCluster(options)  # without Ray this is where it is said
-        if address == "auto":
+        if options.address == "auto":
             options = replace(options, address=stack.enter_context(_nodes_here()))
         with RayCluster(options) as cluster:
             cluster.check_resources()
             nodes = cluster.nodes()
         announce("without Ray")
-        yield _row(0, RUNS, _seconds_here(cores), None)
+        yield _row(0, RUNS, _seconds_here(options.cores), None)
         one = 0.0
         for count in range(1, len(nodes) + 1):
             announce(f"{count} of {len(nodes)} nodes")

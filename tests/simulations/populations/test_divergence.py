@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
 import math
 from pathlib import Path
 from typing import Any
@@ -257,10 +256,7 @@ def test_a_simulated_run_of_which_all_diverges_fails(
 ) -> None:
     from simulations.cli.main import app
 
-    importlib.import_module("simulations.cli.scenarios")  # has the real one from now on
-    monkeypatch.setattr(
-        "simulations.reports.report.write_report", lambda out: [out]
-    )  # takes seconds
+    monkeypatch.setattr("simulations.cli.runs.write_report", lambda out, **_: [out])  # it is slow
     plan, out = tmp_path / "plan.toml", tmp_path / "run"
     plan.write_text(WILD)
     flags = ["run", str(plan), "--backend", backend, "--out", str(out)]

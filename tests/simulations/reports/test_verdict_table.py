@@ -8,7 +8,7 @@ import pytest
 from typer.testing import CliRunner
 
 from peer.storage.run_directory import SUMMARY, read_json, read_metrics, read_topology
-from simulations.cli import run_commands
+from simulations.cli import runs
 from simulations.cli.main import app
 from simulations.reports import report
 from simulations.reports.verdicts import LISTED, verdict_table
@@ -50,9 +50,7 @@ def test_simulate_run_counts_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     site_plan_file = tmp_path / "plan.toml"
     site_plan_file.write_text(site_plan().to_toml(), "utf-8")
     monkeypatch.setattr(
-        run_commands,
-        "_run_processes",
-        lambda plan, out, **_: read_json(verdict_run(out, plan) / SUMMARY),
+        runs, "run_processes", lambda plan, out, **_: read_json(verdict_run(out, plan) / SUMMARY)
     )
     arguments = ["run", str(site_plan_file), "--out", str(tmp_path / "run")]
     said = CliRunner().invoke(app, arguments, catch_exceptions=False).stdout

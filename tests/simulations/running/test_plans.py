@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.plan import Plan
-from simulations.cli import run_commands
+from simulations.cli import runs
 from simulations.cli.main import app
 from simulations.running import run as running
 from simulations.running.plans import find_plan, load_plan, shipped_plans, simulated
@@ -30,7 +30,7 @@ def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def plan_run_by(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> Plan:
     plans = []
-    monkeypatch.setattr(run_commands, "_run_plan", lambda plan, *_, **__: plans.append(plan))
+    monkeypatch.setattr(runs, "run_plan", lambda plan, *_, **__: plans.append(plan))
     CliRunner().invoke(app, ["run", *arguments], catch_exceptions=False)
     return plans[0]
 

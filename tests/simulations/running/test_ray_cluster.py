@@ -154,7 +154,7 @@ def test_the_scaling_table_has_a_row_for_every_node(
 ) -> None:
     monkeypatch.setattr(ray_scaling, "RUNS", 1)
     monkeypatch.setattr(ray_scaling, "PLAN", PLAN)
-    rows = list(ray_scaling.run_scaling(cluster.address))
+    rows = list(ray_scaling.run_scaling(RayOptions(cluster.address)))
     assert [(row["nodes"], row["runs"]) for row in rows] == [(0, 1), (1, 1)]
     assert ray_scaling.scaling_table(rows).count("\n") == 3
 

@@ -1,0 +1,227 @@
+"""Runs one plan or scenario, or a sweep, for the commands, and prints the outcome.
+
+It loads torch and matplotlib, so the commands import it only when they run something.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from rich.console import Console
+
+from peer.base.files.atomic import write_atomically
+from peer.errors import UserError
+from peer.metrics.formatting import human_bytes
+from peer.metrics.headline import Headline, headline_in, headline_of
+from peer.metrics.rows import MetricRow
+from peer.metrics.verdict_text import counts_line
+from peer.plan import Plan
+from peer.storage.run_directory import SUMMARY
+from peer.views.tracking.targets import Target
+from peer.views.tracking.tracker import FederationTrackers
+from simulations.cli.options import Backend
+from simulations.experiments.grid import parse_grid
+from simulations.experiments.sweep import run_sweep, sweep_table, write_csv
+from simulations.reports.report import write_report
+from simulations.reports.tables import comparison_table, make_console
+from simulations.running.divergence import tell_divergence
+from simulations.running.jobs import progress_bar
+from simulations.running.launcher import ProcessInputs
+from simulations.running.ray_cluster import RayCluster, RayOptions
+from simulations.running.ray_shards import sharded_engine
+from simulations.running.run import ComputeOptions, PopulationMaker, run_population, run_processes
+from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
+from simulations.scenarios.spec.scenario import Scenario
+from simulations.scenarios.spec.topology import describe_graph
+
+_LABORATORY_FLAGS = "--exact, --device and --precision"
+PARTITIONS = {Isolation.NAMESPACES: "nftables'", Isolation.CONTAINERS: "Docker's networks"}
+"""What enforces partitions where they are not emulated."""
+OVERRUN = 0.02
+"""Share of a run by which trainings may take too long before it is worth a word."""
+
+
+@dataclass(frozen=True)
+class RunRequest:
+    """The flags of `simulate run` that plans and scenarios share; None where one is not given."""
+
+    backend: Backend | None
+    compute: ComputeOptions
+    modules: Sequence[str]
+    out: Path | None
+    models: bool | None
+    overwrite: bool
+
+    @property
+    def inputs(self) -> ProcessInputs:
+        """What live peers get beside the plan."""
+        own = self.compute
+        return ProcessInputs(own.data, own.model, tuple(self.modules), own.task)
+
+    @property
+    def suits_live_peers(self) -> bool:
+        """Whether `compute` names nothing but what live peers can be given, too."""
+        own = self.compute
+        return own == ComputeOptions(data=own.data, model=own.model, task=own.task)
+
+    def refuse_models(self) -> None:
+        """Raise UserError if --models or --no-models is given, which live peers do not take."""
+        if self.models is not None:
+            raise UserError(
+                "--models and --no-models are for the laboratory and the virtual network",
+                "live peers always leave their models",
+            )
+
+
+def run_plan(
+    plan: Plan,
+    request: RunRequest,
+    *,
+    cluster: RayOptions | None,
+    shards: int | None,
+    targets: Sequence[Target],
+    evaluate_every: int,
+) -> None:
+    """Run a plan, print its summary, and write its report. Raises UserError."""
+    out = request.out or Path("runs") / f"{plan.name}-{plan.method}"
+    backend, compute = request.backend, request.compute
+    if backend is None:
+        usual = compute == ComputeOptions() and not request.modules and evaluate_every == 1
+        live = usual and not plan.traits.is_central and cluster is None
+        backend = Backend.PROCESSES if live else Backend.LABORATORY
+    if cluster is not None and backend is not Backend.LABORATORY:
+        raise UserError("--ray is for the laboratory", "use --backend laboratory")
+    if backend is Backend.PROCESSES:
+        if not request.suits_live_peers:
+            problem = f"--attack, {_LABORATORY_FLAGS} are for the laboratory"
+            raise UserError(problem, "use --backend laboratory")
+        if evaluate_every != 1:
+            raise UserError("live peers evaluate in every round", "use --backend laboratory")
+        request.refuse_models()
+    with FederationTrackers(targets, out.name, plan) as trackers, ExitStack() as stack:
+        if backend is Backend.PROCESSES:
+            run = partial(run_processes, inputs=request.inputs)
+        else:
+            compute, sharded = replace(compute, reference=backend is Backend.ONE_PROCESS), None
+            if cluster is not None:
+                ray = stack.enter_context(RayCluster(cluster))
+                sharded = partial(sharded_engine, ray, compute=compute, shards=shards)
+            maker = stack.enter_context(PopulationMaker(compute, sharded=sharded))
+            run = partial(
+                run_population, maker=maker, models=request.models, evaluate_every=evaluate_every
+            )
+        on_row = trackers.add if targets else None
+        summary = run(plan, out, overwrite=request.overwrite, on_row=on_row)
+    Console(highlight=False).print(comparison_table([(backend.value, summary)]))
+    if "attack" in summary:
+        names = ", ".join(map(str, summary["attackers"]))
+        print(f"Attack:   {summary['attack']} by peers {names}; all figures are of the others")
+    _conclude(summary, headline_of(plan), out)
+
+
+def isolation_of(request: RunRequest, *, netns: bool) -> Isolation | None:
+    """Return the kind of real peers that run a scenario, None for the virtual network.
+
+    Raises UserError for flags that do not go with a scenario, or with real peers.
+    """
+    backend = request.backend
+    if backend is Backend.ONE_PROCESS:
+        raise UserError("scenarios do not run by one-process", "leave out --backend")
+    if netns and backend not in (None, Backend.PROCESSES):
+        raise UserError("--netns is for real processes", "use --backend processes")
+    if request.compute.threat is not None:
+        hint = "a scenario says for itself who attacks, in [peers] or in a class of peers"
+        raise UserError("--attack is for plans", hint)
+    if not netns and backend not in (Backend.PROCESSES, Backend.DOCKER):
+        return None
+    if not request.suits_live_peers:
+        raise UserError(f"{_LABORATORY_FLAGS} are for the virtual network", "leave out --backend")
+    request.refuse_models()
+    if netns:
+        return Isolation.NAMESPACES
+    return Isolation.CONTAINERS if backend is Backend.DOCKER else Isolation.PROCESSES
+
+
+def run_one_scenario(
+    scenario: Scenario, request: RunRequest, isolation: Isolation | None, *, animate: bool
+) -> None:
+    """Run a scenario as `isolation_of` has chosen, print its summary, and write its report."""
+    out = request.out or Path("runs") / f"{scenario.name}-{scenario.plan.method}"
+    console = Console(highlight=False)
+    console.print(f"{scenario.name}: {describe_graph(scenario.graph)}")
+    if isolation is None:
+        run = partial(run_scenario, compute=request.compute, models=request.models)
+    else:
+        run = partial(run_real, isolation=isolation, inputs=request.inputs)
+    with progress_bar(console, scenario.plan.rounds * scenario.plan.n) as update:
+
+        def show(row: MetricRow) -> None:
+            passed = f"{row.time:.1f} virtual s" if isolation is None else f"round {row.t}"
+            update(advance=1, description=passed)
+
+        summary = run(scenario, out, progress=show, overwrite=request.overwrite)
+    where = "virtual network" if isolation is None else isolation.value
+    console.print(comparison_table([(where, summary)]))
+    console.print(_account(summary, isolation))
+    _conclude(summary, headline_in(summary), out, animate=animate)
+
+
+def _conclude(
+    summary: Mapping[str, Any], headline: Headline, out: Path, *, animate: bool = False
+) -> None:
+    """Print a run's verdict and its files, and write its report."""
+    if "verdicts" in summary:
+        print(f"Verdict:  {counts_line(headline, summary['verdicts'])}")
+    print(f"Summary:  {out / SUMMARY}")
+    print(f"Report:   {write_report(out, animate=animate)[0]}")
+    tell_divergence([summary])
+
+
+def _account(summary: Mapping[str, Any], isolation: Isolation | None) -> str:
+    """Say how long a run took and what it moved."""
+    moved = f"sent {human_bytes(summary['bytes_sent'])}"
+    left_out = f"left out {summary['missing']} times"
+    if "virtual_s" in summary:
+        lost = human_bytes(summary["bytes_lost"])
+        return f"Virtual time: {summary['virtual_s']:.1f} s; {moved}, lost {lost}; {left_out}"
+    emulated = ", ".join(summary["emulated"])
+    text = f"Time: {summary['real_s']:.1f} s; {moved}; {left_out}\nEmulated: {emulated}"
+    if "bandwidth" not in summary["emulated"]:
+        text += "; bandwidth is tbf's"
+    if isolation in PARTITIONS:
+        text += f"; partitions are {PARTITIONS[isolation]}"
+    if summary["overrun_s"] > OVERRUN * summary["real_s"]:
+        text += (
+            f"\nThis machine is too slow for the scenario: one peer trained for "
+            f"{summary['overrun_s']:.1f} s more than its device would. simulate calibrate says "
+            "which speed it can keep to"
+        )
+    return text
+
+
+def sweep(
+    scenario: Scenario,
+    grid: Sequence[str],
+    out: Path | None,
+    *,
+    processes: int | None = None,
+    overwrite: bool,
+    ray: RayOptions | None = None,
+) -> None:
+    """Run every combination of the values of some keys, print a table, and write it as CSV."""
+    out = out or Path("runs") / f"{scenario.name}-sweep"
+    console = make_console()
+    results = run_sweep(
+        scenario, parse_grid(grid), out,
+        processes=processes, overwrite=overwrite, console=console, ray=ray,
+    )  # fmt: skip
+    console.print(sweep_table(results))
+    write_atomically(out / "scenario.toml", scenario.to_toml())
+    print(write_csv(results, out / "sweep.csv"))
+    print(f"Report:   {write_report(out)[0]}")
+    tell_divergence([summary for _, summary in results])
