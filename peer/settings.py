@@ -60,13 +60,15 @@ class PeerSettings(BaseSettings):
         default=[],
         description="a ticket, or its file; or bootstrap nodes, HOST:PORT, separated by commas",
     )
-    ticket: SecretStr | None = Field(default=None, description="the ticket of bootstrap invite")
+    ticket: SecretStr | None = Field(
+        default=None, description="the ticket that bootstrap invite prints"
+    )
     ticket_file: UserPath | None = Field(default=None, description="file with the ticket")
     relay: bool = Field(
-        default=False, description="whether to carry the bytes of devices that cannot be dialled"
+        default=False, description="whether to relay the traffic of devices that cannot be dialled"
     )
     relay_limit: float = Field(
-        default=100.0, ge=0.01, le=1e6, description="megabytes per second that it carries at most"
+        default=100.0, ge=0.01, le=1e6, description="megabytes per second to relay at most"
     )
     plan: UserPath | None = Field(
         default=None, description="a plan file, to run without a bootstrap node"
@@ -82,13 +84,13 @@ class PeerSettings(BaseSettings):
         description="broker to meet at without a bootstrap node, mqtts://USER@HOST:8883/FEDERATION",
     )
     mqtt_ca: UserPath | None = Field(
-        default=None, description="file with the certificate of the CA that the broker's is from"
+        default=None, description="file with the CA certificate by which the broker is verified"
     )
     mqtt_password_file: UserPath | None = Field(
         default=None, description="file with the broker's password"
     )
     mqtt_password: SecretStr | None = Field(
-        default=None, description="the password itself; rather not on a command line"
+        default=None, description="the password itself; keep it off command lines"
     )
     state: UserPath = Field(
         default=Path("peer-state"), description="directory of this peer's state"
@@ -98,7 +100,7 @@ class PeerSettings(BaseSettings):
     )
     dealt: bool = Field(
         default=False,
-        description="whether data is what all peers have, to be dealt to them as the plan says",
+        description="whether all peers have the same data, which the plan divides among them",
     )
     model: str | None = Field(
         default=None,
@@ -117,7 +119,8 @@ class PeerSettings(BaseSettings):
     )
     advertise: str | None = Field(
         default=None,
-        description="HOST or HOST:PORT that others dial; auto: the one that faces the bootstrap",
+        description="HOST or HOST:PORT that others dial; auto: the address from which the "
+        "bootstrap node is reached",
     )
     federation: UserPath | None = Field(
         default=None, description="federation file: who is admitted, by which keys"
@@ -137,7 +140,7 @@ class PeerSettings(BaseSettings):
         default=None, description="file with the federation's secret, for plans that permute"
     )
     secret: SecretStr | None = Field(
-        default=None, description="the secret itself; rather not on a command line"
+        default=None, description="the secret itself; keep it off command lines"
     )
     replicas: int = Field(default=1, ge=1, le=1000, description="peers in this process")
     device: Literal["cpu", "cuda", "auto"] = Field(
@@ -153,12 +156,12 @@ class PeerSettings(BaseSettings):
     )
     log: Literal["text", "json"] = Field(default="text", description="form of the log lines")
     quiet: bool = Field(
-        default=False,
-        description="whether to log no round but the last, and not who joins and leaves",
+        default=False, description="whether to log only the last round, and not who joins or leaves"
     )
     stay: bool = Field(
         default=False,
-        description="whether the finished process waits for SIGTERM, for what restarts ended ones",
+        description="whether the finished process waits for SIGTERM, so that a supervisor does "
+        "not restart it",
     )
 
     @model_validator(mode="before")
@@ -192,7 +195,7 @@ class PeerSettings(BaseSettings):
     @model_validator(mode="after")
     def _deals_something(self) -> Self:
         if self.dealt and self.data is None:
-            raise ValueError("dealt goes with data: the plan's own are dealt in any case")
+            raise ValueError("--dealt needs --data: the plan's data are always divided among peers")
         return self
 
     @field_serializer("mqtt", when_used="json")
@@ -297,7 +300,7 @@ class PeerSettings(BaseSettings):
         if self.data is not None and Path(user_text(self.data)).is_dir():
             raise UserError(
                 f"--data {self.data} is a folder, not a specification of data",
-                f"write images:FOLDER or so; where data sets lie is {DATASETS}",
+                f"write images:FOLDER, for example; the folder of data sets is set by {DATASETS}",
             )
         self.shared_secret()
         self.check_addresses()

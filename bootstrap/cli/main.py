@@ -90,15 +90,16 @@ def bootstrap(
         float,
         _option(
             "--reclaim-after",
-            "Without tickets: seconds unseen after which a peer's index can go to another, "
-            "if none is free.",
+            "Without tickets: seconds of absence after which a peer's index can go to a new peer, "
+            "if no index is free.",
             min=0,
         ),
     ] = 60.0,
     exit_when_done: Annotated[
         bool,
         _option(
-            "--exit-when-done", "End once all peers have finished, or have and the rest are gone."
+            "--exit-when-done",
+            "Exit once all peers have finished, or some have and the rest are gone.",
         ),
     ] = False,
     federation: Annotated[

@@ -116,7 +116,7 @@ async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Pl
                     check_change(directory, changed)
                     return changed
             except (UserError, StateError) as error:
-                log.error("%s; serving the plan of before", error)
+                log.error("%s; still serving the previous plan", error)
         seen = stamp
 
 

@@ -45,7 +45,7 @@ def _refusal(directory: FederationDirectory) -> str:
     try:
         check_change(directory, directory.plan())
     except UserError as error:
-        return f"{error}; the node serves the plan of before"
+        return f"{error}; the node still serves the previous plan"
     return ""
 
 

@@ -65,7 +65,11 @@ def init(
         Path | None, typer.Option(help="A plan of your own, instead of the options above.")
     ] = None,
     listen: Annotated[
-        str | None, typer.Option(help="Where to listen; port 7700 everywhere.", metavar="HOST:PORT")
+        str | None,
+        typer.Option(
+            help="Address to listen on; port 7700 of every address if not given.",
+            metavar="HOST:PORT",
+        ),
     ] = None,
     advertise: Advertise = None,
 ) -> None:

@@ -43,7 +43,7 @@ def _data(settings: PeerSettings, served: Plan | None) -> Finding:
     from peer.storage.state import stored_card
 
     if settings.data is None:
-        return Finding("data", Level.SKIPPED, "none are named", "give --data FILE")
+        return Finding("data", Level.SKIPPED, "no data are given", "give --data FILE")
     try:
         file = settings.plan or settings.state / PLAN
         plan = served or (Plan.load(file) if settings.plan or file.exists() else None)

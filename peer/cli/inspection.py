@@ -80,7 +80,7 @@ def _lines(data: TableData, encoding: Encoding) -> Iterator[tuple[str, str, str]
             becomes = "the label"
             leaves = _moments(summary.target) or shown(summary.classes, 100) or "nothing"
         elif name not in told:
-            becomes = "left out: the index" if name in table.index else "left out: as told"
+            becomes = "left out: the index" if name in table.index else "left out: as requested"
             leaves = "nothing"
         elif name in places:
             becomes = _becomes(encoding.columns[places[name]], cells[:, places[name]])

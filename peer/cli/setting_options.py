@@ -19,17 +19,17 @@ _HELP = {
     },
     "Network": {
         "--listen HOST:PORT": "Address to listen on.",
-        "--advertise HOST[:PORT]": "What others dial; auto finds it.",
-        "--relay": "Carry the bytes of devices behind routers.",
-        "--relay-limit": "Megabytes per second that it carries at most.",
+        "--advertise HOST[:PORT]": "Address that others dial; auto finds it.",
+        "--relay": "Relay the traffic of devices behind routers.",
+        "--relay-limit": "Megabytes per second to relay at most.",
     },
     "Learning": {
         "--model MODEL": "hf:NAME (may download it), hf:FOLDER or MODULE:FUNCTION.",
         "--task MODULE:NAME": "Loss and metrics of a custom task.",
         "--import MODULE": "Module with methods or metrics; repeatable.",
-        "--device": "cpu, cuda or auto.",
+        "--device": "Where to train: cpu, cuda or auto.",
         "--threads": "Threads of one training step.",
-        "--secret-file": "File with the secret that permutes updates.",
+        "--secret-file": "File with the secret by which updates are permuted.",
         "--share-frozen": "Send frozen parameters, as earlier releases do.",
     },
     "Without a ticket": {
@@ -40,17 +40,17 @@ _HELP = {
         "--insecure": "Listen beyond loopback without keys.",
         "--observable": "Answer remote observers without keys.",
         "--mqtt URL": "Broker to meet at: mqtts://USER@HOST/FEDERATION.",
-        "--mqtt-ca": "File with the broker's CA.",
+        "--mqtt-ca": "File with the broker's CA certificate.",
         "--mqtt-password-file": "File with the broker's password.",
-        "--replicas": "Peers in this process.",
-        "--dealt": "All peers have this data: take one share.",
+        "--replicas": "Number of peers to run in this process.",
+        "--dealt": "All peers have the same --data: use only this peer's share.",
     },
     PROCESS: {
-        "--log": "text or json.",
-        "--quiet": "Log only the last round, and not who comes.",
+        "--log": "Format of the log: text or json.",
+        "--quiet": "Log only the last round, and not who joins or leaves.",
         "--track KIND:PLACE": "tensorboard:DIR, mlflow:URI or wandb:PROJECT; repeatable.",
         "--metrics HOST:PORT": "Where Prometheus finds the metrics.",
-        "--stay": "When finished, wait for SIGTERM.",
+        "--stay": "When finished, wait for SIGTERM, so that a supervisor does not restart it.",
     },
 }
 """The panels of `peer --help`. A flag has the type of the setting of its name."""
@@ -85,7 +85,7 @@ BROKER = FlagGroup(
         "Broker to meet at without a bootstrap node.",
         metavar="mqtts://USER@HOST[:PORT]/FEDERATION",
     ),
-    mqtt_ca=flag(Path, "File with the CA certificate that the broker's is from."),
+    mqtt_ca=flag(Path, "File with the broker's CA certificate."),
     mqtt_password_file=flag(
         Path, "File with the broker's password.", "--mqtt-password-file", "--mqtt-password"
     ),

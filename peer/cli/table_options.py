@@ -21,7 +21,7 @@ from peer.plan.tables.data import TablePlan
 if TYPE_CHECKING:
     from peer.data.tables.table import Dialect
 
-_FILE = "How the file is written; found out if not given"
+_FILE = "How the file is written; detected if not given"
 _OPTION = re.compile(r"#([a-z_]+)=")
 _COMMA = re.compile(r"(?<!\\),")
 
@@ -35,11 +35,11 @@ def _columns(text: str) -> Any:
 
 
 LABEL = typer.Option(
-    help="Column to predict; its number without a header; 'A|B' for a custom task.",
+    help="Column to predict, by number if there is no header; 'A|B' for a custom task.",
     metavar="COLUMN",
 )
-Omit = Annotated[list[str] | None, _columns("No features")]
-Texts = Annotated[list[str] | None, _columns("Text for a pretrained model, joined")]
+Omit = Annotated[list[str] | None, _columns("Columns to ignore")]
+Texts = Annotated[list[str] | None, _columns("Text columns, joined as a pretrained model's input")]
 Positive = Annotated[
     list[str] | None,
     typer.Option(help="Make two classes: the positive labels, as A,B or '>0'.", metavar="LABELS"),
@@ -50,21 +50,23 @@ TableTask = Annotated[
 ]
 
 _DIALECT = FlagGroup(
-    separator=_written("comma, semicolon, tab, pipe or space."),
-    decimal=_written("point or comma."),
+    separator=_written("Between cells: comma, semicolon, tab, pipe or space."),
+    decimal=_written("Decimal mark: point or comma."),
     dates=_written("Order within dates: dmy, mdy or ymd."),
-    encoding=_written("Of the text, such as cp1250."),
-    header=_written("yes, no, or the line of the header."),
+    encoding=_written("Character encoding, such as cp1250."),
+    header=_written("Whether there is a header: yes, no, or the number of its line."),
     sheet=_written("Name or number of a workbook's sheet."),
 )
 _COLUMNS = FlagGroup(
     omit=Omit,
-    keep=Annotated[list[str] | None, _columns("Features that look like identifiers")],
-    categorical=Annotated[list[str] | None, _columns("Numbers that are codes of categories")],
+    keep=Annotated[list[str] | None, _columns("Columns to keep though they look like identifiers")],
+    categorical=Annotated[list[str] | None, _columns("Columns whose numbers stand for categories")],
 )
 _SPLIT = FlagGroup(
-    split_column=flag(str, "Column that holds train or test.", metavar="COLUMN"),
-    split_by_time=Annotated[list[str] | None, _columns("Test on each site's last rows by these")],
+    split_column=flag(str, "Column that marks each row as train or test.", metavar="COLUMN"),
+    split_by_time=Annotated[
+        list[str] | None, _columns("Sort by these, and test on a site's last rows")
+    ],
     test=flag(float, "Share of test rows; 0.2 if not given."),
 )
 DialectFlags = Annotated[Flags, _DIALECT]

@@ -109,7 +109,7 @@ class _Directory:
                 self.plan, self._stamps = self._read_plan(), stamps
         if (self._metrics.damaged or self._topology.damaged) and not self._told:
             self._told = True
-            logger.warning("%s: lines that are no rows are left out", self.path)
+            logger.warning("%s: damaged lines are skipped", self.path)
         has_ended = self._written(SUMMARY) >= self._written(METRICS) > 0
         return _News(self.plan, rows, self._life(), has_ended)
 

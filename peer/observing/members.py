@@ -173,7 +173,9 @@ class FederationObserver:
             if self._brief and deserted == len(self._bootstrap):
                 break
             await asyncio.sleep(INTERVAL)
-        raise UserError(f"no bootstrap node tells its plan: {why}", "is it running, and there?")
+        raise UserError(
+            f"no bootstrap node tells its plan: {why}", "is it running at this address?"
+        )
 
     async def _ask_for_plan(self, address: str) -> str:
         reply, _ = await self._transport.request(address, ShowPlan(), timeout=TIMEOUT)
@@ -354,7 +356,7 @@ class FederationObserver:
             if refusal.reason != Reason.NOT_YET:
                 self._note(index, contact, str(refusal))
         except (ProtocolError, ValueError) as error:
-            self._note(index, contact, f"sends what is no row: {str(error).splitlines()[0]}")
+            self._note(index, contact, f"sends an invalid row: {str(error).splitlines()[0]}")
         else:
             self.log.see_left_out(index, reply.left_out)
             for metric, topology in rows:

@@ -51,11 +51,11 @@ def sites(
     positive: table.Positive = None,
     metric: Annotated[
         str | None,
-        typer.Option(help="Headline: accuracy, balanced_accuracy, auc, f1, rmse, mae or r2."),
+        typer.Option(help="Main metric: accuracy, balanced_accuracy, auc, f1, rmse, mae or r2."),
     ] = None,
     split: table.SplitFlags,
     methods: Annotated[
-        str, typer.Option(help="Methods, separated by commas; the plan gets the first.")
+        str, typer.Option(help="Methods, separated by commas; the written plan has the first.")
     ] = "auto,panm-loss,panm-grad,cfl,fedavg",
     seeds: Seeds = "0",
     rounds: Annotated[int | None, typer.Option(help="Rounds; 30 if not given.")] = None,
@@ -95,7 +95,7 @@ def sites(
     elif label is None:
         raise UserError(
             "which column is the label?",
-            "give --label COLUMN; folders of images need none, but --model hf:NAME",
+            "give --label COLUMN; folders of images need no label, but they need --model hf:NAME",
         )
     with table.in_terms_of_flags() as notes:
         planned = plan_sites(spec, roles, task, names, changes, model=model)

@@ -27,10 +27,10 @@ def health(
     context: typer.Context,
     state: State = None,
     ready: Annotated[
-        bool, typer.Option("--ready", help="Ask, too, whether it has found another peer.")
+        bool, typer.Option("--ready", help="Also require that it has found another peer.")
     ] = False,
     finished: Annotated[
-        bool, typer.Option("--finished", help="A peer that has finished counts as well.")
+        bool, typer.Option("--finished", help="Count a peer that has finished as healthy.")
     ] = False,
 ) -> None:
     """Exit with 0 if the peer of this state directory, or every replica there, is alive, else 1."""

@@ -67,8 +67,10 @@ def new_federation(
 @federation_app.command("add")
 def add_member(
     file: FederationFile,
-    card: Annotated[str, typer.Argument(help="What peer keys show prints at the new member.")],
-    name: Annotated[str, typer.Option(help="A name for people.")] = "",
+    card: Annotated[
+        str, typer.Argument(help="The card that peer keys show prints for the member.")
+    ],
+    name: Annotated[str, typer.Option(help="A readable name for the member.")] = "",
 ) -> None:
     """List a member, so that it is admitted by its key."""
     from peer.network.security.membership_file import Card, MembershipFile, rewrite
@@ -83,7 +85,7 @@ def revoke_member(
     file: FederationFile,
     peer: Annotated[str, typer.Argument(help="Id of the peer to refuse from now on.")],
     new_token: Annotated[
-        bool, typer.Option("--new-token", help="Refuse all who do not get the new file, too.")
+        bool, typer.Option("--new-token", help="Also refuse everyone who has only the old file.")
     ] = False,
 ) -> None:
     """Refuse a peer from now on, at every member that has the new file."""

@@ -26,7 +26,7 @@ def export(
     state: State = None,
     form: Annotated[
         str | None,
-        typer.Option("--format", help="safetensors, torch, onnx or peft; by the ending."),
+        typer.Option("--format", help="safetensors, torch, onnx or peft; else by --out's suffix."),
     ] = None,
     model: Pretrained = None,
 ) -> None:
@@ -52,7 +52,7 @@ def predict(
     state: Annotated[
         Path | None, typer.Option(help="A peer's state directory, or its safetensors export.")
     ] = None,
-    out: Annotated[Path | None, typer.Option(help="File to write; else printed.")] = None,
+    out: Annotated[Path | None, typer.Option(help="File to write; printed if not given.")] = None,
     as_csv: Annotated[
         bool,
         typer.Option("--csv", "--probabilities", help="Write CSV with a header and probabilities."),
@@ -63,7 +63,7 @@ def predict(
     ] = None,
     label: Annotated[str | None, typer.Option(help="Column of a table that is the label.")] = None,
     omit: Annotated[
-        list[str] | None, typer.Option(help="Column of a table to leave out; more than once.")
+        list[str] | None, typer.Option(help="Column of a table to ignore; repeatable.")
     ] = None,
     dialect: table.DialectFlags,
 ) -> None:

@@ -33,7 +33,7 @@ _SOURCE = FlagGroup(
     **BROKER,
     plan=flag(Path, "The plan that the federation runs, with --mqtt."),
     federation=flag(Path, "Federation file, in a federation with keys."),
-    key=flag(Path, "Secret key of a listed member; with a token in the file none is needed."),
+    key=flag(Path, "Secret key of a listed member; needless if the federation file has a token."),
 )
 SourceFlags = Annotated[Flags, _SOURCE]
 
@@ -50,7 +50,7 @@ def watch(
         bool,
         typer.Option(
             "--web-open",
-            help="Ask for no token: the port is published on this machine's loopback alone.",
+            help="Ask for no token. Use it only if the port is published on loopback alone.",
         ),
     ] = False,
 ) -> None:

@@ -181,7 +181,7 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     plan = folder / "fed" / "plan.toml"
     plan.write_text(plan.read_text().replace('method = "auto"', 'method = "kith"'))
     terminal.wait(lambda: "changes method, but learning has begun" in terminal.log("node"))
-    assert "serves the plan of before" in " ".join(
+    assert "still serves the previous plan" in " ".join(
         terminal.run("bootstrap", "status", code=1).stdout.split()
     )
     # While the newcomer hurries all, 40 rounds may be over before they hear of the new end.

@@ -120,7 +120,7 @@ def test_live_peers_take_the_shares_that_the_laboratory_deals(tmp_path: Path) ->
 
 
 def test_dealt_goes_with_data() -> None:
-    with pytest.raises(UserError, match="dealt goes with data"):
+    with pytest.raises(UserError, match="--dealt needs --data"):
         run(SWAPPED, dealt=True)
 
 
