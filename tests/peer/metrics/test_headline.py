@@ -17,6 +17,7 @@ from peer.errors import ProtocolError
 from peer.learning.learner import UNTESTED, Scores
 from peer.metrics.headline import headline_of, mean_reported, score_fields
 from peer.metrics.rows import MetricRow
+from peer.network.wire.counters import Counters
 from peer.network.wire.messages import (
     MAX_HEADER,
     PeerRecord,
@@ -186,7 +187,7 @@ def test_a_status_has_the_score_unless_samples_are_private(
 ) -> None:
     plan = site_plan(task={"metric": metric}, privacy={"noise": 1.0} if private else {})
     recorder = Recorder(
-        plan=plan, index=0, manifest=Mock(), state=Mock(path=tmp_path),
+        plan=plan, index=0, manifest=Mock(), state=Mock(path=tmp_path), counters=Counters(),
         budget=None, on_round=None,
     )  # fmt: skip
     recorder._writer.close()
