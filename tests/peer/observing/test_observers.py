@@ -125,7 +125,7 @@ def test_damaged_lines_are_left_out_and_told_of_once(
     observer.look()
     observer.look()
     assert observer.log.rounds == [1, 2, 3]
-    assert len([r for r in caplog.records if "no rows" in r.message]) == 1
+    assert len([r for r in caplog.records if "damaged lines" in r.message]) == 1
 
 
 def record(index: int, address: str) -> PeerRecord:
