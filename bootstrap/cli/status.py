@@ -9,7 +9,6 @@ import typer
 
 from bootstrap.cli.tickets import State
 from bootstrap.registry.device_log import DeviceLog
-from bootstrap.tickets.reports import with_invitations
 from peer.cli.parsing import AsJson
 from peer.errors import UserError
 from peer.plan import Plan
@@ -51,6 +50,7 @@ def _refusal(directory: FederationDirectory) -> str:
 
 def _stored(directory: FederationDirectory) -> FederationLog:
     """Return what a node that is not running has left in its directory."""
+    from bootstrap.tickets.reports import with_invitations
     from peer.observing.stored import log_of
 
     saved = directory.invitations.read()
