@@ -13,7 +13,8 @@ from bootstrap.cli.view import live_table
 from bootstrap.registry.results import front_in
 from bootstrap.server import BootstrapNode
 from peer.base.files.atomic import hold_directory
-from peer.errors import StateError, UserError, first_failure
+from peer.base.tasks import background
+from peer.errors import StateError, UserError
 from peer.network.wire.address import WILDCARDS, HostPort, parse_address
 from peer.plan import Plan
 from peer.storage.run_directory import PLAN
@@ -40,14 +41,10 @@ async def serve(node: BootstrapNode, page: Page | None) -> None:
     """Serve, and show the page beside it."""
     async with node:
         with live_table(node):
-            try:
-                async with asyncio.TaskGroup() as group:
-                    shown = page and group.create_task(_show(_observer(node, page), page))
-                    await node.serve()
-                    if shown:
-                        shown.cancel()
-            except BaseExceptionGroup as failures:
-                raise first_failure(failures) from None
+            async with background() as start:
+                if page is not None:
+                    start(_show(_observer(node, page), page), "page")
+                await node.serve()
 
 
 async def serve_directory(
@@ -63,25 +60,17 @@ async def serve_directory(
     with hold_directory(directory.path):
         plan, shown = directory.plan(file), None
         check_change(directory, plan)
-        try:
-            async with asyncio.TaskGroup() as group:
-                while True:
-                    _clear_for(directory, plan)
-                    async with make(plan) as node:
-                        if page is not None and shown is None:
-                            shown = group.create_task(_show_directory(directory.path, page))
-                        if (
-                            changed := await _serve_until_changed(node, directory, file, plan)
-                        ) is None:
-                            break
-                    log.info(
-                        "the plan has changed: running devices follow; start finished ones again"
-                    )
-                    plan = changed
-                if shown is not None:
-                    shown.cancel()
-        except BaseExceptionGroup as failures:
-            raise first_failure(failures) from None
+        async with background() as start:
+            while True:
+                _clear_for(directory, plan)
+                async with make(plan) as node:
+                    if page is not None and shown is None:
+                        shown = start(_show_directory(directory.path, page), "page")
+                    changed = await _serve_until_changed(node, directory, file, plan)
+                if changed is None:
+                    return
+                log.info("the plan has changed: running devices follow; start finished ones again")
+                plan = changed
 
 
 async def _serve_until_changed(
@@ -89,12 +78,10 @@ async def _serve_until_changed(
 ) -> Plan | None:
     """Return the next plan, or None when the node has ended."""
     with live_table(node):
-        async with asyncio.TaskGroup() as group:
-            serving = group.create_task(node.serve(), name="serve")
-            watching = group.create_task(_next_plan(directory, file, plan), name="watch-plan")
-            done, running = await asyncio.wait([serving, watching], return_when="FIRST_COMPLETED")
-            for task in running:
-                task.cancel()
+        async with background() as start:
+            serving = start(node.serve(), "serve")
+            watching = start(_next_plan(directory, file, plan), "watch-plan")
+            done, _ = await asyncio.wait([serving, watching], return_when="FIRST_COMPLETED")
     return watching.result() if watching in done else None
 
 

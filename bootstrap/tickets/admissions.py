@@ -6,14 +6,16 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 from bootstrap.registry.device_log import DeviceLog
+from bootstrap.registry.entrance import Entrance
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.invitations import Invitation
 from bootstrap.tickets.reports import with_invitations
+from peer.base.tasks import background
 from peer.errors import DeniedError, RefusedError, StateError, UserError
 from peer.network.reach.board import Routes
 from peer.network.reach.calls import Denial, Verb
@@ -23,6 +25,7 @@ from peer.network.reach.relay import RelayLimits
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.member_list import Statement
 from peer.network.security.membership_file import Card
+from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Fault
 from peer.network.wire.devices import DeviceReport
 from peer.network.wire.messages import MAX_SHARED, FetchStart, Reason, Response, shared
@@ -35,13 +38,14 @@ LOOK: Final = 0.2
 """Seconds between two looks whether a command has changed the invitations."""
 
 
-class Admissions:
-    """Call `open`, enter its overlay, call `serve_plan`, and keep `run` running.
+class Admissions(Entrance):
+    """The entrance of a federation with tickets.
 
     `addresses` replace those of the directory. Raises UserError or StateError for a directory that
     cannot be used.
     """
 
+    keeps_places = True
     overlay: Overlay
 
     def __init__(
@@ -59,14 +63,28 @@ class Admissions:
         self._admission = Admission(node=self._card, addresses=(str(self.addresses.local()),))
         self._stamp: tuple[int, int] | None = None
 
-    def open(self, *, data: bool) -> Overlay:
-        """Return the node's overlay, not entered yet; the arguments are those of `Transport`."""
+    def open(self, *, data: bool) -> Transport:
         listening = Listening(self.addresses.listening, relay=self._limits)
         self.overlay = self._admission.overlay(self._key, listening, data=data)
         self.overlay.gateway.guest_handlers |= {Verb.REDEEM: self._redeem, Verb.CHECK: self._check}
-        return self.overlay
+        self.overlay.transport.router.add(FetchStart, self._send_start)
+        return self.overlay.transport
 
-    def serve_plan(self, toml: str) -> None:
+    @asynccontextmanager
+    async def connected(self, toml: str) -> AsyncIterator[None]:
+        async with self.overlay:
+            self._serve_plan(toml)
+            yield
+
+    @property
+    def address(self) -> str:
+        return self.addresses.listening.url
+
+    @property
+    def advertised(self) -> str:
+        return " and ".join(map(str, self.addresses.advertised()))
+
+    def _serve_plan(self, toml: str) -> None:
         """Put a plan into the member list, and this node's addresses on the board."""
         if self.addresses != self.directory.addresses():  # tickets must name where it listens
             self.directory.keep(self.addresses)
@@ -83,8 +101,8 @@ class Admissions:
     async def run(self) -> None:
         """Follow the invitations, and store the board for observers on this machine."""
         board, stored = self.overlay.board, -1
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.overlay.run(), name="overlay")
+        async with background() as start:
+            start(self.overlay.run(), "overlay")
             while True:
                 try:
                     self._follow()
@@ -95,12 +113,13 @@ class Admissions:
                 await asyncio.sleep(LOOK)
 
     def index_of(self, peer: str) -> int | None:
-        """Return the index of a member."""
         device = self.overlay.credentials.device(peer)
         return None if device is None or device.revoked else device.index
 
+    def allows(self, peer: str, index: int) -> bool:
+        return self.index_of(peer) == index
+
     def reports(self, devices: DeviceLog) -> list[DeviceReport]:
-        """Return a report of every device that was heard or invited, by index."""
         return with_invitations(devices, self.saved.invitations, self.path_of)
 
     def path_of(self, invitation: Invitation) -> str:
@@ -111,7 +130,7 @@ class Admissions:
         routes = self.overlay.board.routes_of(card.peer)
         return "direct" if routes.direct else "relayed" if routes.seen_at else ""
 
-    async def start(self, request: FetchStart) -> Response:
+    async def _send_start(self, request: FetchStart) -> Response:
         """Answer a `FetchStart`. Raises RefusedError."""
 
         def read() -> bytes:

@@ -17,7 +17,7 @@ from rich.console import Console
 
 from bootstrap import server as module
 from bootstrap.cli.view import _render
-from bootstrap.registry import reachability
+from bootstrap.registry import peers, progress, reachability
 from bootstrap.registry.results import Results
 from bootstrap.server import BootstrapNode
 from peer.cli.commands.checks import _health
@@ -139,8 +139,8 @@ async def test_who_is_not_where_it_says_is_told(
 
         async def unanswered(word: Update) -> set[str]:
             for registered in (word, b.update()):
-                node._note(registered.record.peer, registered)
-            await node._reachability.look(g.update.record for g in node.registered.values())
+                node._peers.note(registered.record.peer, registered)
+            await node._peers.reachability.look(g.update.record for g in node.registered.values())
             known = await a.ask(Announce(update=word))
             assert isinstance(known, Known)
             return set(known.unanswered)
@@ -150,12 +150,12 @@ async def test_who_is_not_where_it_says_is_told(
             while not told:
                 told = await unanswered(word)
         assert told == set(false.values())
-        assert node._present(0) == (None if "data" in false else a.peer)
-        assert node._reachability.unanswered(b.peer) == ()
+        assert node._peers.id_if_present(0) == (None if "data" in false else a.peer)
+        assert node._peers.reachability.unanswered(b.peer) == ()
         said = "is another" if where == "another's" else "is alive, but nobody answers at 127.0.0.1"
         assert sum(said in message for message in caplog.messages) == 1
         assert await unanswered(right) == set()
-        assert node._present(0) == a.peer
+        assert node._peers.id_if_present(0) == a.peer
 
 
 async def test_those_who_announce_themselves_hear_of_each_other(node: BootstrapNode) -> None:
@@ -188,7 +188,7 @@ async def test_who_leaves_or_is_lost_is_not_named(
             await each.announce()
         assert isinstance(await b.ask(Leave(update=b.update())), Done)
         assert await a.announce() == [2]
-        clock.now += module.LOST_AFTER + 1
+        clock.now += peers.LOST_AFTER + 1
         await swept(node)
         assert await a.announce() == []
         assert await b.announce() == [0]
@@ -290,8 +290,8 @@ async def test_a_state_directory_is_one_nodes_at_a_time(tmp_path: Path) -> None:
 async def test_one_that_comes_and_goes_without_end_does_not_fill_the_log(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, node: BootstrapNode
 ) -> None:
-    monkeypatch.setattr(module, "MAX_TOLD", 5)
-    caplog.set_level(logging.INFO, "bootstrap.server")
+    monkeypatch.setattr(peers, "MAX_LINES", 5)
+    caplog.set_level(logging.INFO, "bootstrap")
     async with asker(node, 1) as a, asker(node, 2) as b:
         await a.enrol()
         for _ in range(10):
@@ -341,7 +341,7 @@ async def test_ends_when_all_are_done_and_have_left(
         assert "has finished before; to begin anew" in caplog.text
         serving = asyncio.create_task(node.serve())
         async with asker(node, 1) as a:
-            clock.now += module.RETURN - 1
+            clock.now += progress.RETURN - 1
             await swept(node)
             assert await a.enrol() == 0
             await a.announce(finished=4)
@@ -376,19 +376,19 @@ async def test_ends_without_those_who_died(
         await b.announce(finished=2)
         await a.announce(finished=4, done=True)
         await a.ask(Leave(update=a.update(finished=4, done=True)))
-        clock.now += module.LOST_AFTER + 1
+        clock.now += peers.LOST_AFTER + 1
         await swept(node)  # b is lost by now, but may come back
         assert await late.refusal(Enrol()) == Reason.FULL
         assert not serving.done()
         # One that came too late, and comes again, hears that it need not come any more.
         async with asyncio.timeout(20):
             while (reason := await late.refusal(Enrol())) == Reason.FULL:
-                clock.now += module.FAREWELL / 2
+                clock.now += progress.FAREWELL / 2
                 await swept(node)
         assert reason == Reason.GONE
         await swept(node)
         assert not serving.done()
-        clock.now += module.FAREWELL
+        clock.now += progress.FAREWELL
         await asyncio.wait_for(serving, 20)
     assert told[0].missing == [1, 2]
     assert "2 of 3 peers have not finished, and are gone: 1, 2" in caplog.text
@@ -446,13 +446,13 @@ async def test_the_node_says_how_many_are_waited_for_and_how_far_they_are(
     ):
         for each in (a, b, c):
             await each.enrol()
-        for seconds in (module.WAITING - 1, module.WAITING, module.WAITING + 1):
+        for seconds in (progress.WAITING - 1, progress.WAITING, progress.WAITING + 1):
             times.append(seconds)
             await a.announce()
             node._sweep()
         for each in (a, b, c):
             await each.announce()
-        times.append(times[-1] + module.PROGRESS)
+        times.append(times[-1] + progress.PROGRESS)
         for each in (a, b, c):
             await each.announce(finished=3 if each is a else 2)
         node._sweep()
@@ -483,7 +483,7 @@ async def test_peer_health_tells_of_a_node_that_lives(
 async def test_all_are_named_in_turn_where_they_do_not_fit(
     monkeypatch: pytest.MonkeyPatch, node: BootstrapNode
 ) -> None:
-    monkeypatch.setattr(module, "fitting", lambda updates: tuple(updates)[:1])
+    monkeypatch.setattr(peers, "fitting", lambda updates: tuple(updates)[:1])
     async with asker(node, 1) as a, asker(node, 2) as b, asker(node, 3) as c:
         for each in (a, b, c):
             await each.enrol()

@@ -32,7 +32,7 @@ from bootstrap.methods.exchanges import (
     advance,
     new_method,
 )
-from bootstrap.server import LOST_AFTER
+from bootstrap.registry.peers import LOST_AFTER
 from peer.learning.blend.access import summary_of
 from peer.learning.learner import Vector, local_state
 from peer.learning.training.budget import spent_by

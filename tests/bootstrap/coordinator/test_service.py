@@ -601,7 +601,7 @@ async def test_an_index_that_goes_to_another_is_a_new_peer_to_be_routed() -> Non
         assert isinstance(method, ClusterRounds)
         method.server.tree.split(0, 2, [{0: vector(1, 1, 1, 1)}, {1: vector(1, -1, 1, -1)}])
         await b.ask(Leave(update=b.update()))
-        a.node._registry._reclaim_after = 0
+        a.node._peers.registry._reclaim_after = 0
         await a.report()
         async with puppet(a.node, 9) as other:
             assert other.index == 1

@@ -316,8 +316,8 @@ async def test_a_peer_whose_place_was_given_away_is_told_so(tmp_path):
             tasks[1].cancel()
             await asyncio.wait(tasks[1:])
             index = newest_checkpoint(tmp_path / "sleeps").index
-            (peer,) = (own for own, i in node._registry.holders().items() if i == index)
-            node._registry._holders[peer].seen -= 90
+            (peer,) = (own for own, i in node._peers.registry.holders().items() if i == index)
+            node._peers.registry._holders[peer].seen -= 90
             tasks.append(start("new"))
             await until(lambda: newest_checkpoint(tmp_path / "new"))
             with pytest.raises(
