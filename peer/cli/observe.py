@@ -10,7 +10,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
-from peer.errors import UserError, first_failure
+from peer.base.tasks import background
+from peer.errors import UserError
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.views import status_text
@@ -46,17 +47,10 @@ async def _hearing(observers: Sequence[Any]) -> AsyncIterator[list[FederationLog
         for observer in observers:
             if hasattr(observer, "__aenter__"):
                 await entered.enter_async_context(observer)
-        try:
-            async with asyncio.TaskGroup() as group:
-                running = [
-                    group.create_task(own.run(), name=f"observe-{place}")
-                    for place, own in enumerate(observers)
-                ]
-                yield [observer.log for observer in observers]
-                for task in running:
-                    task.cancel()
-        except BaseExceptionGroup as failures:
-            raise first_failure(failures) from None
+        async with background() as start:
+            for place, observer in enumerate(observers):
+                start(observer.run(), f"observe-{place}")
+            yield [observer.log for observer in observers]
 
 
 async def watch(observer: Observer) -> None:
@@ -132,14 +126,11 @@ async def publish(login: Login, plan: Plan, root: IdentityKey) -> None:
     broker.hold(topic, signed)
     hint = "check that it runs, and its address"
     try:
-        async with asyncio.timeout(PATIENCE) as limit, asyncio.TaskGroup() as tasks:
-            connection = tasks.create_task(broker.run(), name="mqtt")
+        async with asyncio.timeout(PATIENCE) as limit, background() as start:
+            start(broker.run(), "mqtt")
             await broker.wait_settled()
             hint = f"its access control list must let this user write and read {topic}"
             limit.reschedule(asyncio.get_running_loop().time() + ECHO)
             await back.wait()
-            connection.cancel()
     except TimeoutError:
         raise UserError(f"the broker {login.place} has not taken the plan", hint) from None
-    except BaseExceptionGroup as failures:
-        raise first_failure(failures) from None

@@ -6,10 +6,12 @@ import asyncio
 import logging
 import secrets
 import time
-from typing import TYPE_CHECKING
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Any
 
 from peer.base.rng import Purpose, generator
-from peer.errors import ProtocolError, UserError, first_failure
+from peer.base.tasks import background
+from peer.errors import ProtocolError, UserError
 from peer.joining.discovery import Topics, open_metrics, open_plan
 from peer.network.mqtt.client import MAX_QUEUED, Broker, Login
 from peer.observing.federation_log import FederationLog
@@ -55,28 +57,19 @@ class BrokerObserver:
             self._messages.put_nowait((topic, message))
 
     async def __aenter__(self) -> BrokerObserver:
-        self._tasks = await asyncio.TaskGroup().__aenter__()
-        self._connection = self._tasks.create_task(self._broker.run(), name="mqtt")
-        try:
+        async with AsyncExitStack() as entered:
+            start = await entered.enter_async_context(background())
+            start(self._broker.run(), "mqtt")
             plan = self._plan or await self._find_plan()
-        except BaseException:
-            await self._end()
-            raise
+            self._entered = entered.pop_all()
         self.log = FederationLog(plan)
         self._broker.follow(self._topics.of("metrics"))
         self._broker.follow(self._topics.of("peers"))
         return self
 
-    async def __aexit__(self, *error: object) -> None:
-        await self._end()
-
-    async def _end(self) -> None:
+    async def __aexit__(self, *error: Any) -> None:
         """End the connection. Raises the UserError that it ended with."""
-        self._connection.cancel()
-        try:
-            await self._tasks.__aexit__(None, None, None)
-        except BaseExceptionGroup as failures:
-            raise first_failure(failures) from None
+        await self._entered.__aexit__(*error)
 
     async def _find_plan(self) -> Plan:
         assert self._federation is not None

@@ -21,9 +21,9 @@ from pathlib import Path
 from typing import Any
 
 from peer.base.logs import configure_logging
+from peer.base.tasks import background
 from peer.base.user_code import import_module
 from peer.cli.process import end_on_signal, run_command
-from peer.errors import first_failure
 from peer.learning.blend.access import Item
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, Vector, Wrapper
@@ -176,13 +176,9 @@ async def act(scenario: Scenario, settings: PeerSettings, aspects: frozenset[Asp
             degrees=scenario.degrees(index),
         ),
     )
-    try:
-        async with asyncio.TaskGroup() as tasks:
-            listening = tasks.create_task(line.listen(), name="listen-to-script-runner")
-            await peer.run()
-            listening.cancel()
-    except BaseExceptionGroup as failures:
-        raise first_failure(failures) from None
+    async with background() as start:
+        start(line.listen(), "listen-to-script-runner")
+        await peer.run()
 
 
 def main() -> None:
