@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from importlib.resources import files
 from pathlib import Path
 from typing import Any
 
 from rich.console import Console
-from rich.status import Status
 
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json
 from simulations.reports.report import write_report
 from simulations.reports.tables import comparison_table
+from simulations.running.plans import shipped_plans
 from simulations.running.run import changed, check_out, compare, run_processes
 
 BASELINES = ("local", "random", "oracle")
@@ -21,8 +20,7 @@ BASELINES = ("local", "random", "oracle")
 
 def demo_plan() -> Plan:
     """Return the plan that ships as plans/demo.toml."""
-    file = files("simulations") / "plans" / "demo.toml"
-    return Plan.from_toml(file.read_text(encoding="utf-8"))
+    return Plan.load(shipped_plans()["demo"])
 
 
 def run_demo(
@@ -54,7 +52,11 @@ def run_demo(
     live = run_processes(plan, out, overwrite=overwrite, extra={"demo": True})
     methods = (plan.method, *BASELINES)
     with console.status("") as status:
-        comparison = compare(plan, methods, out, progress=_progress(status, plan.rounds))
+
+        def show(method: str, t: int) -> None:
+            status.update(f"{method}: round {t} of {plan.rounds}")
+
+        comparison = compare(plan, methods, out, progress=show)
         status.update("drawing")
         files = write_report(out)
     simulated = [("1 process", summary) for summary in comparison.values()]
@@ -62,13 +64,6 @@ def run_demo(
     console.print(_agreement(live, comparison[plan.method]))
     console.print(f"Report: {files[0]}")
     return files
-
-
-def _progress(status: Status, rounds: int) -> Any:
-    def show(method: str, t: int) -> None:
-        status.update(f"{method}: round {t} of {rounds}")
-
-    return show
 
 
 def _agreement(live: Mapping[str, Any], reference: Mapping[str, Any]) -> str:

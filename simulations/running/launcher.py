@@ -33,6 +33,7 @@ from peer.plan.catalog import ESTIMATORS, OWN
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import (
     METRICS,
+    PLAN,
     SUMMARY,
     RowReader,
     find_runs,
@@ -48,8 +49,6 @@ POLL_SECONDS = 0.2
 MEMORY_SECONDS, MEMORY_SHARE = 3.0, 0.02
 """Memory is sampled so often, with so much of a core at most: the kernel walks every page."""
 TAIL_LINES = 15
-PLAN = "plan.toml"
-"""The file of a federation's directory that holds its plan."""
 
 OnRow = Callable[[int, MetricRow], None]
 

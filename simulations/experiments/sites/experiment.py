@@ -22,8 +22,7 @@ from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
 from simulations.experiments.sites.planning import Planned, read_sites
-from simulations.experiments.sites.results import Results
-from simulations.experiments.sites.verdicts import verdicts_of
+from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.collection import read_collection
 from simulations.reports.gallery import pictures_of_collection

@@ -1,4 +1,4 @@
-"""Scores by method and site, as tables, and the prediction of every test row."""
+"""The results of the trials: scores by method and site, predictions, and verdicts."""
 
 from __future__ import annotations
 
@@ -10,13 +10,20 @@ from typing import Literal
 import numpy as np
 
 from peer.base.names import printable
+from peer.data.dataset.dataset import Array
 from peer.data.loading.tabular.table_data import TableData
 from peer.export.model import prediction_cells
+from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
+from peer.learning.blend.comparison import compare, with_parts
+from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import Metrics, task_for, unscaled
 from peer.metrics.headline import headline_named, headline_of
+from peer.metrics.rows import MetricRow
 from peer.plan.methods import ALONE
+from peer.storage.run_directory import read_topology
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.reports.latex import Column, Sheet, Value
+from simulations.reports.verdicts import VerdictTable, verdict_table
 from simulations.running.study import final_scores
 
 
@@ -131,3 +138,26 @@ class Results:
 def _value(values: Iterable[float | None]) -> Value:
     known = [float(value) for value in values if value is not None and np.isfinite(value)]
     return Value(fmean(known) if known else None, stdev(known) if len(known) > 1 else None)
+
+
+def verdicts_of(trial: Trial) -> VerdictTable | None:
+    """Return the table of the plan's method; None where there is no best model alone."""
+    plan, data = trial.plan, trial.dataset
+    if BEST not in trial.scores:
+        return None
+    scorer, target = Scorer(plan, task_for(plan), data.classes, data.target), data.target
+
+    def outputs(method: str, rows: Array) -> Array:
+        scores = trial.scores[method][rows]
+        if target is None:
+            return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
+        return np.asarray((scores[:, None] - target.centre) / target.scale)
+
+    rows = []
+    for index, kind in enumerate(trial.chosen):
+        own = np.flatnonzero(data.test_group == index)
+        pair = outputs(plan.method, own), outputs(BEST, own)
+        verdict = compare(scorer, index, data.test_y[own], *pair, kind=kind)
+        verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
+        rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
+    return verdict_table(plan, rows, read_topology(trial.folder(plan.method)))

@@ -23,9 +23,9 @@ from typing import Any
 
 from peer.base.files.atomic import write_atomically
 from peer.metrics.rows import MetricRow, TopologyRow, precision_and_recall
+from peer.storage.run_directory import PLAN
 from simulations.running.launcher import (
     NO_INPUTS,
-    PLAN,
     UNSEEN,
     FederationProcesses,
     OnRow,
