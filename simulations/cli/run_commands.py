@@ -179,7 +179,7 @@ def export(
     from peer.views.tracking.exports import TABLES, track_run, write_table
 
     if not (run / METRICS).exists():
-        raise UserError(f"{run} is no run directory", "give what --out of simulate run named")
+        raise UserError(f"{run} is no run directory", "give the --out of simulate run")
     if to.value in TABLES:
         file = Path(out) if out else run / f"metrics.{to.value}"
         print(f"wrote {write_table(run, file, to.value)} rows to {file}")

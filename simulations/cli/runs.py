@@ -40,7 +40,7 @@ from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.topology import describe_graph
 
 _LABORATORY_FLAGS = "--exact, --device and --precision"
-PARTITIONS = {Isolation.NAMESPACES: "nftables'", Isolation.CONTAINERS: "Docker's networks"}
+PARTITIONS = {Isolation.NAMESPACES: "nftables", Isolation.CONTAINERS: "Docker's networks"}
 """What enforces partitions where they are not emulated."""
 OVERRUN = 0.02
 """Share of a run by which trainings may take too long before it is worth a word."""
@@ -192,9 +192,9 @@ def _account(summary: Mapping[str, Any], isolation: Isolation | None) -> str:
     emulated = ", ".join(summary["emulated"])
     text = f"Time: {summary['real_s']:.1f} s; {moved}; {left_out}\nEmulated: {emulated}"
     if "bandwidth" not in summary["emulated"]:
-        text += "; bandwidth is tbf's"
+        text += "; the kernel (tc tbf) limits bandwidth"
     if isolation in PARTITIONS:
-        text += f"; partitions are {PARTITIONS[isolation]}"
+        text += f"; partitions are made by {PARTITIONS[isolation]}"
     if summary["overrun_s"] > OVERRUN * summary["real_s"]:
         text += (
             f"\nThis machine is too slow for the scenario: one peer trained for "

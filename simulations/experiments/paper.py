@@ -54,7 +54,7 @@ def run_paper(
     out. Raises UserError.
     """
     if name not in TABLES:
-        raise UserError(f"there is no table {name}", f"choose of {', '.join(TABLES)}")
+        raise UserError(f"there is no table {name}", f"choose from {', '.join(TABLES)}")
     table, console = TABLES[name], make_console()
     study = _study(table, full=full, seeds=seeds, overrides=overrides)
     study = _with_data(_part(study, only), compute, console)
@@ -189,7 +189,7 @@ def _with_data(study: Study, compute: ComputeOptions, console: Console) -> Study
 
 def _on_digits(study: Study, console: Console) -> Study:
     """Return the study on the embedded digits, which are small, as is the model that they need."""
-    console.print("runs on the embedded digits instead: other figures, and the same comparison")
+    console.print("runs on the embedded digits instead: the numbers will differ from the paper's")
     found: dict[tuple[tuple[str, str], ...], StudySetting] = {}
     for own in study.settings:
         labels = {**own.labels, "data": "digits"} if "data" in own.labels else own.labels

@@ -153,9 +153,7 @@ def read_collection(path: Path) -> Collection:
     finished = [_read(folder) for folder in folders if (folder / SUMMARY).is_file()]
     runs = _once_each(finished)
     if not runs:
-        raise UserError(
-            f"no run in {path} is finished", "the command that began it goes on with it"
-        )
+        raise UserError(f"no run in {path} is finished", "repeat its command to resume it")
     varied = _varied(runs)
     methods = {run.plan.method for run in runs}
     named = {key for key, varying in varied.items() if len(varying) == 1 < len(methods)}

@@ -84,7 +84,7 @@ def run_jobs(
                     show(0, "")
     except KeyboardInterrupt:
         if console.is_terminal:
-            console.print(f"stopped; finished runs stay in {out}, and the same command goes on")
+            console.print(f"stopped; finished runs stay in {out}; repeat the command to resume")
         raise
 
 

@@ -87,7 +87,9 @@ class ProcessInputs:
         check_model(plan, self.model)
         task_for(plan, self.task)
         if plan.data == OWN and self.data is None:
-            raise UserError("the plan wants each peer's own data", "name some to deal: --data SPEC")
+            raise UserError(
+                "the plan wants each peer's own data", "name data to split: --data SPEC"
+            )
         if uses_base(plan, self.model):
             # Else every process would download the base, and compute the common test features.
             data = load_data(plan, self.data, shared=True, task=self.task, model=self.model)

@@ -204,10 +204,12 @@ class ComputeOptions:
         check_plan(simulated(plan), central=True, data=self.data)
         task_for(plan, self.task)
         if plan.data == OWN and self.data is None:
-            raise UserError("the plan wants each peer's own data", "name some to deal: --data SPEC")
+            raise UserError(
+                "the plan wants each peer's own data", "name data to split: --data SPEC"
+            )
         if self._mixed and (self.exact or self.reference):
             raise UserError(
-                f"live peers train in float32, and so does what repeats them: not {self.precision}",
+                f"live peers train in float32, and so must an exact run: not {self.precision}",
                 "leave out --precision, or --exact and --backend one-process",
             )
         if threat := self.threat_to(plan):

@@ -137,10 +137,10 @@ def check_methods(names: Sequence[str]) -> None:
     """Raise UserError unless there are names, and each is a method that can be run here."""
     known = [*method_names(), *central_methods()]
     if not names:
-        raise UserError("there are no methods to compare", f"choose of {', '.join(known)}")
+        raise UserError("there are no methods to compare", f"choose from {', '.join(known)}")
     for name in names:
         if name not in known:
-            raise UserError(f"there is no method {name}", f"choose of {', '.join(known)}")
+            raise UserError(f"there is no method {name}", f"choose from {', '.join(known)}")
 
 
 @dataclass(frozen=True)
