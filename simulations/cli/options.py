@@ -17,8 +17,8 @@ from peer.plan.catalog import OWN
 if TYPE_CHECKING:
     from peer.plan import Plan
     from simulations.populations.attacks import Threat
+    from simulations.running.maker import ComputeOptions
     from simulations.running.ray_cluster import RayOptions
-    from simulations.running.run import ComputeOptions
 
 app = Commands(
     epilog=VERSION_HELP,
@@ -172,7 +172,7 @@ class ComputeFlags:
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
         """Import the modules; return the options, and the changes to the plan. Raises UserError."""
         from peer.learning.task_check import task_kind
-        from simulations.running.run import ComputeOptions
+        from simulations.running.maker import ComputeOptions
 
         import_methods(self.modules)
         threat = None if self.attack is None else attackers.threat(self.attack)

@@ -32,9 +32,10 @@ from simulations.reports.tables import comparison_table, make_console
 from simulations.running.divergence import tell_divergence
 from simulations.running.jobs import progress_bar
 from simulations.running.launcher import ProcessInputs
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.ray_shards import sharded_engine
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population, run_processes
+from simulations.running.run import run_population, run_processes
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.topology import describe_graph

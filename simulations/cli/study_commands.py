@@ -73,7 +73,8 @@ def compare(
     from simulations.experiments.compare import compare as run_comparison
     from simulations.experiments.compare import usual_methods
     from simulations.experiments.grid import parse_seeds
-    from simulations.running.run import ComputeOptions, changed
+    from simulations.running.maker import ComputeOptions
+    from simulations.running.run import changed
     from simulations.scenarios.spec.scenario import find, is_scenario, load
 
     compute, changes = flags.resolve(attack)
@@ -149,8 +150,9 @@ def attacks(
     from simulations.experiments.attack_matrix import Matrix, parse_defences, run_matrix
     from simulations.experiments.grid import parse_seeds, parse_single
     from simulations.populations.attacks import attack_names
+    from simulations.running.maker import ComputeOptions
     from simulations.running.plans import SET_N, load_plan, simulated
-    from simulations.running.run import ComputeOptions, changed
+    from simulations.running.run import changed
 
     changes = {"data": None if data is None else OWN} | dict(map(parse_single, overrides or []))
     chosen = simulated(changed(load_plan(plan), changes), SET_N)
@@ -200,7 +202,7 @@ def paper(
     """Reproduce a table or figure of a paper, and say which of its claims hold here."""
     from simulations.experiments.grid import parse_seeds
     from simulations.experiments.paper import run_paper, table_names
-    from simulations.running.run import ComputeOptions
+    from simulations.running.maker import ComputeOptions
 
     if show or table is None:
         for name, title, runs in table_names():

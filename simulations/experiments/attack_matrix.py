@@ -26,7 +26,7 @@ from peer.plan.tables.protection import UNDEFENDED
 from simulations.experiments.grid import toml_value
 from simulations.populations.attacks import Threat
 from simulations.reports.tables import empty_table, make_console, write_csv
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.running.study import (
     Line,
     Study,

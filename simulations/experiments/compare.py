@@ -14,7 +14,7 @@ from simulations.reports.figures.studies import study_figure
 from simulations.reports.figures.style import save
 from simulations.reports.tables import make_console, study_table, write_csv
 from simulations.running.divergence import tell_divergence
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.running.study import (
     Line,
     Study,

@@ -27,7 +27,8 @@ from simulations.reports.figures.style import save
 from simulations.reports.purity import purity, purity_figure, purity_rows, purity_table
 from simulations.reports.ranks import ranks, ranks_table
 from simulations.reports.tables import make_console, study_table, write_csv, write_rows
-from simulations.running.run import ComputeOptions, changed
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import changed
 from simulations.running.study import Line, Study, StudyOptions, StudySetting, note_of, run_study
 
 FULL_SEEDS = (0, 1, 2)

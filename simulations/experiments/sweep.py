@@ -31,7 +31,7 @@ from simulations.experiments.grid import Grid, combinations
 from simulations.reports.tables import terminal_table, write_rows
 from simulations.running.earlier_studies import warn_of_former_rules
 from simulations.running.jobs import Show, run_jobs
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.running.study import check_collection
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario, load

@@ -15,8 +15,8 @@ from peer.errors import FederationError, UserError
 from peer.plan import Plan
 from simulations.engine.shard import Shard
 from simulations.engine.sharded import ShardedEngine, check
+from simulations.running.maker import ComputeOptions
 from simulations.running.ray_cluster import Failure, RayCluster, prepare_node, versions
-from simulations.running.run import ComputeOptions
 
 
 def sharded_engine(

@@ -17,7 +17,8 @@ from peer.metrics.headline import headline_in, scores_in
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 from simulations.running.jobs import Show, run_jobs
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 
 if TYPE_CHECKING:
     from simulations.running.ray_cluster import RayOptions, RemoteRun

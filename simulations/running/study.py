@@ -25,8 +25,9 @@ from peer.plan.methods import ALONE, central_methods
 from peer.plan.tables.protection import UNDEFENDED
 from peer.storage.run_directory import PLAN, SUMMARY, final_rows, read_json, read_metrics
 from simulations.running.earlier_studies import warn_of_former_rules, with_earlier_inputs
+from simulations.running.maker import ComputeOptions
 from simulations.running.plans import SET_N, simulated
-from simulations.running.run import ComputeOptions, changed
+from simulations.running.run import changed
 from simulations.running.run_tasks import RunTask, run_tasks
 
 if TYPE_CHECKING:

@@ -20,7 +20,8 @@ from peer.plan import Plan
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
-from simulations.running.run import PROCESSES, ComputeOptions, check_out, clear_run, wants_models
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import PROCESSES, check_out, clear_run, wants_models
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from peer.plan.methods import METHODS
 from peer.storage.run_directory import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.simulations.test_roles_parity import (
     check_live,

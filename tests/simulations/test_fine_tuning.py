@@ -12,7 +12,8 @@ from peer.storage.state import StateDirectory
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
-from simulations.running.run import ComputeOptions, changed
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import changed
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.simulations.test_roles_parity import check_live, check_simulations, four, laboratory
 from tests.support.bootstrapped import federate

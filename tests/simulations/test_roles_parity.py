@@ -10,7 +10,8 @@ from peer.plan.methods import METHODS
 from peer.storage.run_directory import read_metrics
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.stacked import StackedPopulation
-from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import changed, run_population
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.simulations.engine.test_sharded import LocalShards

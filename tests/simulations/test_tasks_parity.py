@@ -25,7 +25,8 @@ from peer.plan.methods import METHODS
 from peer.runtime import plan_check
 from peer.storage.run_directory import read_metrics
 from simulations.populations.attacks import Threat
-from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import changed, run_population
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.coordinated_federation import live

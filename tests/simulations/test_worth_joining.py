@@ -8,7 +8,8 @@ from peer.storage.run_directory import read_metrics
 from simulations.populations.attacks import Threat
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.launcher import FederationProcesses
-from simulations.running.run import ComputeOptions, PopulationMaker, changed
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import changed
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.live_federation import finished, rows

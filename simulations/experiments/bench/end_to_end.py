@@ -31,7 +31,8 @@ from simulations.experiments.bench.engine_speed import (
     train_naively,
 )
 from simulations.experiments.bench.harness import Row, timed
-from simulations.running.run import PopulationMaker, run_population
+from simulations.running.maker import PopulationMaker
+from simulations.running.run import run_population
 
 ROUNDS = 5
 """Rounds of a run of the laboratory, for one of the loop."""

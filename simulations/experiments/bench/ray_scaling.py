@@ -18,8 +18,8 @@ from pathlib import Path
 from peer.plan import Plan
 from simulations.engine import machine
 from simulations.experiments.bench.harness import Row, announce, markdown_table, timed
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
-from simulations.running.run import ComputeOptions, PopulationMaker
 from simulations.running.run_tasks import RunTask
 
 RUNS = 6

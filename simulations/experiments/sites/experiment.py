@@ -34,7 +34,8 @@ from simulations.reports.tables import make_console
 from simulations.reports.verdicts import VerdictTable
 from simulations.running.divergence import tell_divergence
 from simulations.running.jobs import progress_bar
-from simulations.running.run import ComputeOptions, changed
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import changed
 from simulations.running.study import CELLS
 
 SITES, PREDICTIONS, SCORES, REPORT = "sites.json", "predictions.csv", "scores.csv", "report.html"

@@ -25,8 +25,9 @@ from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.workers import Workers
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
-from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
+from simulations.running.run import changed, run_population
 from simulations.running.study import CELLS
 
 BEST, POOLED, POOLED_LINEAR = "best-alone", "pooled-boosting", "pooled-linear"

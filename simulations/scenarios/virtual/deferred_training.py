@@ -23,7 +23,7 @@ from simulations.engine.learner import learners_of
 from simulations.engine.pool import Engine
 from simulations.engine.shares import Holding
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.scenarios.spec.devices import forged, poison_of
 from simulations.scenarios.spec.scenario import Scenario
 

@@ -11,7 +11,7 @@ from peer.errors import UserError
 from peer.learning.trial import check_samples
 from peer.plan import Plan
 from simulations.populations.reference import ReferencePopulation
-from simulations.running.run import ComputeOptions, PopulationMaker
+from simulations.running.maker import ComputeOptions, PopulationMaker
 
 
 def plan(method: str, **tables: Any) -> Plan:

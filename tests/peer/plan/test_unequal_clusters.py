@@ -14,7 +14,8 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.reports.purity_theory import stage_one
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 
 
 def plan_of(sizes: list[int] | None, **more: Any) -> Plan:

@@ -25,7 +25,8 @@ from simulations.experiments.attack_matrix import (
 from simulations.experiments.compare import compare
 from simulations.populations.attacks import Threat
 from simulations.running import run_tasks
-from simulations.running.run import ComputeOptions, run_population
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import run_population
 from simulations.running.study import Line
 
 PLAN = Plan.model_validate(

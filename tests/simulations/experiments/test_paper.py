@@ -24,7 +24,7 @@ from simulations.reports.figures.studies import study_figure
 from simulations.reports.purity import purity_rows
 from simulations.reports.purity_theory import share_pure
 from simulations.reports.tables import study_table
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.running.study import Line, StudySetting
 
 REFERENCE = ComputeOptions(reference=True)

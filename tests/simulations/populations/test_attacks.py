@@ -33,7 +33,8 @@ from simulations.populations.attacks import (
 from simulations.populations.central import ClientsUnderAttack, LearnerClients
 from simulations.populations.reference import ReferencePopulation, make_learners
 from simulations.populations.stacked import StackedPopulation, poisoned_holdings
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 
 
 def make_plan(**changes: Any) -> Plan:

@@ -20,7 +20,8 @@ from simulations.populations.attacks import Models
 from simulations.populations.central import CentralPopulation, EngineClients, LearnerClients
 from simulations.populations.reference import make_learners
 from simulations.reports.report import write_report
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 
 SIZE = 64
 

@@ -19,7 +19,8 @@ from simulations.engine.pool import Engine
 from simulations.populations.reference import ReferencePopulation, make_learners
 from simulations.populations.stacked import StackedPopulation
 from simulations.running.launcher import ManagedProcess
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population, run_processes
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population, run_processes
 from simulations.scenarios.run_scenario import run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support import odd_models

@@ -17,7 +17,8 @@ from simulations.experiments.compare import usual_methods
 from simulations.reports.report import write_report
 from simulations.running import run as running
 from simulations.running.launcher import ProcessInputs
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 from simulations.scenarios.run_scenario import Isolation, run_real
 from simulations.scenarios.spec.scenario import Scenario
 

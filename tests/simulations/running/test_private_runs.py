@@ -15,7 +15,8 @@ from peer.storage.run_directory import SUMMARY, read_json, read_metrics
 from simulations.engine.pool import Engine
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
-from simulations.running.run import ComputeOptions, PopulationMaker, changed, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import changed, run_population
 from simulations.running.run import compare as compare_in_reference
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario

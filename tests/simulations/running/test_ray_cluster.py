@@ -23,9 +23,10 @@ from simulations.cli.main import _with_address
 from simulations.experiments.bench import ray_scaling
 from simulations.experiments.sweep import run_sweep
 from simulations.running import ray_cluster
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions, RemoteRun
 from simulations.running.ray_shards import sharded_engine
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.run import run_population
 from simulations.running.study import Study, StudySetting, Variant, run_study
 from simulations.scenarios.spec.scenario import Scenario
 

@@ -18,9 +18,9 @@ from peer.plan import Plan
 from simulations.engine import children
 from simulations.running import ray_cluster
 from simulations.running.launcher import free_port
+from simulations.running.maker import ComputeOptions
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.ray_shards import sharded_engine
-from simulations.running.run import ComputeOptions
 
 PLAN = Plan(n=4, rounds=2, matching={"l": 2, "k": 1}, partition={"train_per_peer": 20})
 STORE = 100_000_000

@@ -22,9 +22,8 @@ from simulations.experiments.demo import demo_plan
 from simulations.reports.figures.cfl_splits import attempts_of
 from simulations.reports.report import write_report
 from simulations.running.launcher import ProcessInputs
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import (
-    ComputeOptions,
-    PopulationMaker,
     changed,
     clear_run,
     compare,

@@ -31,10 +31,9 @@ from simulations.reports import report
 from simulations.reports.report import locate, write_report
 from simulations.running import run as running
 from simulations.running import run_tasks
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import (
     MAX_MODELS,
-    ComputeOptions,
-    PopulationMaker,
     changed,
     check_out,
     is_finished,

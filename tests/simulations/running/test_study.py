@@ -24,7 +24,8 @@ from simulations.reports.figures.studies import study_figure
 from simulations.reports.tables import study_table, write_csv
 from simulations.running import run_tasks
 from simulations.running import study as studies
-from simulations.running.run import ComputeOptions, run_population
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import run_population
 from simulations.running.run_tasks import time_left
 from simulations.running.study import (
     Line,

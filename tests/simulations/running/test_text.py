@@ -19,7 +19,8 @@ from peer.storage.run_directory import perplexity, read_metrics, read_plan, read
 from simulations.engine.pool import Engine
 from simulations.reports.gallery import pictures_of_run
 from simulations.reports.tables import study_table
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 from simulations.running.study import Line
 
 ROUND_ABOUT = {"letters": "a b c d e f g h", "backwards": "h g f e d c b a"}

@@ -19,8 +19,8 @@ from simulations.experiments.sweep import SweepCell, make_cells, run_sweep
 from simulations.populations.stacked import StackedPopulation
 from simulations.reports.curves import over_time
 from simulations.reports.figures.timelines import moments
+from simulations.running.maker import ComputeOptions
 from simulations.running.plans import shipped_plans
-from simulations.running.run import ComputeOptions
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario, find, load, shipped
 from simulations.scenarios.virtual.deferred_training import EngineLearning, Training

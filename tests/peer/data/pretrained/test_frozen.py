@@ -21,7 +21,7 @@ from peer.data.pretrained.features import NORM
 from peer.errors import UserError
 from peer.learning.build import load_data, prepare
 from simulations.engine.pool import Engine
-from simulations.running.run import ComputeOptions, PopulationMaker
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.support.bases import base_plan, texts, write_photographs, write_texts
 from tests.support.trained import trained
 

@@ -15,7 +15,8 @@ from peer.errors import UserError
 from peer.learning.build import load_data, prepare
 from peer.learning.learner import digest, tensors_of
 from peer.learning.modules import lora
-from simulations.running.run import ComputeOptions, PopulationMaker, run_population
+from simulations.running.maker import ComputeOptions, PopulationMaker
+from simulations.running.run import run_population
 from tests.support.bases import (
     LANGUAGE,
     LORA,

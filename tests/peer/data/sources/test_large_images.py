@@ -21,6 +21,7 @@ from peer.data.sources import images
 from peer.errors import UserError
 from peer.learning.build import load_data, prepare
 from simulations.populations.attacks import Threat
+from simulations.running import maker as makers
 from simulations.running import run
 from tests.support.bases import write_photographs
 from tests.support.trained import trained
@@ -77,7 +78,9 @@ def test_the_laboratory_streams_what_its_engine_cannot_hold(spec, monkeypatch):
     turned = run.changed(PLAN, {"partition.kind": "rotation", "partition.clusters": 2})
 
     def models():
-        with run.PopulationMaker(run.ComputeOptions(exact=True, data=spec), workers=0) as maker:
+        with makers.PopulationMaker(
+            makers.ComputeOptions(exact=True, data=spec), workers=0
+        ) as maker:
             population = maker.make(turned)
             assert len([*population.run()]) == 3
             return type(population).__name__, np.array(population.exported).tobytes()
@@ -85,7 +88,7 @@ def test_the_laboratory_streams_what_its_engine_cannot_hold(spec, monkeypatch):
     kind, wanted = models()
     monkeypatch.setattr(lazy_rows, "HELD", 100)
     assert models() == (kind, wanted)
-    monkeypatch.setattr(run, "MOST_SHARED", 100)
+    monkeypatch.setattr(makers, "MOST_SHARED", 100)
     assert models() == ("ReferencePopulation", wanted)
     monkeypatch.setattr(lazy_rows, "HELD", 19 * 3 * 12 * 12)  # each share would fit, but not all
     data = load_data(PLAN, spec, dealt=True)
@@ -96,8 +99,8 @@ def test_the_laboratory_streams_what_its_engine_cannot_hold(spec, monkeypatch):
 
 def test_a_backdoor_is_measured_on_streamed_images(spec, monkeypatch):
     monkeypatch.setattr(lazy_rows, "HELD", 100)
-    compute = run.ComputeOptions(True, data=spec, threat=Threat("backdoor", 0.5))
-    summary = run.run_population(PLAN, Path("out"), maker=run.PopulationMaker(compute))
+    compute = makers.ComputeOptions(True, data=spec, threat=Threat("backdoor", 0.5))
+    summary = run.run_population(PLAN, Path("out"), maker=makers.PopulationMaker(compute))
     assert 0 <= summary["backdoor"] <= 1
 
 

@@ -22,7 +22,7 @@ from peer.data.dataset.sides import keep_sides
 from peer.errors import UserError
 from peer.export.prediction import read_inputs
 from peer.learning.build import load_data, prepare
-from simulations.running.run import ComputeOptions, PopulationMaker
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.support.trained import trained
 
 X = torch.randn(120, 3, generator=torch.Generator().manual_seed(0))

@@ -15,7 +15,7 @@ from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.cli.main import app
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.scenarios.real.namespaces import TOOLS
 from simulations.scenarios.run_scenario import Isolation, calibrate, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario, load

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from simulations.running.run import ComputeOptions
+from simulations.running.maker import ComputeOptions
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from tests.simulations.scenarios.real.test_namespaces import left, needs_root
 from tests.simulations.scenarios.real.test_processes import check_equal, make_scenario

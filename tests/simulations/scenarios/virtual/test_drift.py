@@ -9,7 +9,8 @@ from peer.plan import Plan
 from simulations.engine.sharded import ShardedEngine
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.stacked import StackedPopulation
-from simulations.running.run import ComputeOptions, changed
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import EngineLearning

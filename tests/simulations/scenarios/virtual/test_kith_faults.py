@@ -8,7 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from simulations.running.run import ComputeOptions, changed
+from simulations.running.maker import ComputeOptions
+from simulations.running.run import changed
 from simulations.scenarios.run_scenario import make_federation
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import EngineLearning

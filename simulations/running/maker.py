@@ -1,0 +1,292 @@
+"""Chooses and starts what computes a population: the engine, shards of it, or single learners."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol, Self
+
+from peer.base.logs import warn_once
+from peer.errors import StreamedDataError, UserError
+from peer.learning.learner import LocalState, Manifest, Vector
+from peer.learning.training.tasks import task_for
+from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
+from peer.plan.catalog import OWN
+from peer.plan.tables.protection import UNDEFENDED
+from peer.runtime.plan_check import check_plan, warn_of_choice
+from simulations.populations.attacks import Models
+from simulations.populations.central import (
+    CentralPopulation,
+    Clients,
+    ClientsUnderAttack,
+    EngineClients,
+    LearnerClients,
+)
+from simulations.populations.lockstep import Row
+from simulations.running.plans import simulated
+
+if TYPE_CHECKING:
+    from simulations.engine.pool import Engine
+    from simulations.engine.sharded import ShardedEngine
+    from simulations.populations.attacks import Threat
+
+MOST_SHARED = 1 << 28
+"""[choice] Values of images or Datasets that the engine holds at most: 1 GB as float32."""
+
+
+@dataclass(frozen=True)
+class ComputeOptions:
+    """What populations are computed with, beside their plans.
+
+    `reference`: one learner after another in this process. Else the engine works, on `device`.
+    `exact`: it trains one peer at a time as a device does: results equal those of live peers in
+    lockstep bit by bit. `data`: a data set instead of the plan's. `model`: import path of the
+    factory of a custom model. `threat`: which peers attack, and how (not with `local`, which
+    exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
+    path of a custom task.
+    """
+
+    reference: bool = False
+    exact: bool = False
+    device: str = "cpu"
+    data: str | None = None
+    model: str | None = None
+    threat: Threat | None = None
+    precision: str = "float32"
+    task: str | None = None
+
+    def check(self, plan: Plan) -> None:
+        """Raise UserError when `plan` cannot be run with it, before anything is."""
+        check_plan(simulated(plan), central=True, data=self.data)
+        task_for(plan, self.task)
+        if plan.data == OWN and self.data is None:
+            raise UserError(
+                "the plan wants each peer's own data", "name data to split: --data SPEC"
+            )
+        if self._mixed and (self.exact or self.reference):
+            raise UserError(
+                f"live peers train in float32, and so must an exact run: not {self.precision}",
+                "leave out --precision, or --exact and --backend one-process",
+            )
+        if threat := self.threat_to(plan):
+            threat.attackers(plan)
+        warn_of_choice(plan)
+
+    def threat_to(self, plan: Plan) -> Threat | None:
+        """Return the threat to a run of `plan`, if there is one."""
+        return None if plan.traits.is_alone else self.threat
+
+    @property
+    def _mixed(self) -> bool:
+        return self.precision != "float32"
+
+    @property
+    def inputs_digest(self) -> str:
+        """Eight hex digits of the names of data, model and task; empty if none is given."""
+        local = f"{self.data or ''} {self.model or ''} {self.task or ''}".strip()
+        return local and hashlib.sha256(local.encode()).hexdigest()[:8]
+
+    def label(self, plan: Plan) -> str:
+        """Return what tells results by other options apart in names; empty for the default."""
+        parts = {
+            "exact": self.exact or self.reference,
+            self.device: self.device != "cpu",
+            self.precision: self._mixed,
+        }
+        names = [name for name, holds in parts.items() if holds]
+        if self.inputs_digest:
+            names.append(self.inputs_digest)
+        if threat := self.threat_to(plan):
+            names.append(threat.label)
+        return "-".join(names)
+
+
+class PopulationRounds(Protocol):
+    """A population, whatever computes it."""
+
+    @property
+    def manifest(self) -> Manifest:
+        """The layout of the models."""
+        ...
+
+    @property
+    def exported(self) -> Models:
+        """The model [e] that each peer evaluates and exports."""
+        ...
+
+    def tensors(self, i: int, model: Vector) -> LocalState:
+        """Return all tensors of a `model` [e] of peer i by name."""
+        ...
+
+    def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
+        """Yield the rows of every round, by index."""
+        ...
+
+
+class PopulationMaker:
+    """Makes populations of plans, one at a time, and keeps the engine for the next if it fits.
+
+    An engine takes seconds to start and to load its data; plans that differ in their method and its
+    numbers only share one. Close it, or use it in a `with`.
+    """
+
+    def __init__(
+        self,
+        compute: ComputeOptions = ComputeOptions(),
+        *,
+        workers: int | None = None,
+        sharded: Callable[[Plan], ShardedEngine] | None = None,
+    ) -> None:
+        """`workers`: processes of the engine, one a core if not given; 0 for this process.
+        `sharded`: starts an engine on several nodes instead."""
+        self.compute = compute
+        self._sharded = sharded
+        self._workers = workers
+        self._engine: Engine | ShardedEngine | None = None
+        self._serves = ""
+
+    def make(self, plan: Plan) -> PopulationRounds:
+        """Return the population of a plan; that of an earlier call is of no use any more.
+
+        Raises UserError for a method, model, data or device that cannot be used.
+        """
+        plan = simulated(plan)
+        threat = self.compute.threat_to(plan)
+        if self.compute.reference:
+            return self._of_learners(plan, threat, "cpu")
+        from simulations.engine.estimate import check_memory
+        from simulations.populations.stacked import StackedPopulation
+
+        if self._sharded is not None:
+            self.close()
+            self._engine = self._sharded(plan)
+            return StackedPopulation(plan, plan.method, engine=self._engine)
+        try:
+            engine = self._engine_for(plan, threat)
+        except StreamedDataError as error:
+            if self.compute.precision != "float32":
+                raise UserError(error.message, "leave out --precision") from None
+            warn_once(f"{error.message}: one peer is trained at a time, in this process")
+            return self._of_learners(plan, threat, self.compute.device)
+        check_memory(plan, engine.manifest.size, 0, 0)  # its matrices are there already
+        if plan.traits.is_central:
+            return _coordinated(plan, EngineClients(engine), threat)
+        return StackedPopulation(
+            plan, plan.method, exact=self.compute.exact, engine=engine, threat=threat
+        )
+
+    def _of_learners(self, plan: Plan, threat: Threat | None, device: str) -> PopulationRounds:
+        from simulations.populations.reference import ReferencePopulation, make_learners
+
+        own = self.compute
+        learners = make_learners(
+            plan, data=own.data, model=own.model, task=own.task, threat=threat, device=device
+        )
+        if plan.traits.is_central:
+            return _coordinated(plan, LearnerClients(learners), threat)
+        return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
+
+    def export_marks(self, plan: Plan) -> dict[str, str]:
+        """Return the metadata that make exports of the last population's models, if it has a
+        pretrained base: bare, a head or an adapter is of no use. Raises UserError."""
+        from peer.data.pretrained.base import uses_base
+        from peer.export.model import export_marks
+        from peer.learning.build import card_of, load_data
+        from simulations.engine.pool import Engine
+
+        own = self.compute
+        if not uses_base(plan, own.model):
+            return {}
+        if isinstance(self._engine, Engine):
+            card = self._engine.card
+        else:  # the learners, or the nodes, have got these data already
+            data = load_data(plan, own.data, shared=True, task=own.task, model=own.model)
+            card = card_of(plan, data, own.model, own.task)
+        return export_marks(card, plan.digest, plan.rounds)
+
+    @property
+    def crossing(self) -> dict[str, int]:
+        """Bytes of models between the nodes of the last population, and those that cannot be
+        avoided; empty on one machine."""
+        from simulations.engine.sharded import ShardedEngine
+
+        if not isinstance(engine := self._engine, ShardedEngine):
+            return {}
+        return {"bytes_between_nodes": engine.moved, "bytes_that_must_cross": engine.needed}
+
+    def close(self) -> None:
+        """End the engine, if there is one."""
+        if self._engine is not None:
+            self._engine.close()
+            self._engine = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _engine_for(self, plan: Plan, threat: Threat | None) -> Engine:
+        from peer.learning.build import check_model
+        from simulations.engine.pool import Engine
+        from simulations.populations.stacked import poisoned_holdings
+
+        check_model(plan, self.compute.model)
+        matching = {
+            "loss_samples": plan.matching.loss_samples,
+            "sketch_buckets": plan.matching.sketch_buckets or plan.traits.sketch_buckets,
+            "outer_momentum": plan.outer_momentum,
+            "ema": plan.ema,
+            "proximal": plan.proximal or None,
+        }
+        # What is held out for a gate is not trained on; a method's own gate spares small peers.
+        own_gate = plan.traits.gate is not None and plan.gated
+        special = own_gate or plan.traits.validates or plan.proximal or plan.traits.blend
+        holds_out = plan.gated or plan.traits.validates or plan.traits.blend
+        gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})
+        common = plan.model_copy(
+            update={
+                # One method stands for all that train in the usual way.
+                "method": plan.method if special else "random",
+                "rounds": plan.rounds if plan.blends or plan.has_verdict else 1,
+                "defence": DefencePlan.model_validate(gate) if holds_out else UNDEFENDED,
+                "matching": MatchingPlan.model_validate(matching),
+                "network": plan.network.model_copy(update={"quantisation": plan.quantisation}),
+                "training": plan.training.model_copy(update={"prior": plan.prior}),
+                "final": FinalPlan(
+                    blend=plan.blends,
+                    single_network=plan.final.single_network,
+                    verdict=plan.has_verdict,
+                ),
+                "central": CentralPlan(),
+                "cfl": CflPlan(),
+            }
+        )
+        holdings = poisoned_holdings(plan, threat)
+        serves = f"{common.digest} {plan.has_verdict} {plan.rolls}"
+        if holdings is not None and threat is not None:
+            serves += threat.label
+        if not isinstance(self._engine, Engine) or self._serves != serves:
+            self.close()
+            self._engine = Engine(
+                common,
+                data=self.compute.data,
+                model=self.compute.model,
+                task=self.compute.task,
+                workers=self._workers,
+                exact=self.compute.exact,
+                device=self.compute.device,
+                precision=self.compute.precision,
+                holdings=holdings,
+                most=MOST_SHARED,
+            )
+            self._serves = serves
+        return self._engine
+
+
+def _coordinated(plan: Plan, clients: Clients, threat: Threat | None) -> PopulationRounds:
+    """Return the population of a method that a coordinator runs."""
+    if threat is not None:
+        clients = ClientsUnderAttack(clients, plan, threat)
+    return CentralPopulation(plan, plan.method, clients)
