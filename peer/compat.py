@@ -41,4 +41,4 @@ class _FormerPaths(MetaPathFinder, Loader):
 
 def serve_former_paths() -> None:
     """Let Python import the modules of `MOVED`."""
-    sys.meta_path.append(_FormerPaths())
+    sys.meta_path.insert(0, _FormerPaths())  # first: an upgrade may have left old files behind
