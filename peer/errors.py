@@ -18,16 +18,17 @@ class PanmeshError(Exception):
     """Base of all errors that panmesh raises on purpose."""
 
 
-class UserError(PanmeshError):
-    """A person's mistake: a flag, a file or a plan that cannot be used.
-
-    `message` says what is wrong in one line; `hint`, if not empty, what to do about it.
-    """
+class _HintedError(PanmeshError):
+    """`message` says what is wrong in one line; `hint`, if not empty, what to do about it."""
 
     def __init__(self, message: str, hint: str = "") -> None:
         super().__init__(message)
         self.message = message
         self.hint = hint
+
+
+class UserError(_HintedError):
+    """A person's mistake: a flag, a file or a plan that cannot be used."""
 
 
 class ModelMismatchError(UserError):
@@ -136,16 +137,8 @@ class PlanChanged(Exception):  # noqa: N818 - no error: the peer starts again
     """The bootstrap node serves another plan than the one that this peer runs."""
 
 
-class StateError(PanmeshError):
-    """A state directory whose contents cannot be trusted: damaged, of another plan, or in use.
-
-    `message` and `hint` as of a `UserError`.
-    """
-
-    def __init__(self, message: str, hint: str = "") -> None:
-        super().__init__(message)
-        self.message = message
-        self.hint = hint
+class StateError(_HintedError):
+    """A state directory whose contents cannot be trusted: damaged, of another plan, or in use."""
 
 
 class NewerReleaseError(UserError, StateError):

@@ -9,13 +9,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from statistics import fmean
-from typing import Any
+from typing import Annotated, Any
 
-from pydantic import BaseModel, ConfigDict, SerializerFunctionWrapHandler, model_serializer
+from pydantic import BaseModel, ConfigDict
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
 from peer.metrics.headline import headline_of
+from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.wire.messages import Digest, Index, PeerId, Round, Status
 from peer.plan import Plan
 from peer.plan.history import continued
@@ -24,17 +25,7 @@ RESULTS = "results.json"
 """The file of a bootstrap node's state directory that holds them."""
 
 
-class _WithScores(BaseModel):
-    """Omits the later keys while they are empty, as release 5db6c07 wrote the file."""
-
-    @model_serializer(mode="wrap")
-    def _without_empty(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        later = ("score", "metric", "direction", "score_mean", "score_worst", "until", "rolling")
-        fields: dict[str, Any] = serialise(self)
-        return {k: value for k, value in fields.items() if value is not None or k not in later}
-
-
-class PeerResult(_WithScores):
+class PeerResult(BaseModel):
     """A peer's progress, as it reports; `accuracy` and `precision` in [0, 1], None if not told.
 
     `score` is the headline metric, unless that is accuracy.
@@ -47,10 +38,10 @@ class PeerResult(_WithScores):
     finished: bool
     accuracy: float | None = None
     precision: float | None = None
-    score: float | None = None
+    score: Annotated[float | None, OMITTED_IF_NONE] = None
 
 
-class _Saved(Checksummed, _WithScores):
+class _Saved(Checksummed):
     """What the state directory holds: the results, and what they were of, as in a summary.json."""
 
     plan: Digest
@@ -63,12 +54,12 @@ class _Saved(Checksummed, _WithScores):
     accuracy_mean: float | None
     accuracy_worst: float | None
     precision: float | None
-    metric: str | None = None
-    direction: str | None = None
-    score_mean: float | None = None
-    score_worst: float | None = None
-    until: int | str | None = None
-    rolling: bool | None = None
+    metric: Annotated[str | None, OMITTED_IF_NONE] = None
+    direction: Annotated[str | None, OMITTED_IF_NONE] = None
+    score_mean: Annotated[float | None, OMITTED_IF_NONE] = None
+    score_worst: Annotated[float | None, OMITTED_IF_NONE] = None
+    until: Annotated[int | str | None, OMITTED_IF_NONE] = None
+    rolling: Annotated[bool | None, OMITTED_IF_NONE] = None
     peers: dict[Index, PeerResult]
 
     @property

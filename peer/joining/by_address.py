@@ -14,7 +14,7 @@ from peer.errors import UserError
 from peer.joining.enrolment import enrol
 from peer.joining.errands import served_plan
 from peer.joining.joining import Joining
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import WILDCARDS, HostPort, facing, key_of, parse_address, with_key
 from peer.plan import Plan

@@ -15,7 +15,7 @@ from peer.joining.by_address import ByAddress
 from peer.joining.discovery import Discovery
 from peer.metrics.rows import MetricRow
 from peer.network.swarm.swarm import Swarm
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 from peer.network.wire.counters import Fault
 from peer.plan import Plan
 from peer.settings import PeerSettings

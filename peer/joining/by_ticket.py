@@ -25,7 +25,7 @@ from peer.network.security.member_list import revoked_error, ticket_key
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import Ticket
 from peer.network.swarm.swarm import Swarm
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
 from peer.plan import Plan
 from peer.plan.history import continued

@@ -6,7 +6,7 @@ import zmq.asyncio
 
 from peer.joining.by_address import ByAddress
 from peer.joining.joining import Joining
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 from peer.settings import PeerSettings
 from peer.storage.state import StateDirectory
 

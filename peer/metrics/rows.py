@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Annotated, Any
 
-from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler, model_serializer
+from pydantic import BaseModel, ConfigDict, Field
 
-from peer.metrics.verdict import Verdict
+from peer.metrics.verdict import OMITTED_IF_NONE, Verdict
 from peer.plan.methods import traits_of
 
 OwnMetric = Callable[[Any, Any], float]
@@ -92,14 +92,8 @@ class MetricRow(_Row):
     attacker: bool = Field(
         default=False, description="whether an experiment has it attack; no figure counts it then"
     )
-    verdict: Verdict | None = Field(default=None, description="in the last round, if there is one")
-
-    @model_serializer(mode="wrap")
-    def _without_empty_verdict(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        fields: dict[str, Any] = serialise(self)
-        if self.verdict is None:
-            fields.pop("verdict", None)
-        return fields
+    verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = None
+    """In the last round, if there is one."""
 
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""

@@ -11,6 +11,8 @@ from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler
 
 MAX_SCORE = 1e100
 """Largest size of a score: sums and squares of many stay finite."""
+OMITTED_IF_NONE = Field(exclude_if=lambda value: value is None)
+"""For a key that an earlier release does not know, and may refuse even with a null."""
 Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
 Outcome = Literal["gain", "loss", "unclear", "too few rows"]

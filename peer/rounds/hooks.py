@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from peer.learning.learner import Vector
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 
 Forge = Callable[[int, Vector, Vector], Vector]
 """Round t, w^{t-1} [e], w^{t-1/2} [e] -> what the peer gives out as its model [e]."""

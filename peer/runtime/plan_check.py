@@ -5,17 +5,13 @@ It imports neither torch nor numpy, so that a bootstrap node can ask, too.
 
 from __future__ import annotations
 
-import logging
-from functools import cache
-
+from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.learning.task_check import check_learning, check_without_base
 from peer.matching.registry import check_method
 from peer.plan import MatchingPlan, Plan, PrivacyPlan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
 from peer.plan.tables.pretrained import LoraPlan
-
-log = logging.getLogger(__name__)
 
 
 def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) -> None:
@@ -37,7 +33,7 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     if plan.privacy.enabled:
         check_privacy(plan)
     elif plan.privacy != PrivacyPlan():
-        _warn("privacy: training is not private without privacy.noise")
+        warn_once("privacy: training is not private without privacy.noise")
     l, k = plan.matching.l, plan.matching.k  # noqa: E741
     # NSMC adds the last neighbours to its l candidates; PENS has the l alone to choose k of.
     if plan.traits.search == "pens" and k > l:
@@ -54,9 +50,11 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
             "take mlp, lenet, cnn or custom",
         )
     if plan.traits.is_central and (plan.network.quantisation or plan.matching.ema):
-        _warn(f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator")
+        warn_once(
+            f"{plan.method} ignores network.quantisation and matching.ema: it has a coordinator"
+        )
     if plan.method == "pfedgraph" and _asks_for_cosine_of_g(plan.matching):
-        _warn("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
+        warn_once("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
     if data is None and plan.data != OWN:
         _check_data(plan)
 
@@ -96,7 +94,7 @@ def _check_final(plan: Plan) -> None:
             f"leave out {asked[0]}",
         )
     if plan.privacy.enabled and plan.traits.blend:
-        _warn(
+        warn_once(
             f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or verdict"
         )
     if plan.prior and plan.task.kind != "classification":
@@ -136,7 +134,7 @@ def warn_of_choice(plan: Plan) -> None:
     """
     k = plan.matching.k
     if plan.traits.search and 2 < plan.n <= k + 1:
-        _warn(
+        warn_once(
             f"matching.k = {k}: a peer averages with all {plan.n - 1} others, and chooses none; "
             "k should be below the size of the smallest cluster"
         )
@@ -239,13 +237,7 @@ def _check_data(plan: Plan) -> None:
     taken = plan.n * (plan.partition.train_per_peer or 0)
     there_are = DATA_SETS[plan.data].training_samples
     if taken > there_are:
-        _warn(
+        warn_once(
             f"{plan.n} peers with train_per_peer = {plan.partition.train_per_peer} take {taken} "
             f"samples of the {there_are} in {plan.data}: some are dealt to several peers"
         )
-
-
-@cache
-def _warn(message: str) -> None:
-    """Log a warning once, for however many plans of a study it is true."""
-    log.warning(message)

@@ -138,7 +138,7 @@ def test_attacks_on_classes_are_refused(attack: str, data: str, tmp_path: Path) 
 
 
 def test_the_laboratory_warns_once_that_nobody_chooses(caplog: pytest.LogCaptureFixture) -> None:
-    plan_check._warn.cache_clear()
+    plan_check.warn_once.cache_clear()
     for method in ("panm-loss", "panm-grad"):
         ComputeOptions().check(changed(Plan(n=4, method=method), {"matching.k": 3}))
     assert caplog.text.count("chooses none") == 1

@@ -22,7 +22,7 @@ from peer.network.reach.gateway import Gateway
 from peer.network.reach.relay import Relay, RelayLimits
 from peer.network.security.member_list import ListedCredentials, revoked_error
 from peer.network.security.membership_file import Card
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import HostPort, key_address
 from peer.network.wire.counters import Fault

@@ -7,14 +7,13 @@ import logging
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 import zmq
 import zmq.asyncio
 
 from peer.errors import UserError
 from peer.network.transport.channel import Channel
-from peer.network.transport.emulation import Shaper
 from peer.network.transport.versions import VersionWatch
 from peer.network.wire.address import is_ip, resolve
 from peer.network.wire.counters import Counters, Fault
@@ -31,6 +30,26 @@ MAX_SOCKETS = 16_384
 FRAME_MARGIN: Final = 1024
 HANDSHAKE: Final = 3.0
 """Seconds that ZeroMQ's handshake may take."""
+
+
+class Shaper(Protocol):
+    """A network that an experiment emulates: how long messages take, and which are lost.
+
+    The other end is named by its peer id or its address, `tcp://HOST:PORT`.
+    """
+
+    def introduce(self, index_of: Callable[[str], int | None]) -> None:
+        """Say how the index of the other end is found; None where it is no known peer's."""
+        ...
+
+    async def leave(self, to: str, payload: int) -> bool:
+        """Wait until the first byte of a message with `payload` bytes of chunks is at the other
+        end; return False if it is lost."""
+        ...
+
+    async def arrive(self, sender: str, payload: int) -> bool:
+        """Wait until the last byte of an arriving message has come; return False if it is lost."""
+        ...
 
 
 class Endpoint:

@@ -28,7 +28,7 @@ import zmq
 import zmq.asyncio
 
 from peer.network.security.limits import Allowance, Limiter
-from peer.network.transport.emulation import Shaper
+from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import (
     CONTROL,
     DATA,

@@ -217,16 +217,9 @@ async def what_answers(address: str, seconds: float) -> Answer:
     ZeroMQ greets first, from its own thread, however busy the program is. A server that waits for a
     request (HTTP, TLS) or greets otherwise (SSH) is another server.
     """
-    if is_key_address(address):
-        return Answer.NOTHING
-    try:
-        host, port = parse_address(address)
-        async with asyncio.timeout(seconds):
-            reader, writer = await asyncio.open_connection(await _ip_of(host), port)
-    except ConnectionRefusedError:
-        return Answer.REFUSED
-    except (UserError, OSError):
-        return Answer.NOTHING
+    if isinstance(streams := await _connect(address, seconds), Answer):
+        return streams
+    reader, writer = streams
     try:
         async with asyncio.timeout(seconds):
             greeting = await reader.read(len(GATEWAY_NAME))
@@ -241,18 +234,26 @@ async def what_answers(address: str, seconds: float) -> Answer:
 
 async def deserted(address: str, seconds: float) -> bool:
     """Return whether the host of `address` refuses connections; silence is no refusal."""
+    if not isinstance(streams := await _connect(address, seconds), Answer):
+        streams[1].close()
+    return streams is Answer.REFUSED
+
+
+async def _connect(
+    address: str, seconds: float
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter] | Answer:
+    """Return a plain connection to an address, or why there is none."""
     if is_key_address(address):
-        return False
+        return Answer.NOTHING
     try:
         host, port = parse_address(address)
         async with asyncio.timeout(seconds):
-            _, writer = await asyncio.open_connection(await _ip_of(host), port)
+            ip = host if is_ip(host) else await asyncio.to_thread(resolve, host)
+            return await asyncio.open_connection(ip, port)
     except ConnectionRefusedError:
-        return True
-    except (UserError, OSError):
-        return False
-    writer.close()
-    return False
+        return Answer.REFUSED
+    except (UserError, OSError, UnicodeError):
+        return Answer.NOTHING
 
 
 def resolve(host: str) -> str:
@@ -271,13 +272,6 @@ def is_ip(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-async def _ip_of(host: str) -> str:
-    try:
-        return host if is_ip(host) else await asyncio.to_thread(resolve, host)
-    except UnicodeError as error:
-        raise OSError(str(error)) from None
 
 
 def facing(address: str) -> str:

@@ -8,15 +8,11 @@ from typing import Annotated, Final
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from peer.base.files.checksummed import Checksummed
-from peer.metrics.verdict import MAX_SCORE, Verdict
-from peer.network.wire.messages import PeerId
-from peer.plan.tables.common import MAX_PEERS
+from peer.metrics.verdict import Score, Verdict
+from peer.network.wire.messages import Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""
-
-Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
-Round = Annotated[int, Field(ge=0, le=10**9)]
 
 
 class DeviceState(StrEnum):
@@ -53,7 +49,7 @@ class DeviceReport(BaseModel):
     since: Annotated[float, Field(ge=0, le=1e11)] | None = None
     heard: Annotated[float, Field(ge=0, le=1e11)] | None = None
     round: Round = 0
-    score: Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)] | None = None
+    score: Score | None = None
     path: Annotated[str, Field(pattern="^(direct|relayed)?$")] = ""
     verdict: Verdict | None = None
     verdict_round: Round = 0

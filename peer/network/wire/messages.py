@@ -21,17 +21,10 @@ from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Final, Generic, Literal, TypeVar
 
 import msgpack
-from pydantic import (
-    BaseModel,
-    ConfigDict,
-    Field,
-    SerializerFunctionWrapHandler,
-    ValidationError,
-    model_serializer,
-)
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.errors import ProtocolError, UserError, VersionError
-from peer.metrics.verdict import MAX_SCORE, PartName, Verdict
+from peer.metrics.verdict import OMITTED_IF_NONE, PartName, Score, Verdict
 from peer.plan import Plan
 from peer.plan.tables.common import MAX_PEERS
 
@@ -142,15 +135,7 @@ class Status(_Part):
     done: bool = False
     accuracy: Annotated[float, Field(ge=0, le=1)] | None = None
     precision: Annotated[float, Field(ge=0, le=1)] | None = None
-    score: Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)] | None = None
-
-    @model_serializer(mode="wrap")
-    def _without_empty_score(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        # Release 5db6c07 refuses the key, even with a null.
-        fields: dict[str, Any] = serialise(self)
-        if self.score is None:
-            fields.pop("score", None)
-        return fields
+    score: Annotated[Score | None, OMITTED_IF_NONE] = None
 
     @property
     def reached(self) -> int:
@@ -417,26 +402,12 @@ class Pull(Request[Model]):
     gradient: bool = False
 
 
-class _WithSummary(Message):
-    summary: SummaryValues = ()
-    named: NamedProducts | None = None
-
-    @model_serializer(mode="wrap")
-    def _without_empty_keys(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        fields: dict[str, Any] = serialise(self)
-        if self.named is None:  # release 4d309dc refuses the key
-            fields.pop("named", None)
-        if isinstance(self, Summary):  # in this reply the key has always been there, and last
-            fields["summary"] = fields.pop("summary")
-        elif not self.summary:  # release 5db6c07 refuses the key
-            fields.pop("summary", None)
-        return fields
-
-
-class Summary(_WithSummary, Reply):
+class Summary(Reply):
     """Reply to `Consult`; `summary` is empty if the sender gives none."""
 
     kind: Literal["summary"] = "summary"
+    summary: SummaryValues = ()
+    named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
 
 
 class Consult(Request[Summary]):
@@ -464,6 +435,12 @@ class Await(Request[Reached]):
     kind: Literal["await"] = "await"
     round: Round
     wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class _WithSummary(Message):
+    # Release 5db6c07 refuses the key, even if it is empty.
+    summary: Annotated[SummaryValues, Field(exclude_if=lambda values: not values)] = ()
+    named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
 
 
 class Assignment(_WithSummary, Reply):

@@ -377,7 +377,7 @@ class RealFederation(FederationProcesses):
 def left_to_emulation(
     scenario: Scenario, isolation: Namespaces | Containers | None
 ) -> frozenset[Aspect]:
-    """Return what of a scenario's network the isolation of its peers do not do."""
+    """Return the link properties to emulate, because namespaces or containers do not."""
     match isolation:
         case None:
             return frozenset(Aspect)

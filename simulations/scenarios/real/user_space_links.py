@@ -27,7 +27,7 @@ class Aspect(StrEnum):
 
 class EmulatedLinks:
     """All links of peer `own`, as its transport meets them: a
-    `peer.network.transport.emulation.Shaper`.
+    `peer.network.transport.endpoint.Shaper`.
 
     `conditions` may change at any time, and so may `sides` [n], which must be equal for two peers
     to reach each other. [choice] The bootstrap node, and whoever is not known yet, is next to peer

@@ -107,7 +107,7 @@ def test_shares_that_overlap_are_told_once(caplog: pytest.LogCaptureFixture) -> 
 def test_pfedgraph_names_the_variant_that_reads_alpha(
     method: str, matching: dict[str, float], warned: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    module._warn.cache_clear()
+    module.warn_once.cache_clear()
     with caplog.at_level(logging.WARNING):
         check_plan(Plan.model_validate({"n": 4, "method": method, "matching": matching}))
     assert ["pfedgraph-panm reads them" in line for line in caplog.messages] == [True] * warned
@@ -123,7 +123,7 @@ def test_the_names_are_those_of_what_there_is() -> None:
 def test_a_data_set_is_named_in_one_place(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(UserError, match="no data set 'clouds'"):
         check_plan(Plan(n=4, data="clouds"))
-    monkeypatch.setitem(DATA_SETS, "clouds", DataSet("sources.arrays:read_npz", 4000))
+    monkeypatch.setitem(DATA_SETS, "clouds", DataSet("arrays:read_npz", 4000))
     check_plan(Plan(n=4, data="clouds"))
     assert standard_sources(DATA_SETS)["clouds"].read is read_npz
     for matcher in {own.matcher for own in METHODS.values() if own.matcher}:
@@ -148,7 +148,7 @@ def test_a_data_set_is_named_in_one_place(monkeypatch: pytest.MonkeyPatch) -> No
 def test_a_k_that_leaves_nobody_out_is_warned_of(
     n: int, k: int, method: str, warned: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    module._warn.cache_clear()
+    module.warn_once.cache_clear()
     module.warn_of_choice(Plan(n=n, method=method, matching=MatchingPlan(k=k)))
     assert [f"averages with all {n - 1} others" in r.message for r in caplog.records] == (
         [True] if warned else []
