@@ -19,7 +19,7 @@ from bootstrap.methods.tree import ParameterTree
 from peer.learning.learner import Vector
 from peer.network.wire.messages import Task, Work
 from peer.plan import Plan
-from peer.rounds.ifca_init import idle
+from peer.rounds.coordinated_task import idle
 
 log = logging.getLogger(__name__)
 

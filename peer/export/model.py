@@ -252,7 +252,7 @@ class LearnedModel:
 
     def _module(self) -> Any:
         """Return a torch module with the weights. Raises UserError."""
-        from peer.export.blend_module import final_module
+        from peer.export.modules import final_module
         from peer.learning.training.torch_learner import TorchLearner
 
         learner, model = self._learner, self.checkpoint.exported
@@ -271,7 +271,7 @@ class LearnedModel:
         """Return a torch module with the weights, an example batch, and its free dimension."""
         import torch
 
-        from peer.export.encoding_module import Encoded, Unscaled
+        from peer.export.modules import Encoded, Unscaled
         from peer.learning.modules.models import Standardised
 
         if self.has_adapter:

@@ -14,7 +14,7 @@ from peer.errors import ProtocolError
 from peer.plan import Plan
 from peer.plan.methods import traits_of
 from peer.plan.tables.common import MAX_PEERS
-from peer.rounds.ifca_init import idle
+from peer.rounds.coordinated_task import idle
 
 if TYPE_CHECKING:
     from peer.network.wire.messages import Buffer

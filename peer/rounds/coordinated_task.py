@@ -4,21 +4,26 @@ The drivers differ in how vectors travel and in when the training happens. The r
 
 With CFL a model is w_0 + u_v, u_v the cumulated updates of node v. Where the plan permutes, the
 peer sends P(d), undoes P on the u_v that comes back, and adds it.
+
+The c initial models and the choice among them are IFCA's: A. Ghosh, J. Chung, D. Yin,
+K. Ramchandran, "An efficient framework for clustered federated learning", 2020.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+import numpy as np
+
+from peer.base.rng import Purpose, generator
 from peer.errors import ProtocolError
 from peer.learning.learner import Manifest, Vector
 from peer.network.wire.messages import Task
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
-from peer.rounds.ifca_init import initial_model
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
 
@@ -71,3 +76,31 @@ class Translation:
         if self.plan.traits.sends_updates:
             sent = trained - before if p is None else p.apply(trained - before)
         return None if has_diverged(sent, self.plan) else sent
+
+
+def initial_model(initial: Vector, manifest: Manifest, seed: int, j: int, draw: int = 0) -> Vector:
+    """Return the initial model j of a draw (both from 0), the same wherever it is computed.
+
+    Model 0 of draw 0 is w_0 = `initial` [e]. [choice] The others are w_0 with the values of each
+    tensor shuffled: drawn from the same distribution, without the library that made w_0.
+    """
+    if j == 0 and draw == 0:
+        return initial
+    rng = generator(seed, Purpose.CLUSTER_MODELS, index=j, t=draw)
+    tensors = manifest.unflatten(initial)
+    return manifest.flatten(
+        {name: rng.permutation(t.ravel()).reshape(t.shape) for name, t in tensors.items()}
+    )
+
+
+def best_model(losses: Sequence[float]) -> int:
+    """Return the cluster identity of a peer: the model of the least of its `losses` [c].
+
+    Ties go to the lower index; a loss that is not a number is never the least, unless all are.
+    """
+    return int(np.argmin(np.where(np.isnan(losses), np.inf, losses)))
+
+
+def idle(identities: Collection[int], c: int) -> list[int]:
+    """Return the models, of 0 to c - 1, that are nobody's best: a reason to draw anew."""
+    return sorted(set(range(c)) - set(identities))

@@ -31,9 +31,8 @@ from peer.network.wire.messages import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
-from peer.rounds.coordinated_task import Translation
+from peer.rounds.coordinated_task import Translation, best_model
 from peer.rounds.final_step import final_model, pools
-from peer.rounds.ifca_init import best_model
 from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models
 from simulations.populations.lockstep import Population, Row

@@ -43,9 +43,8 @@ from peer.network.wire.messages import (
 from peer.network.wire.vectors import WIDTH, encode_vector, receive_vector
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
-from peer.rounds.coordinated_task import TaskResult, Translation, models_of
+from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
 from peer.rounds.final_step import final_model
-from peer.rounds.ifca_init import best_model
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.snapshots import PATIENCE
 from peer.rounds.permutation import Permutation

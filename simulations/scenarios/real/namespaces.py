@@ -26,7 +26,6 @@ from typing import Any, Self
 import psutil
 
 from peer.errors import UserError
-from simulations.scenarios.real.routers import BEHIND, ROUTER, rules_of
 from simulations.scenarios.spec.devices import Nat
 
 TOOLS = ("ip", "tc", "nft")
@@ -37,6 +36,9 @@ NETWORK = ipaddress.ip_network("10.203.0.0/24")
 MOST_PEERS = 250
 QUEUE_SECONDS = 0.5
 """Longest that a packet waits for its turn before it is dropped, as a home router may have it."""
+ROUTER = "192.168.1.1"
+BEHIND = "192.168.1.2"
+"""Every router has the same network behind it, as real ones do."""
 
 
 class Namespaces:
@@ -130,7 +132,7 @@ class Namespaces:
         self._bring_up(name, "eth0", BEHIND)
         _run(["ip", "-n", name, "route", "add", "default", "via", ROUTER])
         _run([*inside, "sysctl", "--write", "net.ipv4.ip_forward=1"])
-        _run([*inside, "nft", "-f", "-"], given=rules_of(self._nats[i]))
+        _run([*inside, "nft", "-f", "-"], given=_router_rules(self._nats[i]))
 
     def _outside(self, i: int) -> str:
         """Return the namespace that has peer i's address on the bridge."""
@@ -201,3 +203,22 @@ def _run(command: Sequence[str], *, given: str = "") -> str:
         complaint = (done.stderr.strip().splitlines() or [f"it ended with {done.returncode}"])[-1]
         raise UserError(f"cannot make namespaces: {' '.join(command)}: {complaint}")
     return done.stdout
+
+
+def _router_rules(nat: Nat) -> str:
+    """Return the nftables rules of a home router with the devices `eth0` (outside) and `lan`.
+
+    Port-restricted NAT keeps a connection's port where it can; symmetric NAT draws a new one for
+    each. What nobody inside has asked for is dropped, not refused.
+    """
+    ports = " fully-random" if nat == "symmetric" else ""
+    return f"""table ip router {{
+        chain out {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade{ports}; }}
+        chain own {{ type filter hook input priority 0; iifname eth0 drop; }}
+        chain through {{
+            type filter hook forward priority 0; policy drop;
+            iifname lan accept
+            ct state established,related accept
+        }}
+    }}
+    """

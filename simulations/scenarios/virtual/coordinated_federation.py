@@ -39,9 +39,8 @@ from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence
 from peer.network.wire.messages import Task, Work
 from peer.network.wire.vectors import WIDTH
-from peer.rounds.coordinated_task import TaskResult, Translation, models_of
+from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
 from peer.rounds.final_step import final_model, pools
-from peer.rounds.ifca_init import best_model
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.storage.peer_state import PeerState

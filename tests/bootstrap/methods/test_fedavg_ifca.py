@@ -10,7 +10,7 @@ import pytest
 from bootstrap.methods import fedavg, ifca
 from peer.learning.learner import Entry, Manifest, Vector
 from peer.plan import DefencePlan
-from peer.rounds.ifca_init import best_model, idle, initial_model
+from peer.rounds.coordinated_task import best_model, idle, initial_model
 
 
 def vector(*values: float) -> Vector:

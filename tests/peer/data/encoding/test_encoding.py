@@ -13,7 +13,7 @@ from peer.data.encoding.summarising import moments_of
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
-from peer.export.encoding_module import Encoded
+from peer.export.modules import Encoded
 from peer.export.prediction import model_inputs
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding

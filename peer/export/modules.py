@@ -1,4 +1,4 @@
-"""A prior and a blend as part of an exported torch module."""
+"""The torch modules that an export puts around a network: encoding, prior, blend and unit."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 
+from peer.data.encoding.inputs import Layout
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, Network
 from peer.learning.blend.estimators import Estimator
 from peer.learning.learner import Vector
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
+from peer.plan.tables.data import Encoding, Scale
 
 
 def final_module(
@@ -90,3 +92,34 @@ class _Blended(nn.Module):
         scores = [weight * part(x) for weight, part in zip(self._weights, self.parts, strict=True)]
         mean = torch.stack(scores).sum(dim=0)
         return mean.clamp_min(LEAST_PROBABLE).log() if self._classifies else mean
+
+
+class Encoded(nn.Module):
+    """Cells [m, columns], as `inputs.cells_of` gives them -> the outputs of `module`."""
+
+    def __init__(self, module: nn.Module, encoding: Encoding) -> None:
+        super().__init__()
+        self.module = module
+        # The prefix keeps clear of a loaded program's own attributes, such as `code`.
+        for name, array in Layout.of(encoding)._asdict().items():
+            if len(array):  # exporters do not take empty tensors
+                self.register_buffer(f"layout_{name}", torch.from_numpy(array))
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        """Return the outputs [m, k]."""
+        layout = Layout(*(getattr(self, f"layout_{name}", ()) for name in Layout._fields))
+        outputs: torch.Tensor = self.module(layout.apply(x, torch, torch.Tensor.float))
+        return outputs
+
+
+class Unscaled(nn.Module):
+    """Gives the outputs of a regression in the label's unit."""
+
+    def __init__(self, module: nn.Module, target: Scale) -> None:
+        super().__init__()
+        self.module, self.centre, self.scale = module, target.centre, target.scale
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        """Return the predictions [m, 1]."""
+        outputs: torch.Tensor = self.module(x) * self.scale + self.centre
+        return outputs
