@@ -384,7 +384,7 @@ async def test_a_coordinator_that_lies_about_models_is_not_believed(tmp_path: Pa
     async with coordinated_federation(plan, tmp_path) as made:
         await made.open()
         liar = Liar(made.coordinator.fetch, list(LIES))
-        made.coordinator.fetch = liar  # type: ignore[method-assign]
+        made.coordinator._transport.router.add(Fetch, liar)
         for name in ("a", "b"):
             made.join(name)
         results = await made.results()
