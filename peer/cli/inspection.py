@@ -14,10 +14,10 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.inputs import UNSEEN, cells_of, width_of
 from peer.data.encoding.merging import CLIP, merge
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Moments
+from peer.data.loading.advice import why_left_out
+from peer.data.loading.labels import infer_task
 from peer.data.loading.loading import read_data
-from peer.data.loading.tabular.advice import why_left_out
-from peer.data.loading.tabular.inference import infer_task
-from peer.data.loading.tabular.table_data import TableData
+from peer.data.loading.table_data import TableData
 from peer.data.sources.tables import column_of
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for

@@ -25,7 +25,7 @@ from peer.base.files.user_files import unwritable, user_path, write_output
 from peer.base.names import printable
 from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.partition import blank_inputs
 from peer.data.pretrained.adapter_inputs import predicted_tokens
 from peer.data.pretrained.base import Base
@@ -47,9 +47,7 @@ from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import TASK_METRICS
 from peer.learning.training.tasks import Regression, task_of
 from peer.plan.catalog import LANGUAGE_MODEL
-from peer.storage.cards import card_text, read_card
-from peer.storage.checkpoint import Checkpoint, completed, usable_checkpoint
-from peer.storage.frozen import follow_layout
+from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 

@@ -13,10 +13,10 @@ import numpy as np
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
-from peer.data.loading.tabular.texts import texts_of
+from peer.data.loading.item_data import texts_of
 from peer.data.pretrained.items import ArrayImages, Items
 from peer.data.sources.arrays import channels_first, read_npz_inputs
-from peer.data.sources.corpus import lines_of
+from peer.data.sources.texts import lines_of
 from peer.data.tables.cells import clean
 from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose, read_table
 from peer.data.tables.table import Dialect, Table

@@ -19,7 +19,7 @@ from peer.data.dataset.fields import packed_batch
 from peer.data.dataset.partition import to_inputs
 from peer.data.dataset.schema import Schema
 from peer.data.encoding.inputs import inputs_of
-from peer.data.loading.tabular.advice import warn_of_units
+from peer.data.loading.advice import warn_of_units
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import Items
 from peer.data.sources import version_1

@@ -1,4 +1,4 @@
-"""`random`, `fixed`, `oracle`, `oracle-mean`: models are not looked at."""
+"""`local`, `random`, `fixed`, `oracle`, `oracle-mean`: models are not looked at."""
 
 from __future__ import annotations
 
@@ -13,6 +13,15 @@ from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among, others
 from peer.matching.registry import method
 from peer.matching.selection import check_keys, draw, read_peers
+
+
+@method("local")
+class Local(BaseMatcher):
+    """Every peer trains alone, with no neighbours and no bag: what learning together must beat."""
+
+    def choose(self, now: Round) -> list[int]:  # noqa: ARG002
+        """Return nobody."""
+        return []
 
 
 class Uniform(BaseMatcher):

@@ -140,7 +140,7 @@ METHODS = {
         quantisation=4.0,
         gate=Gate(samples=20, share=0.1, ratio=1.5, margin=0.3),
     ),
-    "local": MethodTraits("alone", "local", matching=frozenset(), central=frozenset()),
+    "local": MethodTraits("alone", "baselines", matching=frozenset(), central=frozenset()),
     "oracle": _gossip("baselines", _MIX, needs_clusters=True),
     "oracle-mean": _gossip("baselines", _MIX - {"k"}, needs_clusters=True),
     "panm-grad": _gossip(

@@ -16,7 +16,7 @@ from peer.matching.base import Choice, Matcher, PulledModels
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.program import Adopt, Finish, Judge, Mix, Personalise, Program, resume
-from peer.storage.peer_state import PeerState
+from peer.storage.checkpoint import PeerState
 
 
 class LocalWork:

@@ -17,7 +17,7 @@ from peer.learning.blend.summary import pool
 from peer.learning.blend.weights import CONSULTED, Advice
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
-from peer.matching.local import Local
+from peer.matching.baselines import Local
 from peer.matching.selection import draw
 from peer.plan import Plan
 from peer.rounds import rules

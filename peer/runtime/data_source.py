@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
-from peer.data.dataset.sides import Sides, keep_sides
+from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
 from peer.errors import StateError
 from peer.plan import Plan

@@ -61,8 +61,7 @@ from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: P
 from peer.runtime.preparation import Preparation
 from peer.runtime.start_checks import check_start
 from peer.settings import PeerSettings
-from peer.storage.checkpoint import Checkpoint, completed
-from peer.storage.frozen import HINT as FROZEN_HINT
+from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
 

@@ -25,8 +25,7 @@ from peer.runtime.data_source import DataSource
 from peer.runtime.new_data import DataWatch, NewData
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
-from peer.storage.checkpoint import Checkpoint, completed
-from peer.storage.frozen import follow_layout
+from peer.storage.checkpoint import Checkpoint, completed, follow_layout
 from peer.storage.state import StateDirectory
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
-"""Checkpoints: a peer's state as a file.
+"""All that a peer carries from one round to the next, and its checkpoints on the disk.
 
-They alternate between two files; each carries a checksum of all it says, and the newest whole one
-counts. If all are damaged, a person must see that: nothing ever starts silently from nothing.
+Checkpoints alternate between two files; each carries a checksum of all it says, and the newest
+whole one counts. If all are damaged, a person must see that: no peer silently starts anew.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import hashlib
 import json
 import logging
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict
@@ -23,11 +23,36 @@ from peer.base.files.formats import STATE
 from peer.base.files.tensor_file import raw, tensor_file
 from peer.data.dataset.schema import Schema
 from peer.errors import StateError
-from peer.learning.learner import Learner, LocalState, Manifest, local_state
+from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
+from peer.learning.trial import other_model
 from peer.network.wire.messages import Index, Round
-from peer.storage.peer_state import PeerState
 
 log = logging.getLogger(__name__)
+
+
+@dataclass
+class PeerState:
+    """A peer after round `t`, as a checkpoint and the virtual network save it.
+
+    `model` is w^t [e]; `own` [e] the last model that it trained itself, the same array where there
+    is no other. `matcher` and `local` are the states of matcher and learner. `previous` is w^{t-1}
+    [e], where outer momentum needs it; `personal` [e] what it exports instead of w^t, if anything.
+    """
+
+    t: int
+    model: Vector
+    own: Vector
+    matcher: dict[str, Any]
+    _: KW_ONLY
+    local: LocalState = field(default_factory=dict)
+    previous: Vector | None = None
+    personal: Vector | None = None
+
+    @property
+    def exported(self) -> Vector:
+        """The model [e] that is the peer's result."""
+        return self.model if self.personal is None else self.personal
+
 
 CHECKPOINTS = "checkpoint-*.safetensors"
 _MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "personal", "local/"
@@ -205,3 +230,38 @@ def completed(checkpoint: Checkpoint, learner: Learner) -> Checkpoint:
     if not checkpoint.is_version_1:
         return checkpoint
     return replace(checkpoint, local=local_state(learner))
+
+
+FROZEN_HINT = "if an earlier release began this federation, add --share-frozen"
+"""For a new peer with frozen tensors that the others refuse."""
+
+
+@runtime_checkable
+class _CanShare(Protocol):
+    def share_frozen(self) -> None: ...
+
+
+def follow_layout(
+    learner: Learner,
+    checkpoint: Checkpoint | None,
+    *,
+    asked: bool = False,
+    model_digest: str | None = None,
+) -> None:
+    """Put the frozen tensors of an unused learner into its vector, if they are in that of the
+    checkpoint; without one, if that is `asked` for, or the plan's `model_digest` is of that layout.
+
+    Before version 4 of the state, the vector held the frozen tensors too, and such a run goes on in
+    that layout. A converted checkpoint would not fit the others' models, a coordinator's tree or
+    its permutation, and rounding on the wire may have changed the frozen values.
+
+    Raises UserError when that digest is of neither layout.
+    """
+    if not learner.manifest.frozen or not isinstance(learner, _CanShare):
+        return
+    if asked if checkpoint is None else not checkpoint.frozen:
+        learner.share_frozen()
+    elif checkpoint is None and model_digest not in (None, own := digest(learner)):
+        learner.share_frozen()
+        if model_digest not in (digest(learner), learner.manifest.digest(learner.initial())):
+            raise other_model(own, model_digest)

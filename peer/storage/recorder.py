@@ -24,9 +24,8 @@ from peer.metrics.rows import (
 from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Status
 from peer.plan import Plan
-from peer.storage.checkpoint import Checkpoint
+from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.journal import Journal
-from peer.storage.peer_state import PeerState
 from peer.storage.run_directory import KEPT_ROUNDS, SUMMARY, RunWriter, read_metrics, read_topology
 from peer.storage.state import StateDirectory
 

@@ -14,12 +14,11 @@ from typing import Final, NamedTuple
 from safetensors import SafetensorError, safe_open
 
 from peer.base.files.tensor_file import tensor_file
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.errors import UserError
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.task_check import task_kind
 from peer.plan import Plan
-from peer.storage.cards import card_text, read_card
 from peer.storage.run_directory import MAX_START, START
 
 _HINT: Final = "peer export --out model.safetensors writes one"

@@ -28,13 +28,12 @@ from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
 from peer.base.files.secrets import close_to_group
 from peer.base.files.tensor_file import tensor_file
-from peer.data.dataset.card import ModelCard
-from peer.data.dataset.sides import Sides
+from peer.data.dataset.card import ModelCard, card_fields, read_card
+from peer.data.dataset.splits import Sides
 from peer.errors import NewerReleaseError, StateError
 from peer.learning.training.budget import Spent
 from peer.network.swarm.membership import STRIDE
 from peer.network.wire.messages import Index, PeerId, PeerRecord
-from peer.storage.cards import card_fields, read_card
 from peer.storage.checkpoint import (
     CHECKPOINTS,
     RESTORE_OR_LEAVE,

@@ -13,7 +13,7 @@ from pathlib import Path
 from peer.base.files.formats import RUN
 from peer.base.logs import warn_once
 from peer.data.loading.loading import read_data
-from peer.data.loading.tabular.table_data import TableData
+from peer.data.loading.table_data import TableData
 from peer.data.sources.spec import encoded, split_spec
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 

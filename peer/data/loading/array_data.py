@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from functools import cached_property
 
 import numpy as np
 
+from peer.base.memory import free_memory
 from peer.data.dataset.classes import MAX_CLASSES, one_class
 from peer.data.dataset.dataset import Array, Dataset, Labels, Samples, is_text
 from peer.data.dataset.lazy_rows import as_rows, unread
@@ -23,6 +25,8 @@ from peer.data.loading.local_data import (
 )
 from peer.data.sources.spec import fraction, shard
 from peer.errors import UserError
+from peer.metrics.formatting import human_bytes
+from peer.plan import Plan
 from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
 
 
@@ -228,3 +232,42 @@ def _class_count(
     if count < 2:
         raise one_class(name)
     return count
+
+
+_SMALL = 3 * 128 * 128
+"""Values of an input that fits wherever a peer does."""
+_MODELS = 6
+"""Models in a training peer at least: w_0, the last, the trained, the learner's, its gradient, and
+one that has arrived."""
+_BATCHES = 3
+"""A batch, its activations and their gradients, in units of the batch at least."""
+
+
+def check_image_size(name: str, shape: tuple[int, ...], count: int, plan: Plan) -> None:
+    """Raise UserError when the plan's model cannot be trained here on `count` images [c, h, w].
+
+    It needs only their shape, so no image is decoded for a training that cannot fit into memory.
+    """
+    if math.prod(shape) <= _SMALL:
+        return
+    batch = min(count, plan.training.batch) * math.prod(shape)
+    needed = 4 * (_MODELS * _parameters(plan.model, shape) + _BATCHES * batch)
+    if needed > (free := free_memory()):
+        raise UserError(
+            f"{name}: images of {shape[2]} x {shape[1]} pixels need over {human_bytes(needed)} of "
+            f"memory with the model {plan.model}, and {human_bytes(free)} are free; #size=N makes "
+            "them smaller",
+            "add #size=64, say; or start from a pretrained model (docs/pretrained.md)",
+        )
+
+
+def _parameters(model: str, shape: tuple[int, ...]) -> int:
+    """Return the size of a built-in torch model without making its values; 0 of any other."""
+    import torch
+
+    from peer.compute.architectures import MODELS
+
+    if model not in MODELS:
+        return 0
+    with torch.device("meta"):
+        return sum(tensor.numel() for tensor in MODELS[model](shape, 2).parameters())

@@ -25,11 +25,10 @@ from peer.data.dataset.card import ModelCard, Reads
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Dataset, Samples
 from peer.data.dataset.lazy_rows import unread
-from peer.data.loading.array_data import ArrayData
-from peer.data.loading.input_size import check_image_size
+from peer.data.loading.array_data import ArrayData, check_image_size
+from peer.data.loading.item_data import ItemData
 from peer.data.loading.local_data import LocalData, Reading
-from peer.data.loading.tabular.item_data import ItemData
-from peer.data.loading.tabular.table_data import TableData
+from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import Base, check_same_base, uses_base
 from peer.data.pretrained.items import ArrayImages
 from peer.data.sources.registry import parse_spec

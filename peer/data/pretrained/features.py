@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+import sqlite3
+import time
+from collections.abc import Iterable
+from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 
+from peer.base.files.cache import cache_folder
+from peer.base.logs import warn_once
 from peer.base.progress import mapped
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import BaseCard
 from peer.data.dataset.lazy_rows import Array, Indices
 from peer.data.pretrained import library
-from peer.data.pretrained.feature_cache import FeatureCache
 from peer.data.pretrained.files import pools_first_token
 from peer.data.pretrained.items import Items, ItemSource, picture_of
 from peer.errors import UserError
@@ -130,3 +135,63 @@ class Features(ItemSource):
         """See `RowSource`."""
         keys = [key + bytes([turns]) for key in self.keys(rows)]
         return self._encoder.features(keys, self.items, rows.tolist(), turns)
+
+
+_WRITE_EVERY = 2.0
+"""Seconds of work that kill -9 can lose."""
+
+
+class FeatureCache:
+    """Features on the disk, by the content of their text or image: a SQLite file for each base.
+
+    Processes share it, and an interrupted pass goes on where it was. Unless it `writes`, or where
+    the file cannot be used, new features are kept in memory alone.
+    """
+
+    def __init__(self, name: str, *, writes: bool = True) -> None:
+        self._writes = writes
+        folder = cache_folder()
+        self._path = None if folder is None else folder / "features" / f"{name}.sqlite"
+        self.known: dict[bytes, Array] = {}
+        self._unwritten: list[tuple[bytes, bytes]] = []
+        self._written = time.monotonic()
+
+    def load(self, keys: Iterable[bytes]) -> None:
+        """Make `known` those of the keys that the file has."""
+        wanted = [key for key in dict.fromkeys(keys) if key not in self.known]
+        found = self._run("SELECT key, value FROM features WHERE key = ?", [(k,) for k in wanted])
+        self.known.update((key, np.frombuffer(value, "<f4")) for key, value in found)
+
+    def add(self, key: bytes, features: Array) -> None:
+        """Keep a vector. Call `write` after the last."""
+        self.known[key] = features
+        if not self._writes:
+            return
+        self._unwritten.append((key, features.astype("<f4").tobytes()))
+        if time.monotonic() > self._written + _WRITE_EVERY:
+            self.write()
+
+    def write(self) -> None:
+        """Put on the disk what was added."""
+        rows, self._unwritten, self._written = self._unwritten, [], time.monotonic()
+        self._run("INSERT OR IGNORE INTO features VALUES (?, ?)", rows)
+
+    def _run(self, statement: str, rows: list[Any]) -> list[Any]:
+        """Run a statement for each row, in one transaction; return all results."""
+        if self._path is None or not rows:
+            return []
+        try:
+            # Features tell much about their texts and images.
+            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with closing(sqlite3.connect(self._path, timeout=60)) as file, file:
+                file.execute(
+                    "CREATE TABLE IF NOT EXISTS features (key BLOB PRIMARY KEY, value BLOB)"
+                )
+                return [found for row in rows for found in file.execute(statement, row)]
+        except (OSError, sqlite3.Error) as error:
+            warn_once(
+                f"cannot use {self._path} ({error}), so features are computed at every start; "
+                "delete it, or set PANMESH_CACHE to another folder"
+            )
+            self._path = None
+            return []

@@ -25,8 +25,7 @@ from peer.data.tables.layout import Record, find_layout, head_of, is_comment, us
 from peer.data.tables.options import MAX_LINE, SEPARATORS, Options
 from peer.data.tables.rows import Rows, read_rows
 from peer.data.tables.spellings import is_value
-from peer.data.tables.table import Table
-from peer.data.tables.threads import THREADS
+from peer.data.tables.table import THREADS, Table
 from peer.errors import UserError
 
 Content = bytes | mmap.mmap

@@ -1,10 +1,13 @@
-"""A table in memory, whatever its format was, and the options for reading one."""
+"""A table in memory, whatever its format was: its columns, its dialect, and work on its blocks."""
 
 from __future__ import annotations
 
+import os
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -84,3 +87,21 @@ class Table:
             key = name_key(column.name)
             found[key] = None if key in found else column
         return found
+
+
+THREADS = min(4, os.cpu_count() or 1)
+LONG = 50_000
+"""Rows from which threads gain more than they cost."""
+
+Result = TypeVar("Result")
+
+
+def map_blocks(work: Callable[[int], Result], starts: range, rows: int) -> list[Result]:
+    """Return `work` of each block's start, in order, for a table of so many `rows`.
+
+    A long table is worked on in threads: numpy and pyarrow release the GIL.
+    """
+    if rows < LONG:
+        return list(map(work, starts))
+    with ThreadPoolExecutor(THREADS, "table") as pool:
+        return list(pool.map(work, starts))

@@ -313,6 +313,6 @@ class Finishing(Wrapper):
         return self.whole.groups()
 
     def share_frozen(self) -> None:
-        """See `peer.storage.frozen`; only torch's models have frozen tensors."""
+        """See `peer.storage.checkpoint.follow_layout`; only torch's models have frozen tensors."""
         whole: Any = self.whole
         whole.share_frozen()

@@ -134,8 +134,8 @@ class TorchLearner:
         self._initial.flags.writeable = False
 
     def share_frozen(self) -> None:
-        """Make the frozen tensors part of the vector, see `peer.storage.frozen`. Call before the
-        learner is used."""
+        """Make the frozen tensors part of the vector, see `checkpoint.follow_layout`. Call before
+        the learner is used."""
         self._flat.release()
         self._bind(None)
 

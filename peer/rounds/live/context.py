@@ -12,7 +12,7 @@ from peer.learning.training.budget import Budget
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.plan import Plan
-from peer.storage.peer_state import PeerState
+from peer.storage.checkpoint import PeerState
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
 

@@ -51,8 +51,7 @@ from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.rounds.rules import faded
 from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
-from peer.storage.checkpoint import Checkpoint
-from peer.storage.peer_state import PeerState
+from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch
 
 log = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
 from peer.learning.learner import UNTESTED, Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
-from peer.matching.local import Local
+from peer.matching.baselines import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.metrics.headline import headline_of

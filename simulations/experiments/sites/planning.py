@@ -13,11 +13,10 @@ from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset.classes import one_class
 from peer.data.loading.advice import IMBALANCED
+from peer.data.loading.labels import Classes, infer_task
 from peer.data.loading.loading import read_data
-from peer.data.loading.tabular.inference import infer_task
-from peer.data.loading.tabular.labels import Classes
-from peer.data.loading.tabular.sites import Site
-from peer.data.loading.tabular.table_data import TableData
+from peer.data.loading.sites import Site
+from peer.data.loading.table_data import TableData
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for

@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.base.names import printable
 from peer.data.dataset.dataset import Array
-from peer.data.loading.tabular.table_data import TableData
+from peer.data.loading.table_data import TableData
 from peer.export.model import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
 from peer.learning.blend.comparison import compare, with_parts

@@ -24,6 +24,7 @@ from peer.base.logs import configure_logging
 from peer.base.tasks import background
 from peer.base.user_code import import_module
 from peer.cli.process import end_on_signal, run_command
+from peer.data.dataset.card import card_fields
 from peer.learning.blend.access import Item
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, Vector, Wrapper
@@ -34,7 +35,6 @@ from peer.rounds.hooks import Hooks
 from peer.runtime.allocator import return_freed_memory
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
-from peer.storage.cards import card_fields
 from peer.storage.run_directory import write_json
 from peer.storage.state import MODEL_CARD
 from peer.views.terminal import RoundLog

@@ -43,7 +43,7 @@ from peer.rounds.coordinated_task import TaskResult, Translation, best_model, mo
 from peer.rounds.final_step import final_model, pools
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
-from peer.storage.peer_state import PeerState
+from peer.storage.checkpoint import PeerState
 from simulations.populations.snapshots import Rules, arrive, offered
 from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.scenario import Scenario

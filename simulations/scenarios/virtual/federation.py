@@ -16,7 +16,7 @@ from peer.learning.learner import Vector, columns_of, restore
 from peer.learning.training.schedule import samples_per_round
 from peer.metrics.rows import MetricRow, Seconds, TopologyRow, precision_and_recall
 from peer.plan import Plan
-from peer.storage.peer_state import PeerState
+from peer.storage.checkpoint import PeerState
 from simulations.scenarios.script_runner import ScriptRunner
 from simulations.scenarios.spec.links import Conditions
 from simulations.scenarios.spec.scenario import Scenario

@@ -17,12 +17,12 @@ from peer.learning.blend.access import summary_of
 from peer.learning.learner import Vector
 from peer.learning.training.budget import spent_by
 from peer.matching.base import MatcherSettings
-from peer.matching.local import Local
+from peer.matching.baselines import Local
 from peer.matching.registry import create_matcher
 from peer.rounds import program, rules
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.local_work import LocalWork
-from peer.storage.peer_state import PeerState
+from peer.storage.checkpoint import PeerState
 from simulations.populations.snapshots import Rules
 from simulations.scenarios.event_loop import EventLoop
 from simulations.scenarios.spec.scenario import Scenario

@@ -11,7 +11,7 @@ from safetensors.numpy import load_file
 
 from bootstrap.server import BootstrapNode
 from panmesh import Peer, PeerSettings, Plan, load_model, run
-from peer.data.dataset.sides import Sides
+from peer.data.dataset.splits import Sides
 from peer.errors import StateError, UnreachableError, UserError
 from peer.joining.agreement import protocol
 from peer.metrics.rows import MetricRow

@@ -224,7 +224,7 @@ def test_a_scale_that_nobody_asked_for_is_told(caplog):
 def test_threads_give_the_same_inputs(monkeypatch):
     frame = clinic(0, 700)
     alone = local(frame).dataset()
-    monkeypatch.setattr("peer.data.tables.threads.LONG", 1)
+    monkeypatch.setattr("peer.data.tables.table.LONG", 1)
     monkeypatch.setattr("peer.data.encoding.summarising._BLOCK", 1)
     monkeypatch.setattr(inputs, "_BLOCK", 1)
     threaded = local(frame).dataset()

@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 
 from peer.data.dataset.partition import deal
-from peer.data.dataset.sides import keep_sides
+from peer.data.dataset.splits import keep_sides
 from peer.data.loading.loading import read_data
 from peer.data.sources import arrays
 from peer.errors import UserError

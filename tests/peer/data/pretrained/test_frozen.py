@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 from peer.cli.main import app
 from peer.data.dataset.partition import deal
-from peer.data.dataset.sides import keep_sides
+from peer.data.dataset.splits import keep_sides
 from peer.data.pretrained import features, library
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.features import NORM

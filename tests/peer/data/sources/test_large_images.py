@@ -14,8 +14,8 @@ from panmesh import Plan
 from peer.cli.main import app
 from peer.data.dataset import lazy_rows
 from peer.data.dataset.partition import deal
-from peer.data.dataset.sides import keep_sides
-from peer.data.loading import input_size
+from peer.data.dataset.splits import keep_sides
+from peer.data.loading import array_data
 from peer.data.loading.loading import load_dataset
 from peer.data.sources import images
 from peer.errors import UserError
@@ -106,7 +106,7 @@ def test_a_backdoor_is_measured_on_streamed_images(spec, monkeypatch):
 
 def test_photographs_that_cannot_fit_are_refused_before_any_is_decoded(spec, monkeypatch):
     Image.new("RGB", (4000, 3000)).save("a/green/0.png")
-    monkeypatch.setattr(input_size, "free_memory", lambda: 3 * 10**9)
+    monkeypatch.setattr(array_data, "free_memory", lambda: 3 * 10**9)
     monkeypatch.setattr(images, "_pixels", None)
     with pytest.raises(UserError, match=r"4000 x 3000 pixels need .* #size=N"):
         prepare(PLAN, 0, data="images:a")

@@ -18,7 +18,7 @@ from peer.data.dataset import splits
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.loading import load_dataset
 from peer.data.sources import standard
-from peer.data.sources.idx import read_idx
+from peer.data.sources.standard import read_idx
 from peer.errors import UserError
 
 RNG = np.random.default_rng(0)

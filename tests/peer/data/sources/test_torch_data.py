@@ -18,7 +18,7 @@ from torch.utils import data as td
 from panmesh import Plan
 from peer.compute.device import resolved_device
 from peer.data.dataset import lazy_rows
-from peer.data.dataset.sides import keep_sides
+from peer.data.dataset.splits import keep_sides
 from peer.errors import UserError
 from peer.export.prediction import read_inputs
 from peer.learning.build import load_data, prepare

@@ -11,8 +11,8 @@ import pytest
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.partition import deal
 from peer.data.loading.loading import load_dataset
-from peer.data.sources import corpus
-from peer.data.sources.corpus import most_frequent, prompt, read_items, tokenise, windows
+from peer.data.sources import texts
+from peer.data.sources.texts import most_frequent, prompt, read_items, tokenise, windows
 from peer.errors import UserError
 from peer.learning.build import make_learner, prepare
 from peer.plan import Plan
@@ -144,9 +144,9 @@ def test_what_cannot_be_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert "window=0 is not a number from 1 to 256" in refusal(f"text:{path}#window=0")
     assert "exclude each other" in refusal(f"text:{path}#words=3&vocabulary={path}")
     assert "takes no option 'label'" in refusal(f"text:{path}#label=1")
-    monkeypatch.setattr(corpus, "MAX_VALUES", 26)
+    monkeypatch.setattr(texts, "MAX_VALUES", 26)
     assert "27 windows of 1 words are too many" in refusal(f"text:{path}#window=1")
-    monkeypatch.setattr(corpus, "MAX_BYTES", 60)
+    monkeypatch.setattr(texts, "MAX_BYTES", 60)
     assert "more than" in refusal(f"text:{path}")
 
 

@@ -1,10 +1,11 @@
-"""The labels of a table's rows, and the number that the federation gives each class."""
+"""The labels of a table's rows: which task they suggest, and the number of each class."""
 
 from __future__ import annotations
 
 import operator
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import compress
 from typing import NamedTuple
 
@@ -16,7 +17,8 @@ from peer.data.dataset.classes import MAX_CLASSES, REGRESSION, ClassPlan, is_spa
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.data.encoding.merging import category_key
-from peer.data.sources.tables import column_of
+from peer.data.sources.registry import parse_spec
+from peer.data.sources.tables import column_of, read_tables
 from peer.data.tables.cells import canonical, is_missing, is_numeric, whole
 from peer.data.tables.table import Table
 from peer.errors import UserError
@@ -224,3 +226,31 @@ def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> 
     if set(names) == set(labels):
         return tuple(sorted(names, key=hits.__contains__))
     return tuple(names)
+
+
+def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
+    """Return classification or regression for the tables of a spec, and the reason in words.
+
+    Commands without a plan file use it. [choice] Numbers are a quantity if some are fractions, or
+    if there are over `MANY_CLASSES` different ones, or if most occur once. Raises UserError.
+    """
+    if spec.startswith("images:"):
+        return "classification", "a folder a class"
+    if roles.positive:
+        return "classification", "--positive makes two classes"
+    _, request = parse_spec(spec, ClassPlan())
+    tables = read_tables(
+        replace(request, roles=roles.model_copy(update={"text": ()}), targets="number"), quiet=True
+    ).tables
+    name = printable(roles.labels[0])
+    columns = [column_of(table, roles.labels[0]) for table in tables]
+    values = np.concatenate([as_numbers(c, np.arange(len(c.values)))[0] for c in columns])
+    if 2 * sum(len(c.values) for c in columns if c.kind == "text") > len(values):
+        return "classification", f"{name} holds names"
+    values = values[~np.isnan(values)]
+    different = np.unique(values)
+    if len(different) > 2 and (different % 1).any():
+        return "regression", f"{name} holds fractions"
+    many = len(different) > min(MANY_CLASSES, max(2, len(values) // 2))
+    kind = "regression" if many else "classification"
+    return kind, f"{name} holds {len(different):,} different numbers"

@@ -15,7 +15,7 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import DEFAULT_TEST, split
 from peer.data.encoding.columns import Rows, distinct
-from peer.data.loading.tabular.labels import RowLabels, one_spelling
+from peer.data.loading.labels import RowLabels, one_spelling
 from peer.data.sources.tables import column_of
 from peer.data.tables.cells import canonical, is_missing
 from peer.data.tables.spellings import month_number

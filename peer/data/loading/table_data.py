@@ -20,8 +20,7 @@ from peer.data.encoding.columns import Rows, is_identifier
 from peer.data.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import ColumnSummary, Summary
-from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
-from peer.data.loading.tabular.advice import (
+from peer.data.loading.advice import (
     warn_of_label,
     warn_of_leaks,
     warn_of_lost_values,
@@ -29,8 +28,9 @@ from peer.data.loading.tabular.advice import (
     warn_of_units,
     why_left_out,
 )
-from peer.data.loading.tabular.labels import Classes, RowLabels, is_comparison, read_labels
-from peer.data.loading.tabular.sites import Site, file_names, groups_of, split_rows
+from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels
+from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
+from peer.data.loading.sites import Site, file_names, groups_of, split_rows
 from peer.data.sources.spec import shard
 from peer.data.sources.tables import Tables, column_of, joined
 from peer.data.tables.table import Column, Table

@@ -1,1 +1,0 @@
-"""From tables to a `Dataset`: labels, sites and their splits, and the encoded rows."""
