@@ -73,7 +73,7 @@ def test_mistakes(values: dict[str, Any], given: dict[str, str], message: str, h
 
 SCRIPT = """
 import resource, sys
-import peer.learning.build, peer.learning.datasets.loading, peer.learning.partition
+import peer.learning.build, peer.data.loading.loading, peer.data.dataset.partition
 light = [m for m in ("torch", "sklearn", "scipy", "PIL") if m in sys.modules]
 assert not light, f"imported too early: {light}"
 import torch

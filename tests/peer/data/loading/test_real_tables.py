@@ -9,7 +9,7 @@ import pytest
 from peer.data.dataset.partition import deal
 from peer.data.dataset.splits import keep_sides
 from peer.data.loading.loading import read_data
-from peer.data.sources import arrays
+from peer.data.sources import functions
 from peer.errors import UserError
 from peer.export.prediction import model_inputs, read_inputs
 from peer.plan import Plan
@@ -76,7 +76,7 @@ def test_data_frames_go_by_their_names(monkeypatch):
     x, y = frame[["ward", "age"]], frame.state
 
     def given(result, options=""):
-        monkeypatch.setattr(arrays, "import_callable", lambda *_: lambda: result)
+        monkeypatch.setattr(functions, "import_callable", lambda *_: lambda: result)
         return read_data(f"mine:data{options}", Plan(n=2))
 
     first = given((x, y)).dataset()
