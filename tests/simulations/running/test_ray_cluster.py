@@ -237,7 +237,7 @@ def test_without_ray_the_message_names_the_extra(monkeypatch: pytest.MonkeyPatch
     with pytest.raises(UserError, match="needs Ray") as raised:
         RayCluster(RayOptions())
     with pytest.raises(UserError, match="needs Ray"):
-        next(ray_scaling.run_scaling("auto", progress=lambda _: None))
+        next(ray_scaling.run_scaling(RayOptions("auto")))
     assert raised.value.hint == install("ray")
 
 
