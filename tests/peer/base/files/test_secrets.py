@@ -59,7 +59,8 @@ def test_what_is_written_can_be_read_by_its_owner_alone(tmp_path: Path) -> None:
 
 
 READ = (
-    "import sys, pathlib, peer.base.files.secrets as s; print(s.read_secret(pathlib.Path(sys.argv[1])))"
+    "import sys, pathlib, peer.base.files.secrets as s; "
+    "print(s.read_secret(pathlib.Path(sys.argv[1])))"
 )
 
 
