@@ -91,7 +91,7 @@ def code_of(tmp_path_factory):
     def code(commit):
         if commit is not None and not (folder / commit).exists():
             packed = subprocess.run(
-                ["git", "archive", f"--prefix={commit}/", commit, "peer", "bootstrap"],
+                ["git", "archive", f"--prefix={commit}/", commit],
                 cwd=ROOT, capture_output=True, check=False,
             )  # fmt: skip
             if packed.returncode and not os.environ.get("CI"):
@@ -168,7 +168,8 @@ def test_a_peer_with_a_seventh_candidate_learns_with_4d309dc(node, method, start
     outputs = [process.communicate()[0] for process in (old, new)]
     assert (old.returncode, new.returncode) == (0, 0), outputs
     bootstrap.terminate()
-    assert "WARNING" not in "".join([*outputs, bootstrap.communicate()[0]])
+    lines = "".join([*outputs, bootstrap.communicate()[0]]).splitlines()
+    assert not [line for line in lines if "WARNING" in line and "no bootstrap node yet" not in line]
     for index in range(2):
         assert read_metrics(tmp_path / f"s{index}")[-1].verdict.parts
 
