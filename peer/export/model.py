@@ -113,9 +113,8 @@ class LearnedModel:
         outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
         if self.card.task == LANGUAGE_MODEL:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
-        encoding = self.card.encoding
         with user_code_errors("the task's scores failed"):
-            return task_of(self.card.task).scores(outputs, encoding.target if encoding else None)
+            return task_of(self.card.task).scores(outputs, self.card.target)
 
     def cells(self, rows: Any) -> npt.NDArray[np.float32]:
         """Return a data frame, or the table at a path, as an exported module takes it: [m, columns
@@ -286,8 +285,8 @@ class LearnedModel:
             module, shape = Encoded(module, encoding).eval(), (len(encoding.columns),)
         elif self.card.statistics is not None:
             module = Standardised(module, self.card.statistics, shape).eval()
-        if encoding and encoding.target and isinstance(task_of(self.card.task), Regression):
-            module = Unscaled(module, encoding.target).eval()
+        if self.card.target and isinstance(task_of(self.card.task), Regression):
+            module = Unscaled(module, self.card.target).eval()
         example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
         # torch 2.6 cannot trace the encoding of a table for batches without a bound.
         return module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},)

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from peer.data.dataset.card import ModelCard
+from peer.data.dataset.card import ModelCard, Preparation
 from peer.data.dataset.dataset import Dataset, is_text
-from peer.data.dataset.partition import PeerData, Poison, blank_inputs, deal, is_coded
+from peer.data.dataset.partition import PeerData, Poison, blank_inputs, deal
 from peer.data.loading.loading import data_key, read_data
 from peer.data.pretrained.base import Base, check_base, uses_base
 from peer.errors import UserError
@@ -107,21 +107,16 @@ def prepare(
 
 def card_of(plan: Plan, dataset: Dataset, model: str | None, task: str | None) -> ModelCard:
     """Return the card of the plan's model of a data set; `model` and `task` as in `prepare`."""
+    factory = model if dataset.base is None else None
+    prepared = {name: getattr(dataset, name) for name in Preparation.__annotations__}
     return ModelCard(
-        model=plan.model,
-        factory=model if dataset.base is None else None,
-        seed=plan.seed,
-        schema=dataset.schema,
-        left_out=dataset.left_out,
-        with_identifiers=dataset.with_identifiers,
-        data_version=dataset.data_version,
-        statistics=dataset.statistics,
-        encoding=dataset.encoding,
-        dialect=dataset.dialect,
-        labels=dataset.labels,
+        plan.model,
+        factory,
+        plan.seed,
+        dataset.schema,
+        dataset.left_out,
         task=task or plan.task.kind,
-        base=dataset.base,
-        fields=dataset.fields,
+        **prepared,
     )
 
 
@@ -216,7 +211,6 @@ def rebuild(card: ModelCard, state: Iterable[str] = ()) -> Learner:
     schema = card.schema
     blank = blank_inputs(2, schema.shape, text=schema.text)
     labels = np.zeros(2, dtype=np.int64)  # nothing is trained or evaluated on them
-    target = None if card.encoding is None else card.encoding.target
     data = PeerData(
         blank,
         labels,
@@ -224,8 +218,8 @@ def rebuild(card: ModelCard, state: Iterable[str] = ()) -> Learner:
         labels,
         schema.classes,
         schema.shape,
-        target=target,
-        coded=is_coded(card),
+        target=card.target,
+        coded=card.is_coded,
     )
     plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0)
     if any(name.startswith((FINAL, MAKING)) for name in state):

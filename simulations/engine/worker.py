@@ -20,7 +20,7 @@ from peer.aggregation.mean import average
 from peer.compute.device import find_device
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
-from peer.data.dataset.partition import PeerData, blank_inputs, is_coded
+from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.learning.blend.finishing import Finishing, is_table
 from peer.learning.blend.progress import Progress, tracks
 from peer.learning.build import module_of
@@ -295,7 +295,7 @@ class Worker(Gauges):
         """Do for stacked peers what `Finishing.fit` does before the training of round t."""
         progress = {self._job.first + i: self._progress[i] for i in own}
         rows = {self._job.first + i: self._rows[i] for i in own}
-        table = is_table(self._job.card.schema.shape, self._task, text=is_coded(self._job.card))
+        table = is_table(self._job.card.schema.shape, self._task, text=self._job.card.is_coded)
         for name, (plan, until) in tracks(self._plan, is_table=table).items():
             alone = self._stack_trainer.following(plan)
             train_alone(alone, self._initial[0], progress, rows, track=name, t=min(t, until))
@@ -605,7 +605,7 @@ class Worker(Gauges):
             train_y=arrays["train_y"][rows[0]],
             class_names=schema.class_names,
             target=job.target,
-            coded=is_coded(job.card),
+            coded=job.card.is_coded,
         )
         if job.stacked and self._stack.images:  # the arena has them with their channels last
             first = [

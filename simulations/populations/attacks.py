@@ -17,7 +17,8 @@ import numpy.typing as npt
 
 from peer.aggregation.robust import norm
 from peer.base.rng import Purpose, generator
-from peer.data.dataset.partition import Array, Labels, Poison
+from peer.data.dataset.dataset import Array, Labels
+from peer.data.dataset.partition import Poison
 from peer.errors import UserError
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import LocalState, Vector, take_tensors

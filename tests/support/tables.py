@@ -25,8 +25,8 @@ def read(spec, **keys):
 
 def card_of(data):
     return ModelCard(
-        "mlp", None, 0, data.schema, data.left_out, data.statistics, data.encoding, data.dialect,
-        data.labels,
+        "mlp", None, 0, data.schema, data.left_out, statistics=data.statistics,
+        encoding=data.encoding, dialect=data.dialect, labels=data.labels,
     )  # fmt: skip
 
 

@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
-from pydantic import TypeAdapter
+from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serializer
 
 from peer.base.files.formats import CARD
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
 from peer.data.tables.table import Dialect
-from peer.plan.tables.data import Encoding
+from peer.plan.tables.data import Encoding, Scale
 from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
 
 Reads = Literal["text", "images"]
@@ -45,18 +45,44 @@ class BaseCard:
         return f"hf:{self.name or self.folder}"
 
 
+@dataclass(frozen=True, kw_only=True)
+class Preparation:
+    """How data became inputs and labels. A `Dataset` has it, and hands it on to its `ModelCard`.
+
+    `statistics`: of the inputs' standardisation, if any. `encoding`: how rows become inputs and
+    labels. `dialect`: how the training's file was written. `labels`: its label columns.
+    `with_identifiers`: the columns of an array that still holds the identifiers which training left
+    out. `data_version`: 1 where inputs are read as release f270cb2 read them. `base`: the
+    pretrained model. `fields`: the inputs that a sample of a torch Dataset is packed of.
+    """
+
+    statistics: Statistics | None = None
+    encoding: Encoding | None = None
+    dialect: Dialect | None = None
+    labels: tuple[str, ...] = ()
+    with_identifiers: tuple[str, ...] = ()
+    data_version: int | None = None
+    base: BaseCard | None = None
+    fields: tuple[Field, ...] = ()
+
+    @property
+    def target(self) -> Scale | None:
+        """The scale by which the labels of a regression were standardised."""
+        return None if self.encoding is None else self.encoding.target
+
+    @property
+    def is_coded(self) -> bool:
+        """Whether the inputs may be codes, such as token ids, whose size means nothing."""
+        return bool(self.fields) or (self.base is not None and self.base.lora is not None)
+
+
 @dataclass(frozen=True)
-class ModelCard:
+class ModelCard(Preparation):
     """All that is needed to build and use a model without its data.
 
     `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of
-    inputs and classes. `left_out`: the table's columns that were no features. `statistics`: of the
-    inputs' standardisation, if any. `encoding`: how rows become inputs and labels. `dialect`: how
-    the training's file was written. `labels`: its label columns. `task`: classification,
-    regression, or the import path of a custom task. `with_identifiers`: the columns of an array
-    that still holds the identifiers which training left out. `data_version`: 1 where inputs are
-    read as release f270cb2 read them. `base`: the pretrained model. `fields`: the inputs that a
-    sample of a torch Dataset is packed of.
+    inputs and classes. `left_out`: the table's columns that were no features. `task`:
+    classification, regression, or the import path of a custom task.
     """
 
     model: str
@@ -64,15 +90,13 @@ class ModelCard:
     seed: int
     schema: Schema
     left_out: tuple[str, ...] = ()
-    statistics: Statistics | None = None
-    encoding: Encoding | None = None
-    dialect: Dialect | None = None
-    labels: tuple[str, ...] = ()
-    task: str = "classification"
-    with_identifiers: tuple[str, ...] = ()
-    data_version: int | None = None
-    base: BaseCard | None = None
-    fields: tuple[Field, ...] = ()
+    task: str = field(default="classification", kw_only=True)
+
+    @model_serializer(mode="wrap")
+    def _in_stored_order(self, dump: SerializerFunctionWrapHandler) -> Any:
+        """Keep the order of the keys: a card's bytes enter the digest of a model to start from."""
+        first = "model factory seed schema left_out statistics encoding dialect labels task"
+        return dict.fromkeys(first.split()) | dump(self)
 
 
 @dataclass(frozen=True)

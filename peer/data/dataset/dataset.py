@@ -9,28 +9,25 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.data.dataset.card import BaseCard
+from peer.data.dataset.card import BaseCard, Preparation
 from peer.data.dataset.fields import Field
-from peer.data.dataset.schema import Schema, Statistics
-from peer.data.tables.table import Dialect
-from peer.plan.tables.data import Encoding, Scale
+from peer.data.dataset.schema import Schema
 
 Array = npt.NDArray[Any]
 Labels = npt.NDArray[np.int64]
 
 
 @dataclass(frozen=True)
-class Dataset:
+class Dataset(Preparation):
     """Inputs x [m, *shape] as stored (bytes, or float32), labels y int64 [m] in 0 to classes - 1.
 
     `shape` is that of one input, channels first for images; a model takes x * `scale`. Text inputs
     are token ids (int32) in 0 to classes - 1; the label is the next word. `class_names`, `features`
     and `colour` are those of a `Schema`. `groups`: sorted names of natural groups (sites, writers,
     topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
-    table's columns that are no features. `statistics`: of the standardisation, if any. Byte inputs
-    may be mapped from the disk; what panmesh reads itself may be `LazyRows`. `encoding`, `dialect`
-    and `labels` are those of a `ModelCard`. `drawn`: the test set was drawn by the seed. Labels
-    that are numbers are as `PeerData` has them.
+    table's columns that are no features. Byte inputs may be mapped from the disk; what panmesh
+    reads itself may be `LazyRows`. `drawn`: the test set was drawn by the seed. Labels that are
+    numbers are as `PeerData` has them.
     """
 
     train_x: Array
@@ -47,28 +44,11 @@ class Dataset:
     left_out: tuple[str, ...] = ()
     features: tuple[str, ...] | None = None
     colour: str | None = None
-    statistics: Statistics | None = None
-    encoding: Encoding | None = None
-    dialect: Dialect | None = None
-    labels: tuple[str, ...] = ()
     drawn: bool = False
-    with_identifiers: tuple[str, ...] = ()
-    """See `ModelCard`."""
-    data_version: int | None = None
-    """See `ModelCard`."""
-    base: BaseCard | None = None
-    """See `ModelCard`."""
-    fields: tuple[Field, ...] = ()
-    """See `ModelCard`."""
 
     def in_memory(self) -> Dataset:
         """Return the data set with arrays as its inputs. Raises UserError."""
         return replace(self, train_x=np.asanyarray(self.train_x), test_x=np.asanyarray(self.test_x))
-
-    @property
-    def target(self) -> Scale | None:
-        """The scale by which the labels of a regression were standardised."""
-        return None if self.encoding is None else self.encoding.target
 
     @property
     def schema(self) -> Schema:

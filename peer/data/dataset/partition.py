@@ -15,18 +15,13 @@ import numpy.typing as npt
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.rng import Purpose, generator
-from peer.data.dataset.card import ModelCard
-from peer.data.dataset.dataset import Dataset, is_text
-from peer.data.dataset.lazy_rows import as_rows, unread
+from peer.data.dataset.dataset import Array, Dataset, Labels, is_text
+from peer.data.dataset.lazy_rows import Indices, as_rows, unread
 from peer.data.dataset.splits import stratified
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.data import Scale
-
-Array = npt.NDArray[Any]
-Labels = npt.NDArray[np.int64]
-Indices = npt.NDArray[np.int64]
 
 
 @dataclass(frozen=True)
@@ -45,7 +40,7 @@ class PeerData:
     class_names: tuple[str, ...] | None = None
     target: Scale | None = None
     coded: bool = False
-    """Whether the inputs may be codes, such as token ids, whose size means nothing."""
+    """See `Preparation.is_coded`."""
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
@@ -91,14 +86,7 @@ def deal(
         dataset.shape,
         dataset.class_names,
         dataset.target,
-        is_coded(dataset),
-    )
-
-
-def is_coded(described: Dataset | ModelCard) -> bool:
-    """Return `PeerData.coded` of a data set, or of a model's."""
-    return bool(described.fields) or (
-        described.base is not None and described.base.lora is not None
+        dataset.is_coded,
     )
 
 

@@ -27,12 +27,12 @@ def _here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def card_of(data: Dataset) -> ModelCard:
-    return ModelCard("mlp", None, 0, data.schema, data.left_out, data.statistics)
+    return ModelCard("mlp", None, 0, data.schema, data.left_out, statistics=data.statistics)
 
 
 def refusal(x: Any, schema: Schema, statistics: Statistics | None = None) -> str:
     with pytest.raises(UserError) as caught:
-        model_inputs(x, ModelCard("mlp", None, 0, schema, (), statistics))
+        model_inputs(x, ModelCard("mlp", None, 0, schema, statistics=statistics))
     assert "\n" not in caught.value.message + caught.value.hint
     return f"{caught.value.message} | {caught.value.hint}"
 

@@ -33,7 +33,9 @@ def refusal(spec: str, **plan: Any) -> str:
 
 
 def card_of(dataset: Dataset) -> ModelCard:
-    return ModelCard("mlp", None, 0, dataset.schema, dataset.left_out, dataset.statistics)
+    return ModelCard(
+        "mlp", None, 0, dataset.schema, dataset.left_out, statistics=dataset.statistics
+    )
 
 
 def table(path: Path, header: str, rows: list[str]) -> str:
