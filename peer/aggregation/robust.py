@@ -15,12 +15,8 @@ import math
 from collections.abc import Sequence
 
 import numpy as np
-import numpy.typing as npt
 
-from peer.aggregation.mean import BLOCK, average
-
-Vector = npt.NDArray[np.float32]
-Values = npt.NDArray[np.float64]
+from peer.aggregation.mean import BLOCK, Vector, average
 
 FEW = 32
 """Models up to which ranks are found by comparing whole vectors."""

@@ -28,9 +28,7 @@ def log_fields(**fields: Any) -> Iterator[None]:
         _context.reset(token)
 
 
-def configure_logging(
-    form: LogFormat = "text", *, level: int = logging.INFO, stream: TextIO | None = None
-) -> None:
+def configure_logging(form: LogFormat = "text", *, stream: TextIO | None = None) -> None:
     """Send all log lines to `stream` (stderr if not given), replacing earlier handlers.
 
     text: a line for people. json: an object a line with time (ISO 8601, UTC), level, logger,
@@ -39,7 +37,7 @@ def configure_logging(
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.addFilter(_add_context)
     handler.setFormatter(_JsonFormatter() if form == "json" else _TextFormatter())
-    logging.basicConfig(level=level, handlers=[handler], force=True)
+    logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
 
 
 @lru_cache(maxsize=4096)

@@ -43,7 +43,7 @@ class Without(Sequence[int]):
 
     def __contains__(self, j: object) -> bool:
         place = _place(self._base, j) if isinstance(j, int) else None
-        return place is not None and not _among(place, self._places)
+        return place is not None and _place(self._places, place) is None
 
     def __repr__(self) -> str:
         return f"{self._base!r} without {[self._base[place] for place in self._places]}"
@@ -67,8 +67,3 @@ def _place(base: Sequence[int], j: int) -> int | None:
         return base.index(j) if j in base else None
     place = bisect_left(base, j)
     return place if place < len(base) and base[place] == j else None
-
-
-def _among(place: int, places: Sequence[int]) -> bool:
-    found = bisect_left(places, place)
-    return found < len(places) and places[found] == place

@@ -46,13 +46,7 @@ def cosine(a: Vector, b: Vector) -> float:
     """
     if a.shape != b.shape:
         raise ValueError(f"no cosine between vectors of {a.shape} and {b.shape}")
-    # np.sum rather than a BLAS product: its pairwise order does not depend on the number of
-    # threads, so peers that run with different settings still choose the same neighbours.
-    with np.errstate(invalid="ignore", over="ignore"):
-        dot, aa, bb = (
-            float(np.sum(np.multiply(x, y, dtype=np.float64))) for x, y in ((a, b), (a, a), (b, b))
-        )
-    return _ratio(dot, math.sqrt(aa) * math.sqrt(bb))
+    return _cosines(a, b[None])[0]
 
 
 def gradient_similarity(
@@ -99,6 +93,8 @@ def gradient_similarities(
 def _cosines(own: Vector, others: Vector) -> list[float]:
     """Return the `cosine` of `own` [m] with each row of `others` [c, m]."""
     norm = length(own)
+    # np.sum rather than a BLAS product: its pairwise order does not depend on the number of
+    # threads, so peers that run with different settings still choose the same neighbours.
     with np.errstate(invalid="ignore", over="ignore"):
         dots, squares = (
             np.sum(np.multiply(x, others, dtype=np.float64), axis=1).tolist() for x in (own, others)

@@ -82,7 +82,8 @@ class Recorder:
         self.journal = Journal(impersonal=plan.privacy.enabled, kept=kept)
         self._had_finished = False
         self._before: Mapping[str, int] = {}
-        self._last: tuple[MetricRow, TopologyRow] | None = None
+        self.last: tuple[MetricRow, TopologyRow] | None = None
+        """The rows of the last round since this peer started."""
         self.precision: float | None = None
         """That of the last round's row."""
         self.diverged = 0
@@ -95,11 +96,6 @@ class Recorder:
     def untrained(self) -> bool:
         """Whether every training so far diverged, and none was made up for."""
         return bool(self._untrained)
-
-    @property
-    def last(self) -> tuple[MetricRow, TopologyRow] | None:
-        """The rows of the last round since this peer started."""
-        return self._last
 
     def rename(self, devices: tuple[str, ...]) -> None:
         """Store the devices' names with the plan, if they have changed."""
@@ -218,14 +214,14 @@ class Recorder:
         choice = TopologyRow(**place, neighbours=list(neighbours), bag=sorted(bag))
         self._writer.append(row, choice)
         self.journal.add(row, choice)
-        self._last = row, choice
+        self.last = row, choice
         self._count(row)
         self.precision = row.precision
 
     def tell(self) -> None:
         """Give whoever watches the row of the last round."""
-        if self._on_round is not None and self._last is not None:
-            self._on_round(self.plan, self._last[0])
+        if self._on_round is not None and self.last is not None:
+            self._on_round(self.plan, self.last[0])
 
     def write_model(self, learner: Learner, model: Vector) -> None:
         """Write the final model [e] by the names of its tensors, with those of the learner."""
@@ -238,8 +234,8 @@ class Recorder:
         """
         if self._had_finished:
             return
-        if self._last is not None:
-            row, choice = self._last
+        if self.last is not None:
+            row, choice = self.last
             self._writer.append(row.model_copy(update=self._byte_counts()), choice)
         self._writer.write_traffic(self._counters.snapshot())
         self._writer.write_summary(wall_s=time.monotonic() - self._started)

@@ -42,14 +42,14 @@ class Base:
         return cls._found(unread, model, device)
 
     @classmethod
-    def of_card(cls, card: BaseCard, model: str | None = None, device: str = "cpu") -> Base:
+    def of_card(cls, card: BaseCard, model: str | None = None) -> Base:
         """Return the base that a model was trained with; --model may say where it is now.
 
         Raises UserError when that is not here, or has changed.
         """
         if model is not None and not files.names_base(model):
             raise UserError(f"--model {model} is no pretrained model", f"write {HUB}FOLDER")
-        base = cls._found(card, model, device)
+        base = cls._found(card, model, "cpu")
         check_same_base(card, base.card)
         return replace(base, caches=False)  # predictions must not fill the disk
 

@@ -64,7 +64,8 @@ class PFedGraph(Random):
 
     def __init__(self, settings: MatcherSettings) -> None:
         super().__init__(settings)
-        self._weights: dict[int, float] | None = None
+        self.weights: Mapping[int, float] | None = None
+        """w_i of the last round, one's own included."""
 
     def hear(self, now: Round) -> list[int]:
         """Return everybody known."""
@@ -77,13 +78,8 @@ class PFedGraph(Random):
         own, *others = collaboration_weights(s).tolist()
         found = {j: weight for j, weight in zip(heard, others, strict=True) if weight > 0}
         self._neighbours = list(found)
-        self._weights = {self._settings.index: own, **found}
+        self.weights = {self._settings.index: own, **found}
         return self._neighbours.copy()
-
-    @property
-    def weights(self) -> Mapping[int, float] | None:
-        """w_i of the last round, one's own included."""
-        return self._weights
 
 
 @method("pfedgraph-panm")
