@@ -16,9 +16,7 @@ from peer.data.sources.texts import prompt_inputs
 from peer.data.tables.reading import read_prose
 from peer.errors import UserError
 from peer.export.model import LearnedModel
-from peer.export.new_items import TEXT_SUFFIXES
-from peer.export.new_rows import Given
-from peer.export.prediction import image_inputs, read_inputs
+from peer.export.prediction import TEXT_SUFFIXES, Given, image_inputs, read_inputs
 
 
 class _Part(NamedTuple):

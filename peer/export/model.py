@@ -27,12 +27,10 @@ from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.partition import blank_inputs
-from peer.data.pretrained.adapter_inputs import predicted_tokens
-from peer.data.pretrained.base import Base
+from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.table import Dialect
 from peer.errors import UserError, install
-from peer.export.new_rows import Given, read_cells
-from peer.export.prediction import model_inputs, read_inputs
+from peer.export.prediction import Given, model_inputs, read_cells, read_inputs
 from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import (
     Learner,
@@ -453,7 +451,8 @@ def predict_file(
     out; `separator` and `dialect` are found out if not given. Raises UserError.
     """
     model = load_model(state, task=task)
-    given = Given(label, omit, separator, dialect or Dialect())
+    dialect = dialect or Dialect()
+    given = Given(label, omit, replace(dialect, separator=separator or dialect.separator))
     return model.labels(model.classes_of(read_inputs(user_path(file), model.card, given)))
 
 

@@ -5,33 +5,51 @@ from __future__ import annotations
 import csv
 import logging
 import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
+from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
-from peer.base.names import shown
+from peer.base.names import name_key, natural, printable, shown
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.fields import packed_batch
 from peer.data.dataset.partition import to_inputs
 from peer.data.dataset.schema import Schema
-from peer.data.encoding.inputs import inputs_of
+from peer.data.encoding.inputs import Matrix, as_they_are, cells_of, check_complete, inputs_of
 from peer.data.loading.advice import warn_of_units
+from peer.data.loading.item_data import texts_of
 from peer.data.pretrained.base import Base
-from peer.data.pretrained.items import Items
+from peer.data.pretrained.items import ArrayImages, Items
 from peer.data.sources import version_1
 from peer.data.sources.arrays import channels_first, read_npz_arrays, read_npz_inputs
-from peer.data.sources.texts import read_prompts
-from peer.data.tables.reading import is_frame, is_table
+from peer.data.sources.tables import categorical
+from peer.data.sources.texts import lines_of, read_prompts
+from peer.data.tables.cells import clean
+from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose, read_table
+from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
-from peer.export.new_items import items_in, items_of
-from peer.export.new_rows import NOTHING_GIVEN, Given, read_cells
 from peer.plan.catalog import LANGUAGE_MODEL
 
 log = logging.getLogger(__name__)
+
+
+class Given(NamedTuple):
+    """A person's options for a table to predict: the label's column, others to omit, and how the
+    file is written."""
+
+    label: str | None = None
+    omit: Sequence[str] = ()
+    dialect: Dialect = Dialect()
+
+
+NOTHING_GIVEN = Given()
 
 
 def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Array:
@@ -205,3 +223,151 @@ def _scale(x: Array, schema: Schema, what: str) -> float:
             "store them as bytes (uint8), or scale them to [0, 1]",
         )
     return 1.0
+
+
+def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Matrix:
+    """Return the rows of a file or a data frame as `cells_of` does: [m, the model's columns].
+
+    They are read as the training's rows were, and columns are matched by name. Other columns are
+    ignored. Raises UserError for a column that is missing or cannot be read.
+    """
+    features = card.schema.features
+    encoding = None if features is None else card.encoding
+    omitted = [name for name in (given.label, *given.omit) if name is not None]
+    needed = set(map(name_key, features or ()))
+    unused = [name for name in card.left_out if name_key(name) not in needed]
+    options: dict[str, Any] = {
+        "dialect": given.dialect,
+        "text": categorical(encoding),
+        "skip": (*omitted, *unused),
+        "fallback": card.dialect or Dialect(),
+    }
+    read = partial(from_frame, source, "the inputs")
+    if isinstance(source, Path):
+        # Numbers among the expected names would be evidence of a file without a header.
+        named = card.dialect is None or card.dialect.header != "no"
+        expect = [name for name in features or () if not (named and name.isdecimal())]
+        read = partial(read_table, source, expect=(*card.labels * named, *expect))
+    table = read(**options)
+    # pandas numbers nameless columns from 0, where ours count from 1.
+    nameless = table.dialect.header == "no" or (
+        all(map(str.isdecimal, table.header))
+        and (not isinstance(source, Path) or "0" in table.header)
+    )
+    if nameless and card.dialect and card.dialect.header == "no":
+        table = _by_position(read, table, card, options)
+    for note in table.notes:
+        warn_once(note)
+    for name in omitted:
+        if name_key(name) not in map(name_key, table.header):
+            raise UserError(
+                f"{table.source} has no column {printable(name)!r}",
+                f"{table.source} has {shown(table.header)}",
+            )
+    names = [column.name for column in table.columns if column.name not in table.index]
+    if features is None and len(names) != (count := math.prod(card.schema.shape)):
+        raise UserError(
+            f"{table.source} has {len(names)} columns of features, the model takes {count}",
+            "--omit COLUMN leaves a column out",
+        )
+    rows, used = np.arange(len(table)), encoding or as_they_are(features or names)
+    x = cells_of(table, rows, used)
+    if encoding is None:
+        check_complete(x, table, rows, used, "fill it in: this model knows no value for it")
+    if features and (unknown := [name for name in names if name_key(name) not in needed]):
+        warn_once(f"{table.source}: ignored {shown(unknown)}, which the model does not know")
+    return x
+
+
+def _by_position(
+    read: Callable[..., Table], table: Table, card: ModelCard, options: dict[str, Any]
+) -> Table:
+    """Return a table without a header, numbered as in training: its label may be absent."""
+    trained = sorted({*(card.schema.features or ()), *card.left_out}, key=natural)
+    if sorted(table.header, key=natural) == trained:
+        return table
+    whole = len(table.header) == len(trained)
+    names = [name for name in trained if whole or name not in card.labels]
+    if len(table.header) != len(names):
+        raise UserError(
+            f"{table.source} has no header and {len(table.header)} columns",
+            f"give it the {len(trained)} columns of the training, or all of them but the label",
+        )
+    now = dict(zip(names, sorted(table.header, key=natural), strict=True))
+    moved = {key: [now[name] for name in options[key] if name in now] for key in ("text", "skip")}
+    table = read(dialect=table.dialect, fallback=options["fallback"], **moved)
+    before = {own: name for name, own in now.items()}
+    columns = tuple(column._replace(name=before[column.name]) for column in table.columns)
+    return replace(table, header=tuple(names), columns=columns)
+
+
+TEXT_SUFFIXES = frozenset((".txt", ".md"))
+"""Of the files in a folder that are each one text."""
+
+
+def items_of(inputs: Any, card: ModelCard) -> Items:
+    """Return texts (one, several, or a data frame with the training's columns) or images (paths,
+    images of Pillow, or an array [m, ...]) as items. Raises UserError for anything else."""
+    assert card.base is not None
+    if card.base.reads == "text" and is_frame(inputs):
+        return _texts_in(partial(from_frame, inputs, "the inputs"), card)
+    is_one = isinstance(inputs, str | Mapping) or not isinstance(inputs, Iterable)
+    is_one |= getattr(inputs, "ndim", 0) == 3 and inputs.shape[-1] in (3, 4)  # [h, w, colours]
+    given = [inputs] if is_one else list(inputs)
+    if card.base.reads == "text":
+        return _noted([_text(text) for text in given])
+    if all(isinstance(own, str | Path) or hasattr(own, "getbands") for own in given):
+        return [user_path(own) if isinstance(own, str | Path) else own for own in given]
+    try:
+        x = channels_first(np.asarray(given))
+    except ValueError:
+        raise UserError(
+            "the arrays have several shapes", "give images of Pillow, or paths"
+        ) from None
+    if x.dtype.kind not in "iuf":
+        raise UserError("the model takes images", "give paths, images of Pillow, or an array")
+    return ArrayImages(x, 1.0 if x.dtype.kind == "f" else 1 / 255, "the inputs")
+
+
+def items_in(file: Path, card: ModelCard, given: Given) -> Items:
+    """Return the items of a file: an image, or those of an npz file; a table's texts, or the lines
+    of any other file. Raises UserError."""
+    assert card.base is not None
+    if card.base.reads == "images":
+        return items_of(read_npz_inputs(file), card) if file.suffix.lower() == ".npz" else [file]
+    if file.suffix.lower() in TEXT_SUFFIXES or not is_table(file):
+        lines = [*lines_of(read_prose(file).rstrip())]
+        if len(texts := [line for line in lines if line.strip()]) < len(lines):
+            warn_once(f"{file}: skipped {len(lines) - len(texts):,} blank lines")
+        return items_of(texts, card)
+    stored = card.dialect or Dialect()
+    expect = (*card.labels, *card.base.columns)
+    return _texts_in(partial(read_table, file, given.dialect, fallback=stored, expect=expect), card)
+
+
+def _texts_in(read: Callable[..., Table], card: ModelCard) -> list[str]:
+    assert card.base is not None
+    columns = card.base.columns
+    table = read(text=columns)
+    if table.dialect.header == "no" and len(table.header) == len(columns):  # nothing but the text
+        columns = table.header
+        table = read(text=columns)
+    for note in table.notes:
+        warn_once(note)
+    return _noted(texts_of(table, columns))
+
+
+def _text(given: object) -> str:
+    if isinstance(given, str):
+        return clean(given).replace("\r\n", "\n")
+    if str(given) in ("None", "nan", "<NA>"):  # a missing cell of a data frame's column
+        return ""
+    raise UserError(
+        f"the model takes texts, not {type(given).__name__}", "give strings, or a data frame"
+    )
+
+
+def _noted(texts: list[str]) -> list[str]:
+    if empty := texts.count(""):
+        warn_once(f"{empty:,} of {len(texts):,} texts are empty: their predictions mean nothing")
+    return texts

@@ -74,7 +74,7 @@ def predict(
     from peer.cli.predictions import predictions
     from peer.data.tables.table import Dialect
     from peer.export.model import load_model
-    from peer.export.new_rows import Given
+    from peer.export.prediction import Given
 
     paths = [*map(user_path, file or ())]
     if not (paths or text):

@@ -1,6 +1,6 @@
 """The federation's one encoding: how columns become the inputs of a model.
 
-Each peer describes its training rows (`summarising`) in a `summary`. `merging` makes one
+Each peer describes its training rows (`summarising`) in a `Summary`. `summary.merge` makes one
 `peer.plan.tables.data.Encoding` of all summaries, and `inputs` applies it, in training, prediction
 and exports alike.
 """

@@ -16,7 +16,7 @@ import numpy.typing as npt
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct
-from peer.data.encoding.merging import category_key
+from peer.data.encoding.summary import category_key
 from peer.data.tables.table import Column, Table, map_blocks
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding

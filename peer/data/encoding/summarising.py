@@ -11,8 +11,14 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.data.encoding.columns import MANY, Rows, as_numbers, category_name, distinct, is_yes_no
-from peer.data.encoding.merging import category_key
-from peer.data.encoding.summary import LEAST_ROWS, MOST_CATEGORIES, ColumnSummary, Kind, Moments
+from peer.data.encoding.summary import (
+    LEAST_ROWS,
+    MOST_CATEGORIES,
+    ColumnSummary,
+    Kind,
+    Moments,
+    category_key,
+)
 from peer.data.tables.table import Column, map_blocks
 from peer.plan.tables.data import MAX_NAME
 

@@ -14,9 +14,8 @@ from peer.base.names import name_key, printable, shown
 from peer.data.dataset.dataset import Array, Dataset, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.encoding.columns import MANY, is_yes_no
-from peer.data.encoding.merging import category_key
 from peer.data.encoding.summarising import LARGE, SMALL, summarise
-from peer.data.encoding.summary import LEAST_ROWS, Summary
+from peer.data.encoding.summary import LEAST_ROWS, Summary, category_key
 from peer.data.loading.labels import RowLabels
 from peer.data.loading.sites import Site
 from peer.data.tables.cells import is_missing

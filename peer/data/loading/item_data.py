@@ -22,8 +22,7 @@ from peer.data.loading.labels import Classes, RowLabels, read_labels
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.loading.table_data import TableData
-from peer.data.pretrained.adapter_inputs import predicted_tokens
-from peer.data.pretrained.base import Base
+from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.sources.spec import encoded
 from peer.data.sources.tables import Tables, column_of
 from peer.data.tables.cells import is_missing

@@ -16,7 +16,7 @@ from peer.base.names import natural, printable, shown
 from peer.data.dataset.classes import MAX_CLASSES, REGRESSION, ClassPlan, is_sparse, numbered
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
-from peer.data.encoding.merging import category_key
+from peer.data.encoding.summary import category_key
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.tables import column_of, read_tables
 from peer.data.tables.cells import canonical, is_missing, is_numeric, whole

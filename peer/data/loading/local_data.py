@@ -10,8 +10,7 @@ import numpy as np
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import Statistics
-from peer.data.encoding.merging import merge
-from peer.data.encoding.summary import LEAST_ROWS, Summary
+from peer.data.encoding.summary import LEAST_ROWS, Summary, merge
 from peer.data.loading.advice import advise
 from peer.data.sources.spec import Request, flag
 from peer.errors import UserError

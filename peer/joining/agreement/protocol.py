@@ -25,8 +25,7 @@ from pydantic import BaseModel, ValidationError
 
 from peer.base.names import shown
 from peer.base.tasks import wait_and_clear
-from peer.data.encoding.merging import merge
-from peer.data.encoding.summary import Summary
+from peer.data.encoding.summary import Summary, merge
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.joining.agreement.contacts import Contact, Contacts
 from peer.joining.agreement.requests import digest_of, download

@@ -40,7 +40,7 @@ _OF_PEFT = re.compile(r"^base_model\.model\.|\.modules_to_save|\.default(?=\.|$)
 
 
 class Adapted(InParts):
-    """Inputs of `adapter_inputs` [m, ...] -> logits [m, outputs]; without `outputs`, a causal
+    """`Tokens` or `Pixels` [m, ...] -> logits [m, outputs]; without `outputs`, a causal
     language model's negative log-likelihood of each text [m, 1], in nats.
 
     `loader`: the class of transformers that the adapter belongs on. [choice] The base always

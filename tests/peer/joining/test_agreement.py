@@ -11,8 +11,7 @@ from typing import Any
 import pytest
 
 from bootstrap.server import BootstrapNode
-from peer.data.encoding.merging import merge
-from peer.data.encoding.summary import ColumnSummary, Moments, Summary
+from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge
 from peer.errors import RefusedError, UserError, first_failure
 from peer.joining.agreement import contacts, protocol, requests
 from peer.joining.agreement.contacts import Contacts

@@ -14,7 +14,7 @@ import pytest
 from pydantic import SecretStr
 
 from bootstrap.server import BootstrapNode
-from peer.data.encoding.merging import merge
+from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
 from peer.errors import StateError, UserError
 from peer.joining.agreement import protocol

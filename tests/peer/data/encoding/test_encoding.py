@@ -8,9 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from peer.data.encoding import inputs
-from peer.data.encoding.merging import merge, pooled
 from peer.data.encoding.summarising import moments_of
-from peer.data.encoding.summary import ColumnSummary, Moments, Summary
+from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge, pooled
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.export.modules import Encoded

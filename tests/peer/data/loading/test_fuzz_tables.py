@@ -22,9 +22,9 @@ from peer.base.names import natural
 from peer.data.dataset.dataset import Samples
 from peer.data.loading.loading import read_data
 from peer.data.sources.spec import encoded
+from peer.data.tables.table import Dialect
 from peer.errors import UserError
-from peer.export.new_rows import Given
-from peer.export.prediction import read_inputs
+from peer.export.prediction import Given, read_inputs
 from peer.plan import Plan
 from tests.support import tables as support
 
@@ -210,7 +210,9 @@ def check_csv(table: Table) -> None:
 def predicted(path: Path, spec: str, samples: Samples, separator: str | None = None) -> None:
     """Assert that a table is read for prediction as it was for training."""
     data = read_data(spec, Plan(n=2, model="custom"), dealt=True)
-    again = read_inputs(path, support.card_of(data.dataset()), Given(separator=separator))
+    again = read_inputs(
+        path, support.card_of(data.dataset()), Given(dialect=Dialect(separator=separator))
+    )
     assert np.isfinite(again).all()
     np.testing.assert_array_equal(again[data.sites[0].labels.present], samples.train[0])
 

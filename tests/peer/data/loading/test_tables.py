@@ -20,10 +20,10 @@ from peer.data.dataset.schema import difference
 from peer.data.loading.advice import SCALES_SEEN
 from peer.data.loading.loading import load_dataset
 from peer.data.sources.spec import decoded, encoded
+from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.export.model import load_model, predict_file
-from peer.export.new_rows import Given
-from peer.export.prediction import model_inputs, read_inputs
+from peer.export.prediction import Given, model_inputs, read_inputs
 from peer.learning.build import load_data, prepare
 from tests.support.tables import card_of, read
 
@@ -167,7 +167,7 @@ def test_separators(separator: str, names: list[str]) -> None:
     assert rows(read(f"{spec}#label=y")) == EXPECTED
     card = card_of(load(table(GOOD, "comma.csv") + "#label=y"))
     path = Path("t.csv")
-    assert read_inputs(path, card, Given(separator=names[0])).tolist() == EXPECTED
+    assert read_inputs(path, card, Given(dialect=Dialect(separator=names[0]))).tolist() == EXPECTED
     assert read_inputs(path, card, Given()).tolist() == EXPECTED
     assert "separator=: is no separator | there are comma, pipe, semicolon" in refusal(
         load, f"{spec}#label=y&separator=:"
