@@ -11,14 +11,13 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
-from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 import zmq.asyncio
 
-from bootstrap.registry.entrance import ByAddress, Entrance
+from bootstrap.registry.entrance import Entrance
 from bootstrap.registry.peers import Peers
 from bootstrap.registry.progress import Progress
 from bootstrap.registry.results import Results, plan_in
@@ -28,7 +27,6 @@ from peer.base.files.formats import STATE
 from peer.base.tasks import background
 from peer.errors import RefusedError
 from peer.network.transport.router import refuse
-from peer.network.transport.transport import Transport
 from peer.network.wire.devices import REPORTS, DeviceReport
 from peer.network.wire.messages import (
     GREETING,
@@ -109,17 +107,15 @@ class BootstrapNode:
         self.plan = plan = plan_in(state, plan)
         self._toml = plan_text(plan)
         self._state, self._exit_when_done, self._clock = state, exit_when_done, clock
-        self._entrance = admissions or ByAddress(
-            partial(
-                Transport,
-                listen=listen,
-                context=context,
-                credentials=credentials,
-                insecure=insecure,
-                observable=observable,
-            )
+        self._entrance = admissions or Entrance()
+        self._transport = transport = self._entrance.open(
+            listen=listen,
+            data=plan.traits.is_central,
+            context=context,
+            credentials=credentials,
+            insecure=insecure,
+            observable=observable,
         )
-        self._transport = transport = self._entrance.open(data=plan.traits.is_central)
         self._peers = peers = Peers(
             plan, self._entrance, transport, state, reclaim_after=reclaim_after, clock=clock
         )

@@ -17,6 +17,8 @@ MOVED: Final = {
     "peer.vitals": "peer.runtime.health",
     # Releases 5db6c07 and 4d309dc.
     "peer.catalog": "peer.plan.catalog",
+    "peer.learning.datasets": "peer.data",
+    "peer.learning.datasets.dataset": "peer.data.dataset.dataset",  # a function may return one
     "peer.learning.partition": "peer.data.dataset.partition",
     "peer.learning.training.models": "peer.compute.architectures",  # a model card may name these
     "peer.rounds.gossip": "peer.rounds.live.gossip",

@@ -55,7 +55,7 @@ async def serve_directory(
 ) -> None:
     """Serve a federation with tickets by the nodes that `make` returns, one for each plan that its
     plan file, or `file`, comes to hold. Raises UserError or StateError."""
-    from bootstrap.tickets.changes import check_change
+    from bootstrap.tickets.directory import check_change
 
     with hold_directory(directory.path):
         plan, shown = directory.plan(file), None
@@ -87,7 +87,7 @@ async def _serve_until_changed(
 
 async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Plan) -> Plan:
     """Wait until the file holds another plan that can be served. One that cannot is logged."""
-    from bootstrap.tickets.changes import check_change
+    from bootstrap.tickets.directory import check_change
 
     seen = tried = None
     while True:

@@ -39,7 +39,7 @@ def status(context: typer.Context, state: State = None, as_json: AsJson = False)
 
 def _refusal(directory: FederationDirectory) -> str:
     """Return why the running node does not serve what the plan's file says now; "" if it does."""
-    from bootstrap.tickets.changes import check_change
+    from bootstrap.tickets.directory import check_change
 
     try:
         check_change(directory, directory.plan())
@@ -50,7 +50,7 @@ def _refusal(directory: FederationDirectory) -> str:
 
 def _stored(directory: FederationDirectory) -> FederationLog:
     """Return what a node that is not running has left in its directory."""
-    from bootstrap.tickets.reports import with_invitations
+    from bootstrap.tickets.invitations import with_invitations
     from peer.observing.stored import log_of
 
     saved = directory.invitations.read()

@@ -2,41 +2,40 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from typing import Any
 
 from bootstrap.registry.device_log import DeviceLog
 from peer.network.transport.transport import Transport
 from peer.network.wire.devices import DeviceReport
 
 
-class Entrance(ABC):
-    """Call `open`, enter `connected`, and keep `run` running. The defaults let anybody in whom
-    the transport admits."""
+class Entrance:
+    """Lets in all whom the transport admits. Call `open`, enter `connected`, and start `run`."""
 
     keeps_places = False
     """Whether the index of an absent peer stays its own for ever."""
 
-    @abstractmethod
-    def open(self, *, data: bool) -> Transport:
-        """Return the node's transport, not entered yet; with `data` it has a data socket."""
+    def open(self, **options: Any) -> Transport:
+        """Make the node's transport, not entered yet; the `options` are those of `Transport`."""
+        self._transport = Transport(**options)
+        return self._transport
 
-    @abstractmethod
-    def connected(self, toml: str) -> AbstractAsyncContextManager[object]:
+    def connected(self, toml: str) -> AbstractAsyncContextManager[object]:  # noqa: ARG002
         """Listen while the block runs; `toml` is the plan that the node serves."""
+        return self._transport
 
     @property
-    @abstractmethod
     def address(self) -> str:
         """Where the node listens, tcp://HOST:PORT, once it is connected."""
+        return self._transport.control
 
     @property
     def advertised(self) -> str:
         """Where peers find the node, for its log."""
         return self.address
 
-    async def run(self) -> None:  # noqa: B027 - optional
+    async def run(self) -> None:
         """Do what is due while the node serves."""
 
     def index_of(self, peer: str) -> int | None:  # noqa: ARG002
@@ -50,21 +49,3 @@ class Entrance(ABC):
     def reports(self, devices: DeviceLog) -> list[DeviceReport]:
         """Return the report of every device, by index."""
         return devices.reports()
-
-
-class ByAddress(Entrance):
-    """Peers dial the transport that `make` returns for the keyword `data`."""
-
-    def __init__(self, make: Callable[..., Transport]) -> None:
-        self._make = make
-
-    def open(self, *, data: bool) -> Transport:
-        self._transport = self._make(data=data)
-        return self._transport
-
-    def connected(self, toml: str) -> Transport:  # noqa: ARG002
-        return self._transport
-
-    @property
-    def address(self) -> str:
-        return self._transport.control

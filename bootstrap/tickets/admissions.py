@@ -8,13 +8,12 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 from bootstrap.registry.device_log import DeviceLog
 from bootstrap.registry.entrance import Entrance
 from bootstrap.tickets.directory import Addresses, FederationDirectory
-from bootstrap.tickets.invitations import Invitation
-from bootstrap.tickets.reports import with_invitations
+from bootstrap.tickets.invitations import Invitation, with_invitations
 from peer.base.tasks import background
 from peer.errors import DeniedError, RefusedError, StateError, UserError
 from peer.network.reach.board import Routes
@@ -63,9 +62,10 @@ class Admissions(Entrance):
         self._admission = Admission(node=self._card, addresses=(str(self.addresses.local()),))
         self._stamp: tuple[int, int] | None = None
 
-    def open(self, *, data: bool) -> Transport:
+    def open(self, **options: Any) -> Transport:
+        """Of the `options` only `data` counts: the directory has the addresses and the key."""
         listening = Listening(self.addresses.listening, relay=self._limits)
-        self.overlay = self._admission.overlay(self._key, listening, data=data)
+        self.overlay = self._admission.overlay(self._key, listening, data=options["data"])
         self.overlay.gateway.guest_handlers |= {Verb.REDEEM: self._redeem, Verb.CHECK: self._check}
         self.overlay.transport.router.add(FetchStart, self._send_start)
         return self.overlay.transport

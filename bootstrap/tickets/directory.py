@@ -13,6 +13,7 @@ import psutil
 import tomli_w
 from pydantic import BaseModel, ConfigDict, ValidationError
 
+from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import parse_toml, text_of
@@ -23,6 +24,7 @@ from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse
 from peer.network.wire.messages import plan_text
 from peer.plan import Plan
 from peer.plan.mistakes import describe
+from peer.plan.plan import ADJUSTABLE
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import INVITATIONS, NODE_KEY, PLAN, START
 
@@ -182,3 +184,33 @@ def _checked(plan: Plan) -> Plan:
     check_plan(plan, central=True)
     plan_text(plan)
     return plan
+
+
+def check_change(directory: FederationDirectory, plan: Plan) -> None:
+    """Raise UserError for a plan that does not continue what the devices have learned."""
+    saved, run = directory.invitations.read(), directory.run
+    if any(own.index >= plan.places and not own.revoked for own in saved.invitations):
+        raise UserError(f"n = {plan.n} leaves no place for invited devices", "leave n out")
+    if not saved.plan or not front_in(run):
+        return
+    served = Plan.from_toml(saved.plan)
+    wanted = plan_in(run, plan)
+    if wanted.digest != served.digest:
+        keys = _differences(served.model_dump(), wanted.model_dump())
+        fixed = [key for key in keys if key not in ADJUSTABLE]
+        fixed = [key for key in fixed if key != "rounds"] or fixed
+        raise UserError(
+            f"the plan's file changes {', '.join(fixed[:4])}, but learning has begun",
+            "now only the rounds and their pace may change; for more, found a new federation. With "
+            "the same columns and classes it can start from an export: bootstrap init --start-from",
+        )
+
+
+def _differences(one: dict[str, object], other: dict[str, object]) -> list[str]:
+    found = []
+    for key, value in one.items():
+        if isinstance(value, dict) and isinstance(theirs := other.get(key), dict):
+            found += [f"{key}.{name}" for name in _differences(value, theirs)]
+        elif value != other.get(key):
+            found.append(key)
+    return found

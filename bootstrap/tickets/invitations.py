@@ -11,13 +11,14 @@ import fcntl
 import secrets
 import time
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
+from bootstrap.registry.device_log import DeviceLog
 from peer.base.files.checksummed import Checksummed
 from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
@@ -25,11 +26,14 @@ from peer.network.reach.calls import Denial
 from peer.network.security.member_list import Device, MemberList, ticket_key
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import SECRET_BYTES, is_ticket
+from peer.network.wire.devices import DeviceReport, DeviceState
 from peer.network.wire.messages import Index, PeerId
 from peer.plan import Plan
 from peer.storage.run_directory import INVITATIONS
 
 MAX_NAME: Final = 40
+FIRST_WORD: Final = 20.0
+"""Seconds after the redemption of its ticket within which a device is connected."""
 
 
 class Invitation(BaseModel):
@@ -205,3 +209,28 @@ def _checked(name: str) -> str:
             f"a device's name has 1 to {MAX_NAME} printable characters", "for example: north-pump"
         )
     return name
+
+
+def with_invitations(
+    devices: DeviceLog,
+    invitations: Iterable[Invitation],
+    path_of: Callable[[Invitation], str] = lambda _: "",
+) -> list[DeviceReport]:
+    """Return a report of every device that was heard or invited, by index."""
+    reports = {report.index: report for report in devices.reports()}
+    for own in invitations:
+        fields: dict[str, object] = {"name": own.name, "path": path_of(own)}
+        if own.card is None or devices.peer_of(own.index) != own.card.peer:
+            state = DeviceState.INVITED if own.card is None else DeviceState.JOINING
+            if own.card and not fields["path"] and time.time() > own.changed + FIRST_WORD:
+                state = DeviceState.DEAD  # it came, and ended before it had a model
+            is_late = own.is_spare(time.time())
+            reports[own.index] = DeviceReport(
+                index=own.index,
+                state=DeviceState.EXPIRED if is_late else state,
+                since=own.expires if is_late else own.changed,
+            )
+        if own.revoked:
+            fields |= {"state": DeviceState.REVOKED, "since": own.changed}
+        reports[own.index] = reports[own.index].model_copy(update=fields)
+    return [reports[index] for index in sorted(reports)]

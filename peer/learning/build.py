@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from peer.data.dataset.card import ModelCard, Preparation
+from peer.data.dataset.card import ModelCard, Preprocessing
 from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.partition import PeerData, Poison, blank_inputs, deal
 from peer.data.loading.loading import data_key, read_data
@@ -108,7 +108,7 @@ def prepare(
 def card_of(plan: Plan, dataset: Dataset, model: str | None, task: str | None) -> ModelCard:
     """Return the card of the plan's model of a data set; `model` and `task` as in `prepare`."""
     factory = model if dataset.base is None else None
-    prepared = {name: getattr(dataset, name) for name in Preparation.__annotations__}
+    prepared = {name: getattr(dataset, name) for name in Preprocessing.__annotations__}
     return ModelCard(
         plan.model,
         factory,

@@ -55,8 +55,8 @@ from peer.rounds.live.gossip import GossipRounds
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.allocator import reuse_memory
+from peer.runtime.data_source import prior_of
 from peer.runtime.health import Health, report_health, stored_status
-from peer.runtime.new_data import prior_of
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.start_checks import check_start

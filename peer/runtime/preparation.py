@@ -21,8 +21,7 @@ from peer.learning.trial import try_learner
 from peer.network.wire.messages import PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
-from peer.runtime.data_source import DataSource
-from peer.runtime.new_data import DataWatch, NewData
+from peer.runtime.data_source import DataSource, DataWatch, NewData
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib import import_module
 from importlib.metadata import EntryPoint
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import pytest
 
 from panmesh import Peer, PeerSettings, Plan
 from peer.base.files.environment import datasets_folder
+from peer.compat import MOVED
 from peer.learning.learner import Scores
 from tests.releases.surface import surface
 
@@ -108,3 +110,10 @@ def test_panmesh_data_names_the_folder_of_data_sets_if_it_is_one(tmp_path, monke
         capture_output=True, text=True, check=True,
     )  # fmt: skip
     assert tmp_path.name in "".join(listed.stdout.replace("│", "").split())
+
+
+@pytest.mark.parametrize(("former", "today"), MOVED.items())
+def test_a_former_path_has_the_names_of_todays_module(former, today):
+    names = {name: own for name, own in vars(import_module(today)).items() if name[0] != "_"}
+    assert names
+    assert all(getattr(import_module(former), name) is own for name, own in names.items())

@@ -46,7 +46,7 @@ class BaseCard:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Preparation:
+class Preprocessing:
     """How data became inputs and labels. A `Dataset` has it, and hands it on to its `ModelCard`.
 
     `statistics`: of the inputs' standardisation, if any. `encoding`: how rows become inputs and
@@ -77,7 +77,7 @@ class Preparation:
 
 
 @dataclass(frozen=True)
-class ModelCard(Preparation):
+class ModelCard(Preprocessing):
     """All that is needed to build and use a model without its data.
 
     `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.data.dataset.card import BaseCard, Preparation
+from peer.data.dataset.card import BaseCard, Preprocessing
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import Schema
 
@@ -18,7 +18,7 @@ Labels = npt.NDArray[np.int64]
 
 
 @dataclass(frozen=True)
-class Dataset(Preparation):
+class Dataset(Preprocessing):
     """Inputs x [m, *shape] as stored (bytes, or float32), labels y int64 [m] in 0 to classes - 1.
 
     `shape` is that of one input, channels first for images; a model takes x * `scale`. Text inputs

@@ -40,7 +40,7 @@ class PeerData:
     class_names: tuple[str, ...] | None = None
     target: Scale | None = None
     coded: bool = False
-    """See `Preparation.is_coded`."""
+    """See `Preprocessing.is_coded`."""
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]

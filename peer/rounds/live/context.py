@@ -7,11 +7,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from peer.learning.learner import Learner
+from peer.learning.learner import UNTESTED, Learner, Vector
 from peer.learning.training.budget import Budget
+from peer.metrics.headline import headline_of
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.plan import Plan
+from peer.rounds.result import Result
 from peer.storage.checkpoint import PeerState
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
@@ -41,24 +43,48 @@ class PeerContext:
     credentials: Credentials | None = None
     newer_learner: Callable[[Learner], Learner | None] | None = None
 
-    async def refreshed(self, learner: Learner) -> Learner:
+
+class LiveRounds:
+    """What the live drivers share: the rounds of one peer, whose `context` is ready."""
+
+    def __init__(self, context: PeerContext) -> None:
+        self.plan, self.index, self.learner = context.plan, context.index, context.learner
+        self.state, self.swarm = context.state, context.swarm
+        self._recorder, self._in_worker = context.recorder, context.in_worker
+        self._newer_learner = context.newer_learner
+        self._scores = UNTESTED
+
+    def _outcome(self, rounds: int, model: Vector, bag: frozenset[int]) -> Result:
+        return Result(
+            index=self.index,
+            rounds=rounds,
+            model=model,
+            scores=self._scores,
+            bag=bag,
+            state=self.state.path,
+            diverged=self._recorder.diverged,
+            untrained=self._recorder.untrained,
+            headline=headline_of(self.plan),
+        )
+
+    async def _refreshed(self, learner: Learner) -> Learner:
         """Return the learner for the next round."""
-        if self.newer_learner is None:
+        if self._newer_learner is None:
             return learner
-        newer: Learner | None = await self.in_worker(self.newer_learner, learner)
+        newer: Learner | None = await self._in_worker(self._newer_learner, learner)
         return newer or learner
 
-    async def commit(self, state: Callable[[], PeerState]) -> None:
+    async def _commit(self, state: Callable[[], PeerState]) -> None:
         """Write the checkpoint of the round just recorded, then tell whoever watches.
 
         A cancellation waits for both: else a watcher would miss a round that is never run again,
         and the worker would write to a state directory that this peer has given up.
         """
-        saving = asyncio.ensure_future(self.in_worker(lambda: self.recorder.save(state())))
+        saving = asyncio.ensure_future(self._in_worker(lambda: self._recorder.save(state())))
         try:
             await asyncio.shield(saving)
         except asyncio.CancelledError:
             await saving
-            self.recorder.tell()
+            self._recorder.tell()
             raise
-        self.recorder.tell()
+        self._recorder.tell()

@@ -23,8 +23,7 @@ from peer.errors import (
 )
 from peer.learning.blend.access import as_finished_by, reopen, summary_of
 from peer.learning.blend.summary import ErrorSummary
-from peer.learning.learner import UNTESTED, Scores, Vector, local_state, restore
-from peer.metrics.headline import headline_of
+from peer.learning.learner import Scores, Vector, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
 from peer.network.wire.counters import Fault
@@ -45,7 +44,7 @@ from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
 from peer.rounds.final_step import final_model
-from peer.rounds.live.context import PeerContext
+from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.snapshots import PATIENCE
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
@@ -65,8 +64,8 @@ IDLE = 0.3
 """Seconds until a peer that was told at once that there is nothing to do asks again."""
 
 
-class Coordinated:
-    """The rounds of one peer whose sockets, plan and learner are ready.
+class Coordinated(LiveRounds):
+    """The rounds of a peer that a coordinator leads.
 
     `coordinator` is its address, tcp://HOST:PORT, and `coordinator_peer` its id in a federation
     with keys: nobody else gets this peer's updates. `permutation` is P where the plan permutes.
@@ -81,19 +80,10 @@ class Coordinated:
         permutation: Permutation | None,
         former_permutation: Callable[[], Permutation] | None = None,
     ) -> None:
-        plan = context.plan
-        self.plan = plan
-        self.index = context.index
-        self.learner = context.learner
-        self.state = context.state
-        self.swarm = context.swarm
+        super().__init__(context)
+        plan = self.plan
         self.status = Status()
-        self._recorder = context.recorder
-        self._transport = context.transport
-        self._in_worker = context.in_worker
-        self._refreshed = context.refreshed
-        self._commit = context.commit
-        self._budget = context.budget
+        self._transport, self._budget = context.transport, context.budget
         self._coordinator = coordinator
         self._coordinator_peer = coordinator_peer
         self._data = self._coordinator_id = ""
@@ -105,7 +95,6 @@ class Coordinated:
         size = self._initial.size * WIDTH[plan.network.precision]
         self._transport.allow(Allowance.of_snapshots(size, 1))
         self._model = self._initial
-        self._scores = UNTESTED
         self._assignment = ClusterAssignment({})
         self._pooled: ErrorSummary | None = None
         self._last_reply: Assignment | None = None
@@ -156,17 +145,7 @@ class Coordinated:
             except UnreachableError as error:
                 await self._miss(error)
         await self._finish(patience)
-        return Result(
-            index=self.index,
-            rounds=self.status.finished,
-            model=self._model,
-            scores=self._scores,
-            bag=self._assignment.bag(self.index),
-            state=self.state.path,
-            diverged=self._recorder.diverged,
-            untrained=self._recorder.untrained,
-            headline=headline_of(self.plan),
-        )
+        return self._outcome(self.status.finished, self._model, self._assignment.bag(self.index))
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""

@@ -20,17 +20,16 @@ import numpy as np
 from peer.base.files.offload import Offloaded, is_large, offload
 from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
-from peer.learning.learner import UNTESTED, Vector
+from peer.learning.learner import Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.baselines import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
-from peer.metrics.headline import headline_of
 from peer.network.wire.messages import Status
 from peer.plan.periods import OPEN
 from peer.rounds import program, rules
 from peer.rounds.hooks import Hooks
-from peer.rounds.live.context import PeerContext
+from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
@@ -47,21 +46,13 @@ ACQUAINTANCE = 3.0
 """Seconds in which a peer that comes to a running federation surely hears of all its members."""
 
 
-class GossipRounds:
-    """The rounds of one peer whose sockets, plan and learner are ready."""
+class GossipRounds(LiveRounds):
+    """The rounds of a peer among other peers."""
 
     def __init__(self, context: PeerContext, hooks: Hooks | None = None) -> None:
-        plan, learner = context.plan, context.learner
-        self.plan = plan
-        self.index = context.index
-        self.learner = learner
-        self.state = context.state
-        self.swarm = context.swarm
-        self._recorder = context.recorder
-        self._refreshed = context.refreshed
-        self._commit = context.commit
+        super().__init__(context)
+        plan, learner = self.plan, self.learner
         self._pace = Pace(plan)
-        self._in_worker = context.in_worker
         settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
         self._matcher = create_matcher(plan.method, settings)
         self._work = LocalWork(plan, self.index, self._matcher, learner, self._set_aside)
@@ -79,7 +70,6 @@ class GossipRounds:
             folder=context.state.path,
             credentials=context.credentials,
         )
-        self._scores = UNTESTED
         self._notes: dict[str, Any] = {}
 
     @property
@@ -126,17 +116,7 @@ class GossipRounds:
             if self.plan.network.staleness != "async":  # those may be any number of rounds apart
                 t = await self._keep_up(t)
         await self._finish()
-        return Result(
-            index=self.index,
-            rounds=self.snapshots.status.finished,
-            model=self._exported,
-            scores=self._scores,
-            bag=self._matcher.bag,
-            state=self.state.path,
-            diverged=self._recorder.diverged,
-            untrained=self._recorder.untrained,
-            headline=headline_of(self.plan),
-        )
+        return self._outcome(self.status.finished, self._exported, self._matcher.bag)
 
     async def _begin(self) -> int:
         """Wait until the federation has begun, and return the round to run next."""

@@ -18,7 +18,7 @@ from peer.metrics.rows import MetricRow
 from peer.network.swarm import rendezvous
 from peer.network.transport.transport import Transport
 from peer.network.wire.messages import Announce, Leave
-from peer.runtime import new_data
+from peer.runtime import data_source
 from peer.storage import recorder, run_directory
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.run_directory import RowReader, read_metrics, read_plan, read_topology
@@ -129,7 +129,7 @@ async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path,
 async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(
     tmp_path, sites, monkeypatch, caplog
 ):
-    monkeypatch.setattr(new_data, "SETTLED", 0.1)
+    monkeypatch.setattr(data_source, "SETTLED", 0.1)
     caplog.set_level(logging.INFO)
     file, split = tmp_path / "grows.csv", tmp_path / "a" / "split.safetensors"
     plan = table_plan(until="open", pace=0.05, renew=2, final={"verdict": True})

@@ -50,7 +50,7 @@ async def test_a_device_finds_out_whether_it_can_be_dialled(tmp_path):
 async def test_a_device_that_ends_before_it_has_a_model_does_not_stay_joining(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("bootstrap.tickets.reports.FIRST_WORD", 0.0)
+    monkeypatch.setattr("bootstrap.tickets.invitations.FIRST_WORD", 0.0)
     async with federation(tmp_path) as made:
         await made.overlay("a")
         assert made.node.reports()[0].state == "joining"
