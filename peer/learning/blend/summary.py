@@ -24,6 +24,8 @@ UNNAMED = ("federated", "tuned-lightly", "network", "tuned-heavily", "linear", "
 other by its name. This is a format, so it does not follow the table of candidates."""
 LEAST_SHARED = 3
 """[choice] Validation rows from which on a summary leaves the peer."""
+LARGEST = 1e24
+"""Of a value of a summary. The sum of 100,000 such still fits into a message."""
 RADIUS = 3.0
 """[choice] In distances from the median summary that 70 % of all keep."""
 
@@ -66,7 +68,7 @@ class ErrorSummary:
     def is_possible(self) -> bool:
         """Tell whether the residuals of at least `LEAST_SHARED` rows could have given it."""
         has_shape = len(self.unnamed) > 1 and self.values.size == 1 + len(self.names) ** 2
-        if not has_shape or not np.isfinite(self.values).all() or self.rows < LEAST_SHARED:
+        if not has_shape or not (np.abs(self.values) <= LARGEST).all() or self.rows < LEAST_SHARED:
             return False
         # The tolerance grows with the errors, so a huge named one could hide a false unnamed part.
         return all(

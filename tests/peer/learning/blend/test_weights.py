@@ -83,3 +83,10 @@ def test_impossible_summaries_are_dropped():
             from_wire(Summary.model_construct(summary=tuple(bad.tolist())))
     smaller = summary(np.random.default_rng(0), 5, (1, 1))
     assert pool([good, smaller, good]).names == good.names
+
+
+@pytest.mark.parametrize(("rows", "error"), [(1e30, 1.0), (10, 1e30)])
+def test_a_summary_that_could_not_be_passed_on_is_refused(rows, error):
+    # In float32, 1e30 is rounded to above the limit of a message.
+    with pytest.raises(ProtocolError):
+        from_wire(Summary(summary=(float(rows), error, 0.0, 0.0, error)))
