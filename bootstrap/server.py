@@ -81,6 +81,7 @@ class BootstrapNode:
         credentials: in a federation with keys, the bootstrap node's.
         insecure: whether it may listen beyond loopback without credentials.
         observable: whether it answers observers on other machines without credentials.
+        clock: returns monotonic seconds.
         admissions: of a federation with tickets. They replace `listen` and `credentials`, and no
             index is ever reclaimed.
 

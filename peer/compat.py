@@ -39,6 +39,8 @@ class _FormerPaths(MetaPathFinder, Loader):
         names = vars(import_module(MOVED[module.__name__]))
         former = {old: names[new] for new, old in _FORMER_NAMES.items() if new in names}
         vars(module).update(names | former | vars(module))
+        if "__path__" in names:  # else today's submodules could be loaded a second time
+            module.__path__ = []
 
 
 def serve_former_paths() -> None:

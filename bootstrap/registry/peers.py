@@ -6,6 +6,7 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -62,7 +63,7 @@ class RegisteredPeer:
 
 
 class Peers:
-    """Takes in what peers say of themselves, and answers with the others.
+    """Takes in what peers say of themselves, and answers their requests from its creation on.
 
     The docstring of `BootstrapNode` explains the arguments.
     """
@@ -142,6 +143,8 @@ class Peers:
             if entry.present and (entry.seen < oldest or self._forgery(entry.update)):
                 self.lose(index)
         self._release_the_revoked()
+        with suppress(RefusedError):  # it is logged, and tried again
+            self._save_registry()
         if oldest > self._started:  # those who were there before a restart have had their time
             waiting = [update.record.index for update in self.roster.present()]
             self.devices.lose_all_but({*self.here(), *waiting})

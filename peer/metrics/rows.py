@@ -92,8 +92,9 @@ class MetricRow(_Row):
     attacker: bool = Field(
         default=False, description="whether an experiment has it attack; no figure counts it then"
     )
-    verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = None
-    """In the last round, if there is one."""
+    verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = Field(
+        default=None, description="in the last round, if there is one"
+    )
 
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""

@@ -277,7 +277,7 @@ class Peer:
                 raise PlanChanged
             return result
         finally:
-            if swarm.is_double:  # a clone keeps the original's ports
+            if swarm.is_double:  # a copy of a state keeps the original's ports
                 context.state.keep_identity(joining.identity)
 
     async def _live(

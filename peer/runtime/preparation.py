@@ -72,8 +72,9 @@ class Preparation:
     async def run(
         self, checkpoint: Checkpoint | None, start: Start
     ) -> tuple[Learner, ModelCard | None]:
-        """Return the learner and its stored card; `start` runs the search for the other peers.
+        """Return the learner and its card, which is stored with the split of the rows.
 
+        From here on the peer answers requests about the encoding; `start` runs its own requests.
         Raises UserError or StateError when data, model and checkpoint do not fit each other.
         """
         plan, index, state, contacts = self._plan, self._index, self._state, self.contacts
@@ -127,7 +128,7 @@ class Preparation:
         plan, transport = self._plan, self._joining.transport
         if plan.start is None:
             return None
-        transport.introduce(sender=transport.sender, plan=plan.digest)
+        transport.plan = plan.digest  # for its own requests; others are still told to come again
         model = await fetch_start(transport, self._settings.bootstrap, self._state.path, plan.start)
         model.check(plan)
         return model

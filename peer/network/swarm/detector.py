@@ -6,11 +6,11 @@ import asyncio
 import time
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import TYPE_CHECKING
 
 from peer.base.tasks import Start
 from peer.errors import MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
+from peer.network.swarm.view import GOSSIP, View
 from peer.network.wire.address import Answer, deserted
 from peer.network.wire.messages import (
     GREETING,
@@ -23,11 +23,6 @@ from peer.network.wire.messages import (
     Reason,
     Update,
 )
-
-if TYPE_CHECKING:
-    pass
-
-from peer.network.swarm.view import GOSSIP, View
 
 
 class _Contact(Enum):

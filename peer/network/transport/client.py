@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import zmq
 import zmq.asyncio
@@ -27,14 +27,10 @@ from peer.errors import (
 )
 from peer.network.security.zap import NOT_ADMITTED, complaint, level_of, observe, present
 from peer.network.transport.channel import Channel
+from peer.network.transport.endpoint import FRAME_MARGIN, HANDSHAKE, Endpoint
 from peer.network.wire.address import HostPort, is_key_address, key_of, parse_address, shown_address
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import CHUNK, Reason, Refused, Reply, Request, decode, encode
-
-if TYPE_CHECKING:
-    pass
-
-from peer.network.transport.endpoint import FRAME_MARGIN, HANDSHAKE, Endpoint
 
 MAX_LINKS = 512
 """Connections to others that are kept open; the least recently used is closed first."""

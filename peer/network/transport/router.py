@@ -42,7 +42,7 @@ class Router:
     ) -> None:
         """Let `handler` answer the requests of a class, in place of an earlier handler.
 
-        `any_plan` is for the requests of those who cannot know the plan yet.
+        With `any_plan` the plan is not checked: the sender may not know it yet, or an older one.
         """
         self._routes[kind] = handler, any_plan
 

@@ -9,7 +9,7 @@ import os
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import zmq
 import zmq.asyncio
@@ -18,6 +18,8 @@ from peer.errors import ProtocolError, RefusedError, UserError, VersionError
 from peer.network.security.limits import Allowance, Limiter
 from peer.network.security.zap import METADATA, ZapHandler
 from peer.network.transport.channel import Channel
+from peer.network.transport.endpoint import FRAME_MARGIN, Endpoint
+from peer.network.transport.router import Router
 from peer.network.wire.address import HostPort, check_ports, is_loopback
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import (
@@ -31,12 +33,6 @@ from peer.network.wire.messages import (
     decode,
     encode,
 )
-
-if TYPE_CHECKING:
-    pass
-
-from peer.network.transport.endpoint import FRAME_MARGIN, Endpoint
-from peer.network.transport.router import Router
 
 log = logging.getLogger(__name__)
 

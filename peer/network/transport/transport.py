@@ -79,7 +79,7 @@ class Transport(Endpoint):
         ports: those that are bound, once entered.
         router: holds the handlers of requests; each call of one runs in its own task.
 
-    Entering raises UserError when an address cannot be bound.
+    It can be entered once. Entering raises UserError when an address cannot be bound.
     """
 
     control: str
@@ -114,7 +114,7 @@ class Transport(Endpoint):
         self._client = Client(self, dialer)
 
     def introduce(self, *, sender: str, plan: str) -> None:
-        """Set the peer id and plan digest of every message from now on; refuse other plans."""
+        """Set the peer id and plan digest of every message from now on, and the router's plan."""
         self.sender, self.plan, self.router.plan = sender, plan, plan
 
     def allow(self, allowance: Allowance) -> None:
