@@ -46,10 +46,6 @@ class Crew:
         """Return one worker's answer."""
         raise NotImplementedError
 
-    def everyone(self, name: str, *arguments: Any) -> list[Any]:
-        """Ask all workers the same."""
-        return self.ask(name, [arguments] * self.count)
-
     def memory(self) -> float:
         """Return MiB of this process and the workers."""
         return _mebibytes(os.getpid())

@@ -114,8 +114,8 @@ class _Parameter:
         return rows[:, self.start : stop].view(len(rows), *self.shape)
 
 
-class Linear(Layer):
-    """[c, b, in] -> [c, b, out]."""
+class _Product(Layer):
+    """A layer that multiplies by a weight of `shape`, and adds a bias if it is `biased`."""
 
     parametric = True
 
@@ -125,9 +125,13 @@ class Linear(Layer):
 
     @override
     def bind(self, rows: Tensor, velocity: Tensor | None) -> None:
-        """Take the views of weight [c, out, in] and bias [c, out]."""
+        """Take the views of weight [c, *shape] and bias [c, outputs]."""
         for parameter in filter(None, (self._weight, self._bias)):
             parameter.bind(rows, velocity)
+
+
+class Linear(_Product):
+    """[c, b, in] -> [c, b, out], by weights [c, out, in]."""
 
     @override
     def forward(self, x: Tensor, context: Context | None) -> Tensor:
@@ -151,22 +155,15 @@ class Linear(Layer):
         return dx
 
 
-class Conv2d(Layer):
-    """[b, c * C, H, W] -> [b, c * O, H', W'], as one grouped convolution."""
-
-    parametric = True
+class Conv2d(_Product):
+    """[b, c * C, H, W] -> [b, c * O, H', W'], as one grouped convolution by weights
+    [c, O, C / groups, k, k]."""
 
     def __init__(self, layer: nn.Conv2d, weight: _Parameter, bias: _Parameter | None) -> None:
-        self._weight, self._bias = weight, bias
+        super().__init__(weight, bias)
         self._geometry: tuple[Any, Any, Any] = (layer.stride, layer.padding, layer.dilation)
         self._groups = layer.groups
         self.wide = layer.out_channels // layer.groups >= _WIDE
-
-    @override
-    def bind(self, rows: Tensor, velocity: Tensor | None) -> None:
-        """Take the views of weight [c, O, C / groups, k, k] and bias [c, O]."""
-        for parameter in filter(None, (self._weight, self._bias)):
-            parameter.bind(rows, velocity)
 
     @override
     def forward(self, x: Tensor, context: Context | None) -> Tensor:
@@ -183,11 +180,10 @@ class Conv2d(Layer):
     @override
     def backward(self, dy: Tensor, momentum: float, *, inputs: bool) -> Tensor | None:
         """All gradients come from one call, as autograd would make it."""
-        biased = self._bias is not None
         dx, dw, db = _aten.convolution_backward(
-            dy, self._x, self._w, [len(self._w)] if biased else None,
+            dy, self._x, self._w, [len(self._w)] if self.biased else None,
             *self._geometry, False, [0, 0],
-            self._groups * len(self._weight.value), [inputs, True, biased],
+            self._groups * len(self._weight.value), [inputs, True, self.biased],
         )  # fmt: skip
         self._weight.accumulate(dw, momentum)
         if self._bias is not None:
@@ -525,7 +521,7 @@ def _mixed(layers: Sequence[Layer]) -> list[Layer]:
 
 
 def _products(layers: Sequence[Layer]) -> list[Layer]:
-    return [layer for layer in layers if isinstance(layer, Linear | Conv2d)]
+    return [layer for layer in layers if isinstance(layer, _Product)]
 
 
 def _dtype(product: Layer) -> torch.dtype:

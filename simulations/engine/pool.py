@@ -8,6 +8,7 @@ name (`shares`), and its workers end with the pipe to their parent.
 from __future__ import annotations
 
 import itertools
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Self, TypeVar
 
@@ -40,7 +41,50 @@ _ASKED = 8
 """Models handed over at a time for their losses: through a pipe, copying took longer than these."""
 
 
-class Engine:
+class Commands(ABC):
+    """The commands that an engine passes on unchanged to its workers, or to its shards."""
+
+    plan: Plan
+
+    def begin(self) -> None:
+        """Begin a run: w_0 at every peer, no epsilon spent, buffers outside the vector reset."""
+        self._everyone("begin")
+
+    def quantise(self, t: int) -> dict[int, int]:
+        """Quantise every w_i^{t-1/2} of round t; return their bytes by the plan's index."""
+        return {i: size for own in self._everyone("quantise", t) for i, size in own.items()}
+
+    def personalise(self, t: int, restarted: Sequence[int]) -> None:
+        """Compute every peer's `peer.rounds.rules.personal_model` after round t.
+
+        That of the peers `restarted`, by the plan's index, begins anew.
+        """
+        self._everyone("personalise", t, restarted)
+
+    def finish(self, steps: Sequence[Step]) -> None:
+        """Replace each peer's `exported` model by what its final step makes of it; the `steps` are
+        by the plan's index."""
+        self._everyone("finish", steps)
+
+    def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
+        """Return `function(learner, *arguments)` of the device's own learner of peer i."""
+        found: Item = self._of_peer("at_learner", i, function, *arguments)
+        return found
+
+    def epsilon_of(self, i: int) -> float | None:
+        """Return what peer i has spent of epsilon in this run, None without privacy."""
+        return self.at_learner(i, spent_by) if self.plan.privacy.enabled else None
+
+    @abstractmethod
+    def _everyone(self, name: str, *arguments: Any) -> list[Any]:
+        """Call a method of every worker or shard, and return all results."""
+
+    @abstractmethod
+    def _of_peer(self, name: str, i: int, *arguments: Any) -> Any:
+        """Call a method for peer i where that peer is, and return the result."""
+
+
+class Engine(Commands):
     """Trains, compares, mixes and evaluates all peers of a plan.
 
     `models` are w_i^t and `trained` are w_i^{t-1/2}, each [n, e]; `sketches` [n, 2, buckets] are
@@ -177,10 +221,6 @@ class Engine:
         trained: Vector = self._fetch("trained", i).copy()
         return trained
 
-    def begin(self) -> None:
-        """Begin a run: w_0 at every peer, no epsilon spent, buffers outside the vector reset."""
-        self._crew.everyone("begin")
-
     def reset(self, models: Sequence[Vector] | Array) -> None:
         """Go on from `models`, one [e] for each peer."""
         if self._on_device:
@@ -193,7 +233,7 @@ class Engine:
     def hold(self, i: int, place: int) -> None:
         """From now on peer i has what holding `place` (one after the n-th) says."""
         self.samples[i] = int(self._arena["train_counts"][place])
-        self._crew.everyone("hold", i, place)
+        self._everyone("hold", i, place)
 
     def train(
         self, t: int, peers: Sequence[int] | None = None, *, go_back: bool = False
@@ -203,43 +243,18 @@ class Engine:
         `go_back`: by `peer.rounds.rules.train`, to the last w_i^{t-1/2}; `models` become what was
         trained. Returns the peers whose training diverged, and whether they went back.
         """
-        told = self._crew.everyone("train", t, peers, go_back)
+        told = self._everyone("train", t, peers, go_back)
         return {i: went_back for own in told for i, went_back in own.items()}
 
     def fit_alone(self, i: int, model: Vector, t: int, anchor: Vector | None = None) -> Vector:
         """Return what peer i makes of `model` [e] in round t, with the proximal term towards
         `anchor` [e] if there is one; no matrix changes."""
-        fitted: Vector = self._crew.one(int(self._owner[i]), "fit_alone", i, model, anchor, t)
+        fitted: Vector = self._of_peer("fit_alone", i, model, anchor, t)
         return fitted
-
-    def quantise(self, t: int) -> dict[int, int]:
-        """Quantise every w_i^{t-1/2} of round t; return their bytes by the plan's index."""
-        return {i: size for own in self._crew.everyone("quantise", t) for i, size in own.items()}
-
-    def personalise(self, t: int, restarted: Sequence[int]) -> None:
-        """Compute every peer's `peer.rounds.rules.personal_model` after round t.
-
-        That of the peers `restarted`, by the plan's index, begins anew.
-        """
-        self._crew.everyone("personalise", t, restarted)
-
-    def finish(self, steps: Sequence[Step]) -> None:
-        """Replace each peer's `exported` model by what its final step makes of it; the `steps` are
-        by the plan's index."""
-        self._crew.everyone("finish", steps)
-
-    def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
-        """Return `function(learner, *arguments)` of the device's own learner of peer i."""
-        found: Item = self._crew.one(int(self._owner[i]), "at_learner", i, function, *arguments)
-        return found
-
-    def epsilon_of(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon in this run, None without privacy."""
-        return self.at_learner(i, spent_by) if self.plan.privacy.enabled else None
 
     def sketch(self, peers: Sequence[int] | None = None) -> None:
         """Sketch every g_i and h_i of the last training, or those of `peers` alone."""
-        self._crew.everyone("sketch", peers)
+        self._everyone("sketch", peers)
 
     def losses(
         self,
@@ -280,7 +295,7 @@ class Engine:
     def cosines(self, pairs: Sequence[tuple[int, int]]) -> npt.NDArray[np.float64]:
         """Return [2 (g, h), 3, pairs]: own_i . arrived_j, and the two squared norms."""
         i, j = np.array(pairs, dtype=np.int64).reshape(-1, 2).T
-        parts = self._crew.everyone("cosines", Pairs(i, j))
+        parts = self._everyone("cosines", Pairs(i, j))
         total: npt.NDArray[np.float64] = sum(parts[1:], start=parts[0])
         return total
 
@@ -288,7 +303,7 @@ class Engine:
         """Return ||w_j - w_i|| of every pair (i, j), w_j as it arrives; of a pair (i, i) the norm
         of its update, ||w_i^{t-1/2} - w_i^{t-1}||."""
         i, j = np.array(pairs, dtype=np.int64).reshape(-1, 2).T
-        squares = sum(self._crew.everyone("squared_distances", Pairs(i, j)))
+        squares = sum(self._everyone("squared_distances", Pairs(i, j)))
         lengths: list[float] = np.sqrt(squares).tolist()
         return lengths
 
@@ -330,30 +345,30 @@ class Engine:
 
     def evaluate(self, peers: Sequence[int] | None = None) -> list[Scores]:
         """Return every peer's scores of `exported` on its test set, earlier ones beyond `peers`."""
-        for found in self._crew.everyone("evaluate", peers):
+        for found in self._everyone("evaluate", peers):
             self._scores.update(found)
         return list(self._scores.values())
 
     def losses_of(
-        self, i: int, models: Sequence[Vector], t: int, *, held: bool = False
+        self, i: int, models: Sequence[Vector], t: int, held: bool = False
     ) -> list[float]:
         """Return F_i of `models`, each [e], on the samples that `losses` takes."""
-        asked, worker = self._arena["asked"], int(self._owner[i])
+        asked = self._arena["asked"]
         found: list[float] = []
         for first in range(0, len(models), _ASKED):
             part = models[first : first + _ASKED]
             for row, model in zip(asked, part, strict=False):
                 row[:] = model
-            found += self._crew.one(worker, "losses_of", i, len(part), t, held)
+            found += self._of_peer("losses_of", i, len(part), t, held)
         return found
 
     def peak(self) -> float:
         """Return the operations a second of square matrix products on all workers."""
-        return float(sum(self._crew.everyone("peak")))
+        return float(sum(self._everyone("peak")))
 
     def cpu_seconds(self) -> float:
         """Return the seconds of a core that all workers have had, waits for one left out."""
-        return float(sum(self._crew.everyone("cpu_seconds")))
+        return float(sum(self._everyone("cpu_seconds")))
 
     def memory(self) -> float:
         """Return MiB in use by this process and the workers, what they share counted once."""
@@ -361,12 +376,12 @@ class Engine:
 
     def gpu_memory(self) -> float:
         """Return the most MiB of a GPU's memory that tensors have taken so far; 0 on the CPU."""
-        return float(sum(self._crew.everyone("gpu_memory")))
+        return float(sum(self._everyone("gpu_memory")))
 
     def synchronize(self) -> None:
         """Wait until everything asked for is done: a GPU is still at it when a call returns."""
         if self._on_device:
-            self._crew.everyone("synchronize")
+            self._everyone("synchronize")
 
     def close(self) -> None:
         """End the workers."""
@@ -377,6 +392,12 @@ class Engine:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+    def _everyone(self, name: str, *arguments: Any) -> list[Any]:
+        return self._crew.ask(name, [arguments] * self._crew.count)
+
+    def _of_peer(self, name: str, i: int, *arguments: Any) -> Any:
+        return self._crew.one(int(self._owner[i]), name, i, *arguments)
 
     def _fetch(self, name: str, rows: int | slice = slice(None)) -> Array:
         if not self._on_device:

@@ -17,11 +17,9 @@ import numpy.typing as npt
 
 from peer.errors import UserError
 from peer.learning.learner import Scores, Vector
-from peer.learning.training.budget import spent_by
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
-from peer.rounds.final_step import Step
-from simulations.engine.pool import LENT, Item, mixture_of
+from simulations.engine.pool import LENT, Commands, mixture_of
 from simulations.engine.shard import Description, Indices
 
 WINDOW = 2
@@ -60,7 +58,7 @@ class Calls(Protocol):
         ...
 
 
-class ShardedEngine:
+class ShardedEngine(Commands):
     """The shards as one engine; see `Engine` for what its methods and attributes are.
 
     `moved`: bytes of models that went from shard to shard so far. `needed`: those that no way of
@@ -87,45 +85,20 @@ class ShardedEngine:
     @property
     def models(self) -> npt.NDArray[np.float32]:
         """w_i^t [n, e]: all of them, here."""
-        return np.concatenate(self._everyone("models", False))
+        return np.concatenate(self._everyone("copy_models", False))
 
     @property
     def exported(self) -> npt.NDArray[np.float32]:
         """The models [n, e] that peers evaluate and export: all of them, here."""
-        return np.concatenate(self._everyone("models", True))
-
-    def begin(self) -> None:
-        """Begin a run."""
-        self._everyone("begin")
+        return np.concatenate(self._everyone("copy_models", True))
 
     def train(self, t: int, *, go_back: bool) -> dict[int, bool]:
         """Train all peers; see `Engine.train`."""
         assert go_back, "shards follow the rule for trainings that diverge by themselves"
         self._crossed.clear()
-        found = self._everyone("train", t)
+        found = self._everyone("train_all", t)
         self.norms = np.concatenate([own.norms for own in found])
         return {i: went_back for own in found for i, went_back in own.diverged.items()}
-
-    def at_learner(self, i: int, function: Callable[..., Item], *arguments: Any) -> Item:
-        """Return `function(learner, *arguments)` of the learner of peer i."""
-        found: Item = self._of_peer("at_learner", i, function, *arguments)
-        return found
-
-    def epsilon_of(self, i: int) -> float | None:
-        """Return what peer i has spent of epsilon in this run, None without privacy."""
-        return self.at_learner(i, spent_by) if self.plan.privacy.enabled else None
-
-    def quantise(self, t: int) -> dict[int, int]:
-        """Quantise every w_i^{t-1/2} of round t; return their bytes by peer."""
-        return {i: size for own in self._everyone("quantise", t) for i, size in own.items()}
-
-    def personalise(self, t: int, restarted: Sequence[int]) -> None:
-        """Compute every peer's personal model after round t."""
-        self._everyone("personalise", t, restarted)
-
-    def finish(self, steps: Sequence[Step]) -> None:
-        """Apply each peer's final step to its exported model."""
-        self._everyone("finish", steps)
 
     def trained_by(self, i: int) -> Vector:
         """Return w_i^{t-1/2} [e] of one peer."""
@@ -143,7 +116,7 @@ class ShardedEngine:
 
     def sketch(self) -> None:
         """Sketch every g_i and h_i of the last training."""
-        self.sketches = np.concatenate(self._everyone("sketch"))
+        self.sketches = np.concatenate(self._everyone("sketch_all"))
 
     def evaluate(self) -> list[Scores]:
         """Return every peer's scores of w_i^t on its own test set."""
@@ -151,35 +124,21 @@ class ShardedEngine:
 
     def losses(self, t: int, pairs: Sequence[Pair], *, held: bool = False) -> list[float]:
         """Return F_i(w_j^{t-1/2}) of every pair; see `Engine.losses`."""
-        asked = np.array(pairs, dtype=np.int64).reshape(-1, 2)
-        found = np.empty(len(asked))
-        for parts in self._rounds(asked, own=False):
-            calls = []
-            for shard, places, lent in parts:
-                sent = self._sent(shard, lent, 0, self.manifest.size)
-                calls.append(
-                    self._calls.submit(shard, "losses", t, asked[places], held, lent, *sent)
-                )
-            for (_, places, _), values in zip(parts, self._calls.results(calls), strict=True):
-                found[places] = values
-        return list(map(float, found))
+
+        def submit(shard: int, asked: Indices, lent: list[Indices]) -> Any:
+            sent = self._sent(shard, lent, 0, self.manifest.size)
+            return self._calls.submit(shard, "losses_with", t, asked, held, lent, *sent)
+
+        return self._of_pairs(pairs, submit, own=False)
 
     def similarities(self, pairs: Sequence[Pair]) -> list[float | None]:
         """Return s_ij of every pair (i, j) by exact evidence, None where it would be refused."""
-        asked = np.array(pairs, dtype=np.int64).reshape(-1, 2)
-        found: list[float | None] = [None] * len(asked)
-        for parts in self._rounds(asked, own=True):
-            calls = []
-            for shard, places, lent in parts:
-                sent = self._sent(shard, lent, 0, self.manifest.size)
-                updates = self._updates(shard, lent)
-                calls.append(
-                    self._calls.submit(shard, "similarities", asked[places], lent, *sent, *updates)
-                )
-            for (_, places, _), values in zip(parts, self._calls.results(calls), strict=True):
-                for place, value in zip(places.tolist(), values, strict=True):
-                    found[place] = value
-        return found
+
+        def submit(shard: int, asked: Indices, lent: list[Indices]) -> Any:
+            sent = self._sent(shard, lent, 0, self.manifest.size) + self._updates(shard, lent)
+            return self._calls.submit(shard, "similarities", asked, lent, *sent)
+
+        return self._of_pairs(pairs, submit, own=True)
 
     def mix(
         self,
@@ -214,7 +173,7 @@ class ShardedEngine:
             # All that is sent comes before what waits for it: a shard does one thing at a time.
             sent = [self._sent(shard, own, start, stop) for shard, own in enumerate(lent)]
             calls = [
-                self._calls.submit(shard, "mix", start, stop, *own)
+                self._calls.submit(shard, "mix_with", start, stop, *own)
                 for shard, own in enumerate(sent)
             ]
             under_way.append(calls)
@@ -235,9 +194,9 @@ class ShardedEngine:
         self._calls.close()
 
     def _of_peer(self, name: str, i: int, *arguments: Any) -> Any:
-        return self._calls.results([self._calls.submit(int(self._owner[i]), name, i, *arguments)])[
-            0
-        ]
+        shard = int(self._owner[i])
+        call = self._calls.submit(shard, name, i - self._ranges[shard].start, *arguments)
+        return self._calls.results([call])[0]
 
     def _everyone(self, name: str, *arguments: Any) -> list[Any]:
         shards = range(self._calls.count)
@@ -275,15 +234,20 @@ class ShardedEngine:
         self.needed += len(crossing - self._crossed) * self.manifest.size * item
         self._crossed |= crossing
 
-    def _rounds(self, pairs: Indices, *, own: bool) -> Iterator[list[Part]]:
-        """Yield a part of the pairs for every shard until all are done; `own`: a shard's own models
-        are lent to it, too."""
-        yield from (
-            [part for part in parts if part is not None]
-            for parts in itertools.zip_longest(
-                *(self._parts(pairs, shard, own=own) for shard in range(self._calls.count))
-            )
-        )
+    def _of_pairs(
+        self, pairs: Sequence[Pair], submit: Callable[[int, Indices, list[Indices]], Any], own: bool
+    ) -> list[Any]:
+        """Return a value for every pair. Each shard works on one part of its pairs at a time, which
+        `submit` gives it. `own`: a shard's own models are lent to it, too."""
+        asked = np.array(pairs, dtype=np.int64).reshape(-1, 2)
+        found: dict[int, Any] = {}
+        by_shard = [self._parts(asked, shard, own=own) for shard in range(self._calls.count)]
+        for turn in itertools.zip_longest(*by_shard):
+            parts = [part for part in turn if part is not None]
+            calls = [submit(shard, asked[places], lent) for shard, places, lent in parts]
+            for part, values in zip(parts, self._calls.results(calls), strict=True):
+                found.update(zip(part.places.tolist(), values, strict=True))
+        return [found[place] for place in range(len(asked))]
 
     def _parts(self, pairs: Indices, shard: int, *, own: bool) -> Iterator[Part]:
         """Yield the parts of a shard's pairs: as many models are lent for each as there is room."""

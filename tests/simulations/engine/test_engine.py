@@ -441,7 +441,7 @@ def test_an_exception_in_a_worker_is_one_error() -> None:
     workers = [child for child in psutil.Process().children() if child not in before]
     assert len(workers) == 2
     with pytest.raises(FederationError, match="no_such_thing"):
-        engine._crew.everyone("no_such_thing")
+        engine._everyone("no_such_thing")
     assert not any(worker.is_running() for worker in workers)
 
 

@@ -116,7 +116,7 @@ def test_what_crosses_is_what_must() -> None:
 def test_no_shard_holds_the_models_of_others() -> None:
     plan = make_plan()
     with engine(plan, cuts=(0, 4, 9)) as shards:
-        own = shards._calls.shards[0]._engine
+        own = shards._calls.shards[0]
         assert own.models.shape == own.trained.shape == (4, shards.manifest.size)
 
 
