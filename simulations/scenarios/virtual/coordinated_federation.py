@@ -139,7 +139,6 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
             scenario,
             learning,
             world=NetworkView(EventLoop(), graph, absent=scenario.absent, delays=DELAYS),
-            conditions=scenario.conditions(),
             peers=[
                 CoordinatedPeer(index=i, model=learning.initial, attack=device.attack)
                 for i, device in enumerate(scenario.devices)
@@ -522,20 +521,12 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
             peer.cut_off = False
             self._report(peer, self._life(peer))
 
-    def stop(self, peer: CoordinatedPeer, *, farewell: bool) -> None:
-        """End a peer's process; it has its last finished round, and no more."""
-        if not self.world.alive[peer.index]:
-            return
+    def _stop(self, peer: CoordinatedPeer) -> None:
         peer.result, peer.held, peer.held_of, peer.closing = None, {}, None, None
         peer.waits = peer.cut_off = False
         self._running.discard(peer.index)
-        (self.world.leave if farewell else self.world.vanish)(peer.index)
-        self.wire.forget(peer.index)
 
-    def start(self, peer: CoordinatedPeer) -> None:
-        """Start a peer's process, for the first time or after its last finished round."""
-        if self.world.alive[peer.index]:
-            return
+    def _start(self, peer: CoordinatedPeer) -> None:
         peer.began = peer.trained = self.clock.now
         if peer.finished < self.plan.rounds:
             self._running.add(peer.index)

@@ -18,7 +18,6 @@ from peer.metrics.rows import MetricRow, Seconds, TopologyRow, precision_and_rec
 from peer.plan import Plan
 from peer.storage.checkpoint import PeerState
 from simulations.scenarios.script_runner import ScriptRunner
-from simulations.scenarios.spec.links import Conditions
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import Backlog, DeferredTraining, Judgement
 from simulations.scenarios.virtual.link_model import LinkModel
@@ -83,7 +82,6 @@ class VirtualFederation(ABC, Generic[Peer]):
         learning: DeferredTraining,
         *,
         world: NetworkView,
-        conditions: Conditions,
         peers: list[Peer],
         evaluate_every: int,
     ) -> None:
@@ -91,10 +89,10 @@ class VirtualFederation(ABC, Generic[Peer]):
         self.plan: Plan = scenario.plan
         self.learning = learning
         self.world = world
-        self.conditions = conditions
+        self.conditions = scenario.conditions()
         self.peers = peers
         self.clock = world.clock
-        self.wire = LinkModel(self.clock, conditions, world.n, self.plan.seed)
+        self.wire = LinkModel(self.clock, self.conditions, world.n, self.plan.seed)
         self.backlog = Backlog(learning)
         self.lost = 0
         self._evaluate_every = evaluate_every
@@ -142,11 +140,11 @@ class VirtualFederation(ABC, Generic[Peer]):
             peer.saved = self._state_of(peer)
 
     @abstractmethod
-    def stop(self, peer: Peer, *, farewell: bool) -> None:
-        """End a peer's process; it has its last finished round, and no more."""
+    def _stop(self, peer: Peer) -> None:
+        """Drop what a peer's process held; it has its last finished round, and no more."""
 
     @abstractmethod
-    def start(self, peer: Peer) -> None:
+    def _start(self, peer: Peer) -> None:
         """Start a peer's process, for the first time or after its last finished round."""
 
     # What the script does, see `simulations.scenarios.script_runner.Stage`.
@@ -171,14 +169,18 @@ class VirtualFederation(ABC, Generic[Peer]):
 
     def stop_peer(self, i: int, *, farewell: bool) -> None:
         """End a peer's process."""
-        self.stop(self.peers[i], farewell=farewell)
+        if self.has(i):
+            self._stop(self.peers[i])
+            (self.world.leave if farewell else self.world.vanish)(i)
+            self.wire.forget(i)
         if (saved := self.peers[i].saved) is not None and saved.local:
             self.backlog.clear()  # a training that was cut off is spent, and then forgotten
             restore(self.learning.learners[i], saved.local)
 
     def start_peer(self, i: int) -> None:
-        """Start a peer's process."""
-        self.start(self.peers[i])
+        """Start a peer's process, unless it runs."""
+        if not self.has(i):
+            self._start(self.peers[i])
 
     def slow(self, i: int, factor: float) -> None:
         """Training takes so many times as long as the scenario says."""

@@ -126,12 +126,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             EventLoop(), scenario.graph, absent=scenario.absent, delays=Delays.of_swarm(plan)
         )
         super().__init__(
-            scenario,
-            learning,
-            world=world,
-            conditions=scenario.conditions(),
-            peers=peers,
-            evaluate_every=evaluate_every,
+            scenario, learning, world=world, peers=peers, evaluate_every=evaluate_every
         )
         self.world.on_believed = self._drop_the_dead
         self.world.on_reachable = self._ask_again
@@ -463,9 +458,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                     exchange.lost = False
                     self._request(peer, exchange)
 
-    def stop(self, peer: VirtualPeer, *, farewell: bool) -> None:
-        if not self.world.alive[peer.index]:
-            return
+    def _stop(self, peer: VirtualPeer) -> None:
         for exchange in peer.asked.values():
             exchange.open = False
         for exchange in peer.waiting:
@@ -478,12 +471,8 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         self._progress.drop(peer.index)
         if peer in self._held:
             self._held.remove(peer)
-        (self.world.leave if farewell else self.world.vanish)(peer.index)
-        self.wire.forget(peer.index)
 
-    def start(self, peer: VirtualPeer) -> None:
-        if self.world.alive[peer.index]:
-            return
+    def _start(self, peer: VirtualPeer) -> None:
         peer.work = _work(self.scenario, self.learning, peer.index)
         if peer.saved is not None:
             peer.work.restore(peer.saved)
