@@ -1,6 +1,6 @@
 """The population of a central method: peers and a coordinator in one process.
 
-It drives the round generators of `bootstrap.methods` without losses. Its `Clients` are
+It drives the round generators of `bootstrap.methods` without losses. Its clients are
 learners, one after another, or the engine.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from bootstrap.methods import fedavg
 from bootstrap.methods.cfl import Attempt
@@ -16,15 +16,7 @@ from bootstrap.methods.exchanges import Answers, Exchange, Weights, drive, new_m
 from peer.errors import UserError
 from peer.learning.blend.access import summary_of
 from peer.learning.blend.summary import ErrorSummary, pool
-from peer.learning.learner import (
-    Learner,
-    LocalState,
-    Manifest,
-    Scores,
-    Vector,
-    columns_of,
-    tensors_of,
-)
+from peer.learning.learner import Learner, LocalState, Scores, Vector, columns_of, tensors_of
 from peer.learning.training.budget import spent_by
 from peer.metrics.rows import TrueClusters, precision_and_recall_of_counts
 from peer.network.wire.messages import Task, Work
@@ -47,44 +39,12 @@ LISTED = 1000
 indices a round. Rows of larger populations name the model alone, and count the peers."""
 
 
-class Clients(Protocol):
-    """Whoever trains and judges models at all n peers."""
-
-    @property
-    def manifest(self) -> Manifest:
-        """The layout of the model."""
-        ...
-
-    @property
-    def initial(self) -> Vector:
-        """w_0 [e]."""
-        ...
-
-    @property
-    def samples(self) -> Sequence[int]:
-        """Number of training samples of every peer [n]."""
-        ...
-
-    @property
-    def learners(self) -> Sequence[Learner]:
-        """Every peer's learner [n], for what they do one at a time."""
-        ...
-
-    def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
-        """Return `models`[i] after local training, valid for `peers` until the next training."""
-        ...
-
-    def losses(self, models: Sequence[Vector], peers: Sequence[int], t: int) -> list[list[float]]:
-        """Return, for each of `peers`, the loss of each model on its own training data."""
-        ...
-
-    def evaluate(self, models: Models) -> list[Scores]:
-        """Return every peer's scores of `models`[i] on its own test set."""
-        ...
-
-
 class LearnerClients:
-    """Learners, one after another."""
+    """Trains and judges models at all n peers, by their `learners` [n], one after another.
+
+    `manifest` is the layout of the model, `initial` is w_0 [e], and `samples` [n] are the peers'
+    numbers of training samples.
+    """
 
     def __init__(self, learners: Sequence[Learner]) -> None:
         self.learners = learners
@@ -93,35 +53,32 @@ class LearnerClients:
         self.samples = [learner.samples for learner in learners]
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
-        """Return what the learners of `peers` make of their models; others stay as they are."""
+        """Return `models`[i] after local training, valid for `peers` until the next training."""
         trained = list(models)
         for i in peers:
             trained[i] = self.learners[i].fit(models[i], t)
         return trained
 
     def losses(self, models: Sequence[Vector], peers: Sequence[int], t: int) -> list[list[float]]:
-        """Return the losses [peers][models]."""
+        """Return, for each of `peers`, the loss of each model on its own training data."""
         return [self.learners[i].train_losses(list(models), t) for i in peers]
 
     def evaluate(self, models: Models) -> list[Scores]:
-        """Return every learner's scores of its model."""
+        """Return every peer's scores of `models`[i] on its own test set."""
         return [
             learner.evaluate(model) for learner, model in zip(self.learners, models, strict=True)
         ]
 
 
-class EngineClients:
-    """The engine, all peers at once, from its w_0 on."""
+class EngineClients(LearnerClients):
+    """The learners of an engine, which works for all peers at once, from its w_0 on."""
 
     def __init__(self, engine: Engine) -> None:
         from simulations.engine.learner import learners_of
 
         engine.begin()
+        super().__init__(learners_of(engine))
         self._engine = engine
-        self.manifest = engine.manifest
-        self.initial = engine.initial.copy()
-        self.samples = engine.samples
-        self.learners = learners_of(engine)
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Train `peers`, side by side; what the others trained before stays where it was."""
@@ -133,7 +90,7 @@ class EngineClients:
         """Return the losses [peers][models], by stacked products where the engine has them."""
         c = len(models)
         if not (self._engine.stacked and self._engine.workers):
-            return [self._engine.losses_of(i, list(models), t) for i in peers]
+            return super().losses(models, peers, t)
         # The engine judges what peers have trained: the first c rows of that are free here, for
         # every round's training comes after its losses.
         self._engine.trained[:c] = models
@@ -146,16 +103,13 @@ class EngineClients:
         return self._engine.evaluate()
 
 
-class ClientsUnderAttack:
+class ClientsUnderAttack(LearnerClients):
     """Clients of which some attack: they send the coordinator what the threat forges."""
 
-    def __init__(self, clients: Clients, plan: Plan, threat: Threat) -> None:
+    def __init__(self, clients: LearnerClients, plan: Plan, threat: Threat) -> None:
         """Take over clients that have the threat's poisoned data already."""
+        super().__init__(clients.learners)
         self._clients, self._plan, self.threat = clients, plan, threat
-        self.manifest = clients.manifest
-        self.initial = clients.initial
-        self.samples = clients.samples
-        self.learners = clients.learners
 
     def fit(self, models: Models, peers: Sequence[int], t: int) -> Models:
         """Return what peers send: what they trained, or what attackers make of that."""
@@ -184,18 +138,17 @@ class CentralPopulation(Population):
     """
 
     def __init__(
-        self, plan: Plan, method: str, clients: Clients, *, secret: bytes | None = None
+        self, plan: Plan, method: str, clients: LearnerClients, *, secret: bytes | None = None
     ) -> None:
         """Raises UserError when there are more models than peers, or the secret is too short."""
         self.plan = plan.model_copy(update={"method": method})
         self.clients = clients
-        self.exported: Models = []
-        """The model [e] that each peer evaluates and exports, after a round."""
+        self._exported: Models = []
         if self.plan.c > plan.n:
             raise UserError(
                 f"{self.plan.c} models are too many for {plan.n} peers", "set central.clusters"
             )
-        manifest = clients.manifest
+        manifest = self.manifest = clients.manifest
         self._p = None if secret is None else Permutation(secret, plan.digest, manifest)
         self._translation = Translation(self.plan, manifest, clients.initial)
         self.method = new_method(self.plan, manifest.size, manifest.trainable)
@@ -208,9 +161,9 @@ class CentralPopulation(Population):
         self._draws = 0
 
     @property
-    def manifest(self) -> Manifest:
-        """The layout of the models."""
-        return self.clients.manifest
+    def exported(self) -> Models:
+        """The model [e] that each peer evaluates and exports, after a round."""
+        return self._exported
 
     @property
     def identities(self) -> list[int]:
@@ -246,7 +199,7 @@ class CentralPopulation(Population):
         assert outcome is not None, "somebody takes part in every round"
         pooled = self._pooled() if pools(plan, self.t) else None
         own = zip(self.clients.learners, self.models, strict=True)
-        self.exported = [final_model(plan, self.t, *pair, pooled) for pair in own]
+        self._exported = [final_model(plan, self.t, *pair, pooled) for pair in own]
         scores = self.clients.evaluate(self.exported) if evaluate else [None] * plan.n
         assignment = ClusterAssignment(dict(self.method.places), outcome.trained)
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}
@@ -299,7 +252,7 @@ class CentralPopulation(Population):
         if self.plan.n <= LISTED:
             bag, neighbours = assignment.bag(i), assignment.neighbours(i, method)
         members = assignment.members(i, self._clusters)
-        model = self.clients.manifest.size * WIDTH[self.plan.network.precision]
+        model = self.manifest.size * WIDTH[self.plan.network.precision]
         trainings = self._trainings[i]
         drawn = c > 1 and self.t == 1  # the last draw is what the round begins with
         notes = assignment.notes(i, self.plan)

@@ -18,7 +18,7 @@ from peer.rounds import rules
 from peer.rounds.program import Consult, Evaluate, Program, round_of
 
 if TYPE_CHECKING:
-    from simulations.populations.attacks import Threat
+    from simulations.populations.attacks import Models, Threat
 
 Row = dict[str, Any]
 """One peer's line of the metrics: t, index, cluster, accuracy, loss, bag, neighbours, precision,
@@ -29,7 +29,13 @@ class Population(ABC):
     """The peers of `plan` in one place; `t` is the last finished round."""
 
     plan: Plan
+    manifest: Manifest
     t = 0
+
+    @property
+    @abstractmethod
+    def exported(self) -> Models:
+        """The model [e] that each peer evaluates and exports."""
 
     @abstractmethod
     def step(self, *, evaluate: bool = True) -> list[Row]:
@@ -50,8 +56,6 @@ class Population(ABC):
 
 class Lockstep(Population):
     """The peers of `plan`, all matching by `method` (which need not be the plan's own)."""
-
-    manifest: Manifest
 
     def __init__(self, plan: Plan, method: str) -> None:
         """Raises UserError for a method that there is not."""

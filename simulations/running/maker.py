@@ -3,27 +3,24 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, Self
+from typing import TYPE_CHECKING, Self
 
 from peer.base.logs import warn_once
 from peer.errors import StreamedDataError, UserError
-from peer.learning.learner import LocalState, Manifest, Vector
 from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.plan_check import check_plan, warn_of_choice
-from simulations.populations.attacks import Models
 from simulations.populations.central import (
     CentralPopulation,
-    Clients,
     ClientsUnderAttack,
     EngineClients,
     LearnerClients,
 )
-from simulations.populations.lockstep import Row
+from simulations.populations.lockstep import Population
 from simulations.running.plans import simulated
 
 if TYPE_CHECKING:
@@ -102,28 +99,6 @@ class ComputeOptions:
         return "-".join(names)
 
 
-class PopulationRounds(Protocol):
-    """A population, whatever computes it."""
-
-    @property
-    def manifest(self) -> Manifest:
-        """The layout of the models."""
-        ...
-
-    @property
-    def exported(self) -> Models:
-        """The model [e] that each peer evaluates and exports."""
-        ...
-
-    def tensors(self, i: int, model: Vector) -> LocalState:
-        """Return all tensors of a `model` [e] of peer i by name."""
-        ...
-
-    def run(self, *, evaluate_every: int = 1) -> Iterator[list[Row]]:
-        """Yield the rows of every round, by index."""
-        ...
-
-
 class PopulationMaker:
     """Makes populations of plans, one at a time, and keeps the engine for the next if it fits.
 
@@ -146,7 +121,7 @@ class PopulationMaker:
         self._engine: Engine | ShardedEngine | None = None
         self._serves = ""
 
-    def make(self, plan: Plan) -> PopulationRounds:
+    def make(self, plan: Plan) -> Population:
         """Return the population of a plan; that of an earlier call is of no use any more.
 
         Raises UserError for a method, model, data or device that cannot be used.
@@ -176,7 +151,7 @@ class PopulationMaker:
             plan, plan.method, exact=self.compute.exact, engine=engine, threat=threat
         )
 
-    def _of_learners(self, plan: Plan, threat: Threat | None, device: str) -> PopulationRounds:
+    def _of_learners(self, plan: Plan, threat: Threat | None, device: str) -> Population:
         from simulations.populations.reference import ReferencePopulation, make_learners
 
         own = self.compute
@@ -285,7 +260,7 @@ class PopulationMaker:
         return self._engine
 
 
-def _coordinated(plan: Plan, clients: Clients, threat: Threat | None) -> PopulationRounds:
+def _coordinated(plan: Plan, clients: LearnerClients, threat: Threat | None) -> Population:
     """Return the population of a method that a coordinator runs."""
     if threat is not None:
         clients = ClientsUnderAttack(clients, plan, threat)

@@ -33,9 +33,9 @@ from peer.storage.run_directory import (
 from peer.storage.state import IDENTITY
 from peer.views.terminal import FederationView
 from simulations.populations.central import CentralPopulation
-from simulations.populations.lockstep import Row
+from simulations.populations.lockstep import Population, Row
 from simulations.running.launcher import NO_INPUTS, FederationProcesses, ProcessInputs
-from simulations.running.maker import ComputeOptions, PopulationMaker, PopulationRounds
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
 
 if TYPE_CHECKING:
@@ -245,7 +245,7 @@ class Chosen:
 
 
 def _harm(
-    plan: Plan, threat: Threat, population: PopulationRounds, compute: ComputeOptions
+    plan: Plan, threat: Threat, population: Population, compute: ComputeOptions
 ) -> dict[str, float]:
     """Return what an attack did beside costing accuracy: the success of a backdoor."""
     if threat.attack != "backdoor":
@@ -261,7 +261,7 @@ def _harm(
     return {"backdoor": rate}
 
 
-def _keep_tree(population: PopulationRounds, out: Path) -> None:
+def _keep_tree(population: Population, out: Path) -> None:
     """Write the parameter tree that CFL has grown to the run directory."""
     from bootstrap.methods.exchanges import ClusterRounds
     from bootstrap.methods.tree_store import TREE, TreeStore
