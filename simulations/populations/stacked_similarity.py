@@ -44,9 +44,7 @@ class StackedSimilarity:
             case Evidence.GRADIENT | Evidence.DIRECTION if self._sketched:
                 return self._compare_sketches(asked)
             case Evidence.GRADIENT if isinstance(self.engine, ShardedEngine):
-                values = self.engine.similarities(asked)
-                told = [(pair, s) for pair, s in zip(asked, values, strict=True) if s is not None]
-                return by_peer([pair for pair, _ in told], [s for _, s in told])
+                return by_peer(asked, self.engine.similarities(asked))
             case Evidence.GRADIENT:
                 return self._compare_vectors(asked)
         return {}
@@ -56,14 +54,10 @@ class StackedSimilarity:
         self.engine.sketch()
         sketches, limit = self.engine.sketches, self.plan.network.norm_limit
         arrives = [all(is_sound(part, limit) for part in own) for own in sketches]
-        heard: dict[int, list[int]] = {}
-        for i, j in asked:
-            if arrives[j]:
-                heard.setdefault(i, []).append(j)
         told = [GradientEvidence(*own) for own in sketches]
         return {
             i: rules.similarities(self.plan, self.evidence, told[i], ((j, told[j]) for j in own))
-            for i, own in heard.items()
+            for i, own in _heard(asked, arrives).items()
         }
 
     def _compare_sketches(self, asked: list[tuple[int, int]]) -> Similarities:
@@ -97,11 +91,7 @@ class StackedSimilarity:
         sound = np.isfinite(norms)
         units[~sound] = 0.0  # what is not finite has no direction
         arrives = (sound & (norms <= self.plan.network.norm_limit)).all(axis=1)
-        heard: dict[int, list[int]] = {}
-        for i, j in asked:
-            if arrives[j]:
-                heard.setdefault(i, []).append(j)
-        return units, norms, heard
+        return units, norms, _heard(asked, arrives.tolist())
 
     def _compare_vectors(self, asked: list[tuple[int, int]]) -> Similarities:
         """Cosines of g and h themselves."""
@@ -120,13 +110,21 @@ class StackedSimilarity:
         values = (weight * g + (1 - weight) * h).tolist()
         heard = [arrives[place] and self.arrives(j) for place, (_, j) in enumerate(asked)]
         return by_peer(
-            [pair for pair, there in zip(asked, heard, strict=True) if there],
-            [value for value, there in zip(values, heard, strict=True) if there],
+            asked, [s if there else None for s, there in zip(values, heard, strict=True)]
         )
 
     def arrives(self, j: int) -> bool:
         """Tell whether others would take the model of peer j: finite, and within the norm limit."""
         return bool(self.engine.norms[j] <= self.plan.network.norm_limit)
+
+
+def _heard(asked: list[tuple[int, int]], arrives: Sequence[bool]) -> dict[int, list[int]]:
+    """Return whom each peer hears of those that it asks, given whose evidence `arrives` [n]."""
+    heard: dict[int, list[int]] = {}
+    for i, j in asked:
+        if arrives[j]:
+            heard.setdefault(i, []).append(j)
+    return heard
 
 
 def _compare_directions(
@@ -144,8 +142,9 @@ def _compare_directions(
 
 
 def by_peer(pairs: Sequence[tuple[int, int]], values: Any) -> Similarities:
-    """Return the values of pairs (i, j) by i and j."""
+    """Return the values of pairs (i, j) by i and j, except those that are None."""
     found: Similarities = {}
     for (i, j), value in zip(pairs, values, strict=True):
-        found.setdefault(i, {})[j] = value
+        if value is not None:
+            found.setdefault(i, {})[j] = value
     return found
