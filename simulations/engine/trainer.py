@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import copy
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Self
@@ -20,6 +21,8 @@ import torch
 from torch import Tensor
 
 from peer.base.rng import Purpose, integer_seed
+from peer.learning.blend.blend import Network
+from peer.learning.blend.progress import Progress
 from peer.learning.learner import UNTESTED, Scores
 from peer.learning.training.optimisation import OPTIMISERS, Sgd
 from peer.learning.training.schedule import batches, epoch_orders, learning_rate
@@ -261,6 +264,41 @@ class StackTrainer:
             return []
         seeds = (integer_seed(self._plan.seed, Purpose.DROPOUT, index=c.peer, t=t) for c in clients)
         return [torch.Generator(device).manual_seed(seed) for seed in seeds]
+
+
+def train_alone(
+    trainer: StackTrainer,
+    initial: Tensor,
+    progress: Mapping[int, Progress],
+    rows: Mapping[int, Indices],
+    *,
+    track: str,
+    t: int,
+) -> None:
+    """Bring the networks of a `track`, which peers train alone beside the rounds, up to round t.
+
+    `Finishing` does this one by one. `progress` and `rows` are by the plan's index;
+    `initial` is w_0 [e].
+    """
+    behind: dict[int, list[int]] = defaultdict(list)
+    for index, own in progress.items():
+        behind[own.rounds.get(track, 0)].append(index)
+    for done in range(min(behind, default=t), t):
+        behind[done + 1] += behind[done]
+        for peers in balanced(behind[done], trainer.chunk):
+            models = _stacked([progress[index].networks.get(track) for index in peers], initial)
+            trained = models.clone()  # what diverges stays as it was
+            diverged = trainer.fit(models, trained, peers, [rows[i] for i in peers], done + 1)
+            for place, index in enumerate(peers):
+                vector = diverged.get(place, trained[place]).cpu().numpy()
+                progress[index].networks[track] = Network(vector, {})
+                progress[index].rounds[track] = done + 1
+
+
+def _stacked(networks: Sequence[Network | None], initial: Tensor) -> Tensor:
+    w_0 = initial.cpu().numpy()
+    vectors = np.stack([w_0 if own is None else own.vector for own in networks])
+    return torch.from_numpy(vectors).to(initial.device)
 
 
 def norm(model: Tensor) -> float:

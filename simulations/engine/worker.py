@@ -49,12 +49,11 @@ from peer.plan.tables.data import Scale
 from peer.rounds import rules
 from peer.rounds.final_step import Step
 from simulations.engine import trainer
-from simulations.engine.alongside import train_alone
 from simulations.engine.gauges import Gauges
 from simulations.engine.layers import Stack, compose
 from simulations.engine.objective import Objective
 from simulations.engine.shares import Arena, Array, Field, peer_data, rows_of
-from simulations.engine.trainer import balanced
+from simulations.engine.trainer import balanced, train_alone
 
 Rows = npt.NDArray[np.int64]
 

@@ -26,13 +26,12 @@ from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.coordinated_task import Translation, best_model
 from peer.rounds.final_step import final_model, pools
 from peer.rounds.permutation import Permutation
-from simulations.populations.attacks import Models
+from simulations.populations.attacks import Models, Threat
 from simulations.populations.lockstep import Population, Row
 from simulations.populations.snapshots import arrive, offered
 
 if TYPE_CHECKING:
     from simulations.engine.pool import Engine
-    from simulations.populations.attacks import Threat
 
 LISTED = 1000
 """[choice] Peers up to which rows name everybody with the same model: of n peers that are up to n^2

@@ -6,13 +6,16 @@ from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+import numpy as np
 from matplotlib.figure import Figure
+from safetensors.numpy import load_file
 
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.storage.run_directory import COMPARISON, perplexity, read_json
+from peer.storage.run_directory import COMPARISON, MODELS, perplexity, read_json
 from simulations.reports.collection import Collection
+from simulations.reports.curves import Values
 from simulations.reports.figures.bags import evolution_figure, matching_figure, topology_figure
 from simulations.reports.figures.cfl_splits import attempts_of, clustering_figure
 from simulations.reports.figures.single_run import (
@@ -29,12 +32,13 @@ from simulations.reports.figures.studies import (
     study_figure,
 )
 from simulations.reports.figures.timelines import moments, scenario_figure
-from simulations.reports.model_cosines import model_cosines
 from simulations.reports.purity_theory import stage_one
 from simulations.scenarios.spec.scenario import SCENARIO, load
 
 DRAWN = 400
 """Peers of a run up to which pictures show all; of more they show so many, evenly by cluster."""
+MAX_BYTES = 1 << 29
+"""Final models of more bytes in all are not compared."""
 REFERENCES = ("local", "random")
 """Methods whose mean is drawn beside the run's own, where its comparison has them."""
 
@@ -161,6 +165,29 @@ def _among(row: TopologyRow, drawn: Container[int]) -> TopologyRow:
     return row.model_copy(
         update={name: [j for j in peers if j in drawn] for name, peers in lists.items()}
     )
+
+
+def model_cosines(run: Path) -> tuple[list[int], Values] | None:
+    """Return the peers, and the cosines [m, m] of the ways w_i - mean(w) of their final models.
+
+    None for fewer than two models, for too large ones, or if all are equal. [choice] Relative to
+    the mean of all, not to w_0 like h: w_0 is not among the files of a run.
+    """
+    files = sorted((run / MODELS).glob("peer-*.safetensors"))
+    if len(files) < 2 or sum(file.stat().st_size for file in files) > MAX_BYTES:
+        return None
+    models = [load_file(file) for file in files]
+    # Personal heads may differ in their names and shapes.
+    layouts = [{(k, v.shape) for k, v in own.items() if v.dtype.kind == "f"} for own in models]
+    if not (names := sorted(name for name, _ in set.intersection(*layouts))):
+        return None
+    w = np.stack([np.concatenate([own[name].ravel() for name in names]) for own in models])
+    ways = w.astype(np.float64) - w.mean(axis=0, dtype=np.float64)
+    norms = np.linalg.norm(ways, axis=1)
+    if not norms.all():
+        return None
+    ways /= norms[:, None]
+    return [int(file.stem.removeprefix("peer-")) for file in files], ways @ ways.T
 
 
 def _score_pictures(collection: Collection) -> Iterator[Drawn]:

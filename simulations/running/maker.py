@@ -14,6 +14,7 @@ from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan
 from peer.plan.catalog import OWN
 from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.plan_check import check_plan, warn_of_choice
+from simulations.populations.attacks import Threat
 from simulations.populations.central import (
     CentralPopulation,
     ClientsUnderAttack,
@@ -26,7 +27,6 @@ from simulations.running.plans import simulated
 if TYPE_CHECKING:
     from simulations.engine.pool import Engine
     from simulations.engine.sharded import ShardedEngine
-    from simulations.populations.attacks import Threat
 
 MOST_SHARED = 1 << 28
 """[choice] Values of images or Datasets that the engine holds at most: 1 GB as float32."""

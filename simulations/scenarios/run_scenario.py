@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from simulations.scenarios.virtual.deferred_training import DeferredTraining
     from simulations.scenarios.virtual.federation import VirtualFederation
 
-"""The file of a run directory that holds the scenario, its plan in it."""
-
 _NAT_HINT = "use --netns for real routers, or --backend processes"
 LIMITLESS = 1e9
 """Samples a second that no machine trains."""

@@ -15,7 +15,7 @@ from peer.learning.build import make_learner, prepare
 from peer.learning.learner import digest, frozen_tensors, local_state, restore, tensors_of
 from peer.rounds import rules
 from peer.storage.run_directory import read_metrics
-from simulations.reports.model_cosines import model_cosines
+from simulations.reports.gallery import model_cosines
 from simulations.running.run import changed
 from tests.support.bootstrapped import federate
 from tests.support.softmax_learner import Softmax

@@ -27,7 +27,7 @@ from simulations.reports.figures.single_run import (
     heatmap_figure,
 )
 from simulations.reports.figures.style import INK
-from simulations.reports.model_cosines import model_cosines
+from simulations.reports.gallery import model_cosines
 from simulations.reports.report import locate, write_report
 
 PNG = b"\x89PNG\r\n\x1a\n"
