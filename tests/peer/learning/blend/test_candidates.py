@@ -41,6 +41,8 @@ def consult(plan=AUTO):
 
 @pytest.fixture
 def seventh(monkeypatch):
+    for name in [*CANDIDATES][6:]:
+        monkeypatch.delitem(CANDIDATES, name)
     monkeypatch.setitem(CANDIDATES, "squares", SQUARES)
 
 
