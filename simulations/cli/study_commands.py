@@ -31,7 +31,6 @@ from simulations.cli.options import (
     app,
     plan_argument,
 )
-from simulations.experiments.grid import parse_list
 
 
 @app.command()
@@ -72,7 +71,7 @@ def compare(
     from simulations.cli import runs
     from simulations.experiments.compare import compare as run_comparison
     from simulations.experiments.compare import usual_methods
-    from simulations.experiments.grid import parse_seeds
+    from simulations.experiments.grid import parse_list, parse_seeds
     from simulations.running.maker import ComputeOptions
     from simulations.running.run import changed
     from simulations.scenarios.spec.scenario import find, is_scenario, load
@@ -148,7 +147,7 @@ def attacks(
 ) -> None:
     """Run methods under attacks, with and without a defence, in one table. It can be resumed."""
     from simulations.experiments.attack_matrix import Matrix, parse_defences, run_matrix
-    from simulations.experiments.grid import parse_seeds, parse_single
+    from simulations.experiments.grid import parse_list, parse_seeds, parse_single
     from simulations.populations.attacks import attack_names
     from simulations.running.maker import ComputeOptions
     from simulations.running.plans import SET_N, load_plan, simulated

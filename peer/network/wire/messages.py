@@ -247,6 +247,9 @@ ReplyT = TypeVar("ReplyT", bound=Reply)
 class Request(Message, Generic[ReplyT]):
     """A request names its reply: `Request[Pong]` is answered by a `Pong`, or by `Refused`."""
 
+    # `Request[Pong]` is a class too, which needs no validator of its own at every start.
+    model_config = ConfigDict(defer_build=True)
+
     reply: ClassVar[type[Reply]]
     is_for_observers: ClassVar[bool] = False
     """Whether a node without keys answers it only on its own machine, unless it is observable."""
@@ -256,6 +259,8 @@ class Request(Message, Generic[ReplyT]):
         super().__pydantic_init_subclass__()
         if arguments := cls.__pydantic_generic_metadata__["args"]:
             cls.reply = arguments[0]
+        else:
+            cls.model_rebuild()
 
 
 Response = tuple[Reply, Sequence[Buffer]]

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import subprocess
+import sys
 from collections.abc import Iterator
 from importlib import import_module
 from typing import Annotated, Any
@@ -54,3 +56,11 @@ def test_brackets_stay_in_groups_commands_and_options() -> None:
     assert "Of [group]." in shown(app)
     assert "Of [command]." in shown(app, "inner")
     assert "Of [option]." in shown(app, "inner", "one")
+
+
+@pytest.mark.parametrize("package", ["peer", "bootstrap", "simulations"])
+def test_a_command_starts_without_the_heavy_libraries(package):
+    heavy = {"cryptography", "matplotlib", "numpy", "pyarrow", "scipy", "sklearn", "torch"}
+    code = f"import sys, {package}.cli.main; print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert heavy & set(done.stdout.split()) == set()
