@@ -26,6 +26,8 @@ from tests.support.bootstrapped import federate
 
 DIGITS = Plan(n=2, rounds=4, method="auto", partition={"train_per_peer": 60})
 
+SHARES = np.arange(1, len(CANDIDATES) + 1) / sum(range(len(CANDIDATES) + 1))
+
 
 def frame(seed, count, classes):
     x, y = rows(np.random.default_rng(seed), count, classes)
@@ -46,9 +48,9 @@ def learn(folder, classes=3, changes=None):
 
 @pytest.fixture(scope="module", params=[3, 0], ids=["classes", "numbers"])
 def blended(request, tmp_path_factory):
-    """A live peer's result with all six parts, and new rows."""
+    """A live peer's result with all candidates as parts, and new rows."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(weights, "blend_weights", lambda *_: np.arange(1, 7) / 21)
+        patch.setattr(weights, "blend_weights", lambda *_: SHARES)
         result = learn(tmp_path_factory.mktemp("blended"), request.param)
     return result, frame(9, 25, request.param).drop(columns="y")
 
@@ -56,7 +58,7 @@ def blended(request, tmp_path_factory):
 def test_it_is_the_weighted_mean_of_its_parts(blended):
     result, new = blended
     model = load_model(result.state)
-    assert result.scores.verdict.parts == dict(zip(CANDIDATES, np.arange(1, 7) / 21, strict=True))
+    assert result.scores.verdict.parts == dict(zip(CANDIDATES, SHARES, strict=True))
     assert read_metrics(result.state)[-1].verdict == result.scores.verdict
     blend, whole, mean = model._learner.progress.blend, model.scores(new), 0
     for name, part in blend.parts.items():
