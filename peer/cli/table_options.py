@@ -63,6 +63,9 @@ _COLUMNS = FlagGroup(
     categorical=Annotated[list[str] | None, _columns("Columns whose numbers stand for categories")],
 )
 _SPLIT = FlagGroup(
+    subject=flag(
+        str, "Column of the patient or customer whose rows stay together.", metavar="COLUMN"
+    ),
     split_column=flag(str, "Column that marks each row as train or test.", metavar="COLUMN"),
     split_by_time=Annotated[
         list[str] | None, _columns("Sort by these, and test on a site's last rows")

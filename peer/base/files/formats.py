@@ -53,8 +53,8 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 7)
-CARD = Format("model card", 4)
+STATE = Format("state", 8)
+CARD = Format("model card", 5)
 RUN = Format("run directory", 3)
 TREE = Format("parameter tree", 1, key="version")
 FEDERATION = Format("federation file", 1)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -27,7 +27,7 @@ class Dataset(Preprocessing):
     topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
     table's columns that are no features. Byte inputs may be mapped from the disk; what panmesh
     reads itself may be `LazyRows`. `drawn`: the test set was drawn by the seed. Labels that are
-    numbers are as `PeerData` has them.
+    numbers, and the units, are as `PeerData` has them; `in_time` has an entry for each site.
     """
 
     train_x: Array
@@ -45,6 +45,9 @@ class Dataset(Preprocessing):
     features: tuple[str, ...] | None = None
     colour: str | None = None
     drawn: bool = False
+    train_unit: Labels | None = field(default=None, kw_only=True)
+    test_unit: Labels | None = field(default=None, kw_only=True)
+    in_time: tuple[bool, ...] = field(default=(), kw_only=True)
 
     def in_memory(self) -> Dataset:
         """Return the data set with arrays as its inputs. Raises UserError."""

@@ -41,6 +41,12 @@ class PeerData:
     target: Scale | None = None
     coded: bool = False
     """See `Preprocessing.is_coded`."""
+    train_unit: Labels | None = None
+    test_unit: Labels | None = None
+    """Samples [m] with an equal unit belong together: they are one subject's, or copies. None if
+    each sample stands for itself."""
+    in_time: bool = False
+    """Whether the samples are in the order of time, and the test samples come last."""
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
@@ -87,6 +93,9 @@ def deal(
         dataset.class_names,
         dataset.target,
         dataset.is_coded,
+        None if dataset.train_unit is None else dataset.train_unit[train],
+        None if dataset.test_unit is None else dataset.test_unit[test],
+        any(dataset.in_time[index : index + 1] if len(dataset.in_time) > 1 else dataset.in_time),
     )
 
 

@@ -15,7 +15,6 @@ from peer.base.names import natural, printable, shown
 from peer.data.dataset.classes import one_class
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import plan_line
-from peer.data.dataset.splits import shard_indices
 from peer.data.encoding.columns import Rows, is_identifier
 from peer.data.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.data.encoding.summarising import moments_of, summarise
@@ -30,8 +29,8 @@ from peer.data.loading.advice import (
 )
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
-from peer.data.loading.sites import Site, file_names, groups_of, split_rows
-from peer.data.sources.spec import shard
+from peer.data.loading.sites import Site, file_names, groups_of
+from peer.data.loading.splitting import split_site
 from peer.data.sources.tables import Tables, column_of, joined
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
@@ -77,7 +76,6 @@ class TableData(LocalData):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
-        roles, plan = self.roles, self.plan
         labels = self._row_labels(table)
         rows = np.flatnonzero(labels.present)
         if not len(rows):
@@ -86,10 +84,8 @@ class TableData(LocalData):
         if len(rows) == 1 and self.reading.dealt and not self._apart:
             raise UserError(f"{table.source} has one sample only: none is left to test on")
         for own, groups in self._parts(table, name, rows).items():
-            train, test = split_rows(table, labels, groups, roles, plan.seed)
-            if (part := shard(self.reading.request.options.get("shard"))) is not None:
-                train = train[shard_indices(len(train), part, plan.seed, self.name)]
-            yield Site(own, table, labels, features, identifiers, train, test)
+            whole = Site(own, table, labels, features, identifiers, rows[:0], rows[:0])
+            yield split_site(whole, groups, self.roles, self.reading)
 
     def _row_labels(self, table: Table) -> RowLabels:
         return read_labels(table, self.roles, self.targets, self.plan)
@@ -99,7 +95,8 @@ class TableData(LocalData):
     ) -> tuple[tuple[Column, ...], frozenset[str]]:
         """Return the columns without another role, and the names of the identifiers among them."""
         roles = self.roles
-        used = _names(table, (*roles.labels, roles.group, roles.split_column, *roles.omit))
+        others = (roles.group, roles.subject, roles.split_column)
+        used = _names(table, (*roles.labels, *others, *roles.omit))
         keep = _names(table, (*roles.keep, *roles.categorical))
         used |= table.index - keep
         features = tuple(column for column in table.columns if column.name not in used)
@@ -280,7 +277,8 @@ class TableData(LocalData):
             group = np.full(len(site.table), place)
             for number, own in enumerate(self._groups.values()):
                 group[own] = number
-            for key, values in (("x", x), ("y", y), ("group", group[rows])):
+            unit = rows if site.unit is None else site.unit[rows]
+            for key, values in (("x", x), ("y", y), ("group", group[rows]), ("unit", unit)):
                 parts[f"train_{key}"].append(values[:count])
                 parts[f"test_{key}"].append(values[count:])
         whole = {
@@ -289,7 +287,7 @@ class TableData(LocalData):
         groups = tuple(site.name for site in self.sites) if self._apart else tuple(self._groups)
         first, features = self.sites[0].table, tuple(column.name for column in encoding.columns)
         labels = tuple(column_of(first, name).name for name in self.roles.labels)
-        used = _names(first, features)
+        used, tied = _names(first, features), any(site.unit is not None for site in self.sites)
         others = (*labels, *self.roles.omit, *(name for name in first.header if name not in used))
         return Dataset(
             whole["train_x"], whole["train_y"], whole["test_x"], whole["test_y"],
@@ -299,6 +297,9 @@ class TableData(LocalData):
             groups=groups,
             train_group=whole["train_group"] if groups else None,
             test_group=whole["test_group"] if groups else None,
+            train_unit=whole["train_unit"] if tied else None,
+            test_unit=whole["test_unit"] if tied else None,
+            in_time=tuple(site.in_time for site in self.sites),
             left_out=tuple(dict.fromkeys(others)),
             features=features,
             encoding=encoding,

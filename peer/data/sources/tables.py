@@ -114,7 +114,7 @@ def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     """Return the arguments of the readers."""
     labels = roles.labels if request.targets == "classes" else ()
     text = (*labels, *roles.text, *roles.categorical)
-    text += tuple(filter(None, (roles.group, roles.split_column)))
+    text += tuple(filter(None, (roles.group, roles.subject, roles.split_column)))
     needed = set(map(name_key, (*roles.labels, *roles.split_by_time, *text)))
     return {
         "dialect": Dialect(**{key: request.options.get(key) for key in DIALECT}),
@@ -144,7 +144,8 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
             )
         if max(map(len, table.header)) > MAX_NAME:
             raise UserError(f"{table.source}: a column's name has over {MAX_NAME} characters")
-        for name in filter(None, (*roles.labels, group, roles.split_column, *roles.split_by_time)):
+        splitting = (roles.subject, roles.split_column, *roles.split_by_time)
+        for name in filter(None, (*roles.labels, group, *splitting)):
             column_of(table, name)
     for role in ("omit", "keep", "categorical"):
         if names := getattr(roles, role):

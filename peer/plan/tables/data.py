@@ -70,6 +70,11 @@ class TablePlan(PlanTable):
         description="labels, or a comparison such as >0, that make the positive one of two classes",
     )
     group: Text | None = Field(default=None, description="column that names the site of a row")
+    subject: Text | None = Field(
+        default=None,
+        description="column that names the patient, customer or machine of a row; the rows of one "
+        "subject are all for training or all for testing",
+    )
     split_column: Text | None = Field(default=None, description="column that holds train or test")
     split_by_time: tuple[Text, ...] = Field(
         default=(), description="columns that order rows in time; the last rows are for testing"
