@@ -10,6 +10,7 @@ import numpy as np
 from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.learner import UNTESTED, Scores, columns_of
@@ -54,11 +55,11 @@ def evaluate(scorer: Scorer, outputs: Array, labels: Array) -> Scores:
 
 
 def compare(
-    scorer: Scorer, index: int, labels: Array, federated: Array, alone: Array, *, kind: str
+    scorer: Scorer, index: int, data: PeerData, federated: Array, alone: Array, *, kind: str
 ) -> Verdict:
-    """Return the verdict of peer `index` by two models' outputs [m, k] on its test rows. `kind` is
-    that of the model alone."""
-    plan, headline = scorer.plan, headline_of(scorer.plan)
+    """Return the verdict of peer `index` by two models' outputs [m, k] on the test rows of its
+    `data`. `kind` is that of the model alone."""
+    plan, headline, labels = scorer.plan, headline_of(scorer.plan), data.test_y
 
     def score(outputs: Array, rows: Array) -> float | None:
         if headline.is_accuracy and scorer.task is CLASSIFICATION and len(rows):

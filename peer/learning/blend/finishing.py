@@ -213,7 +213,7 @@ class Finishing(Wrapper):
             theirs = scores_of(own_estimators(plan)[kind].fit(plan, index, data), data.test_x)
             theirs = np.log(theirs.clip(LEAST_PROBABLE)) if self._classifies else theirs
         ours = self.outputs(model, data.test_x)
-        return comparison.compare(self._scorer, index, data.test_y, ours, theirs, kind=kind)
+        return comparison.compare(self._scorer, index, data, ours, theirs, kind=kind)
 
     @cached_property
     def _validation(self) -> Array:

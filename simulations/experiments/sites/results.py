@@ -11,6 +11,7 @@ import numpy as np
 
 from peer.base.names import printable
 from peer.data.dataset.dataset import Array
+from peer.data.dataset.partition import deal
 from peer.data.loading.table_data import TableData
 from peer.export.model import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
@@ -157,7 +158,7 @@ def verdicts_of(trial: Trial) -> VerdictTable | None:
     for index, kind in enumerate(trial.chosen):
         own = np.flatnonzero(data.test_group == index)
         pair = outputs(plan.method, own), outputs(BEST, own)
-        verdict = compare(scorer, index, data.test_y[own], *pair, kind=kind)
+        verdict = compare(scorer, index, deal(data, plan, index, own=False), *pair, kind=kind)
         verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
     return verdict_table(plan, rows, read_topology(trial.folder(plan.method)))

@@ -8,6 +8,7 @@ import pytest
 
 from peer import Plan
 from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.partition import PeerData
 from peer.learning.blend import comparison
 from peer.learning.blend.comparison import compare
 from peer.learning.build import prepare
@@ -34,6 +35,12 @@ def two_models(rng, metric, count):
     return (truth > 0.5).astype(int), *(np.column_stack([0 * g, g - 0.5]) for g in guesses)
 
 
+def site_of(labels, **keys):
+    """Return a site with these test labels, and the same for training."""
+    x = np.zeros((len(labels), 1), np.float32)
+    return PeerData(x, labels, x, labels, 1 if labels.dtype.kind == "f" else 2, (1,), **keys)
+
+
 def share_covered(verdicts, truths):
     pairs = [(own.interval, truth) for own, truth in zip(verdicts, truths, strict=True)]
     told = [low <= truth <= high for (low, high), truth in filter(lambda pair: pair[0], pairs)]
@@ -44,9 +51,13 @@ def share_covered(verdicts, truths):
 
 def split(scorer, index, labels, ours, theirs, *, rows):
     """Return the verdict of the first `rows`, and the difference on all the others."""
-    verdict = compare(scorer, index, labels[:rows], ours[:rows], theirs[:rows], kind="network")
+    verdict = compare(
+        scorer, index, site_of(labels[:rows]), ours[:rows], theirs[:rows], kind="network"
+    )
     with mock.patch.object(comparison, "_interval", return_value=None):
-        rest = compare(scorer, index, labels[rows:], ours[rows:], theirs[rows:], kind="network")
+        rest = compare(
+            scorer, index, site_of(labels[rows:]), ours[rows:], theirs[rows:], kind="network"
+        )
     return verdict, rest.difference
 
 
@@ -88,8 +99,8 @@ def federation(seed, sites, **keys):
 def test_it_does_so_in_small_federations():
     found = []
 
-    def on_few_rows(scorer, index, labels, ours, theirs, *, kind):
-        found.append(split(scorer, index, labels, ours, theirs, rows=10 + 7 * len(found) % 60))
+    def on_few_rows(scorer, index, data, ours, theirs, *, kind):
+        found.append(split(scorer, index, data.test_y, ours, theirs, rows=10 + 7 * len(found) % 60))
         return found[-1][0]
 
     with mock.patch.object(comparison, "compare", on_few_rows):
@@ -103,7 +114,7 @@ def test_it_does_so_in_small_federations():
 @pytest.mark.parametrize(("metric", "rows"), [("accuracy", 9), ("rmse", 0), ("auc", 12)])
 def test_with_too_few_rows_it_cannot_tell(metric, rows):
     labels, ours, theirs = two_models(np.random.default_rng(0), metric, rows)
-    verdict = compare(scorer_of(metric), 0, labels, ours, theirs, kind="trees")
+    verdict = compare(scorer_of(metric), 0, site_of(labels), ours, theirs, kind="trees")
     assert (verdict.outcome, verdict.rows, verdict.interval) == ("too few rows", rows, None)
 
 
@@ -112,7 +123,9 @@ def test_it_knows_which_way_is_better(metric):
     labels, good, _ = two_models(np.random.default_rng(0), metric, 200)
     pairs = {"gain": (good, -good), "loss": (-good, good), "unclear": (good, good)}
     for outcome, pair in pairs.items():
-        assert compare(scorer_of(metric), 0, labels, *pair, kind="trees").outcome == outcome
+        assert (
+            compare(scorer_of(metric), 0, site_of(labels), *pair, kind="trees").outcome == outcome
+        )
 
 
 def test_other_test_rows_change_no_choice():
