@@ -35,6 +35,8 @@ from peer.plan import Plan
 
 Array = npt.NDArray[Any]
 _ALIGNMENT = 64
+_BESIDE = ("unit",)
+"""The optional arrays of a `Dataset` and of `PeerData` that have a row for each sample."""
 
 
 @dataclass(frozen=True)
@@ -193,13 +195,15 @@ class Shares:
         shape = self.dataset.shape
         if channels_last:
             shape = (*shape[1:], shape[0])
-        fields = {}
+        fields: dict[str, tuple[tuple[int, ...], str]] = {"in_time": ((self.plan.n,), "|b1")}
         for name, split, x, y in self._parts():
             size = sum(map(len, split.picked))
             fields[f"{name}_x"] = ((size, *shape), x.dtype.str)
             fields[f"{name}_y"] = ((size, *y.shape[1:]), "<f4" if y.dtype.kind == "f" else "<i8")
             fields[f"{name}_rows"] = ((sum(map(len, split.rows)),), "<i8")
             fields[f"{name}_counts"] = ((len(split.rows),), "<i8")
+            for key, values in self._beside(name).items():
+                fields[key] = ((size, *values.shape[1:]), values.dtype.str)
         return fields
 
     def fill(self, arrays: Mapping[str, Array], *, channels_last: bool) -> None:
@@ -218,6 +222,13 @@ class Shares:
                 start = stop
             arrays[f"{name}_rows"][:] = np.concatenate(split.rows)
             arrays[f"{name}_counts"][:] = [len(own) for own in split.rows]
+            for key, values in self._beside(name).items():
+                arrays[key][:] = values[np.concatenate(split.picked)]
+        arrays["in_time"][:] = [*map(self.dataset.is_in_time, range(self.plan.n))]
+
+    def _beside(self, name: str) -> dict[str, Array]:
+        found = {f"{name}_{key}": getattr(self.dataset, f"{name}_{key}") for key in _BESIDE}
+        return {key: values for key, values in found.items() if values is not None}
 
     def _made(self, x: Array, y: Array, number: int) -> tuple[Array, Array]:
         """Return stored samples as cluster `number` has them, or the poisoner behind the K-th."""
@@ -249,6 +260,12 @@ def peer_data(
 ) -> PeerData:
     """Return what `peer.data.dataset.partition.deal` gives the peer with these rows of the
     tables."""
+    beside: dict[str, Any] = {
+        f"{name}_{key}": arrays[f"{name}_{key}"][rows]
+        for name, rows in (("train", train), ("test", test))
+        for key in _BESIDE
+        if f"{name}_{key}" in arrays
+    }
     return PeerData(
         to_inputs(arrays["train_x"][train], scale),
         arrays["train_y"][train],
@@ -256,4 +273,5 @@ def peer_data(
         arrays["test_y"][test],
         classes,
         arrays["train_x"].shape[1:],
+        **beside,
     )

@@ -21,6 +21,7 @@ import torch
 from torch import Tensor
 
 from peer.base.rng import Purpose, integer_seed
+from peer.data.dataset.partition import Ties
 from peer.learning.blend.blend import Network
 from peer.learning.blend.progress import Progress
 from peer.learning.learner import UNTESTED, Scores
@@ -46,13 +47,14 @@ class Table:
     """Samples that peers draw on: inputs as stored [m, *shape], labels [m], and the inputs' scale.
 
     For a stack of images the rows are [H, W, C]: channels last, as the layers want them.
-    `objective_of` takes peers by the plan's index.
+    `objective_of` takes peers by the plan's index, `ties_of` one of them and its rows.
     """
 
     x: Tensor
     y: Tensor
     scale: float
     objective_of: Callable[[Sequence[int] | Indices], Objective]
+    ties_of: Callable[[int, Indices], Ties]
 
     def inputs(self, rows: Tensor, stack: Stack) -> Tensor:
         """Return scaled inputs of rows [c, b], as `stack` takes them.
@@ -125,9 +127,7 @@ class StackTrainer:
         a norm above network.norm_limit.
         """
         replaced: dict[int, Tensor] = {}
-        schedules = [
-            self._schedule(peer, len(own), t) for peer, own in zip(peers, rows, strict=True)
-        ]
+        schedules = [self._schedule(peer, own, t) for peer, own in zip(peers, rows, strict=True)]
         everyone = [*map(_Client, peers, rows, schedules)]
         is_dual = anchors is None and bool(everyone) and self._takes_dual_form(everyone)
         for places in self._chunks(schedules, self.chunk * (DUAL_CHUNKS if is_dual else 1)):
@@ -143,12 +143,13 @@ class StackTrainer:
                 trained[place] = result
         return replaced
 
-    def _schedule(self, peer: int, samples: int, t: int) -> list[Indices]:
+    def _schedule(self, peer: int, rows: Indices, t: int) -> list[Indices]:
         """Return which of its samples are in every batch of a peer's round."""
         fewest = 2 if self._stack.alike_sizes else 1
+        ties = self._table.ties_of(peer, rows)
         return [
             batch
-            for order in epoch_orders(self._plan, peer, t, samples)
+            for order in epoch_orders(self._plan, peer, t, len(rows), ties)
             for batch in batches(order, self._plan.training.batch, fewest=fewest)
         ]
 

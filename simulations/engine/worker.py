@@ -20,7 +20,7 @@ from peer.aggregation.mean import average
 from peer.compute.device import find_device
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
-from peer.data.dataset.partition import PeerData, blank_inputs
+from peer.data.dataset.partition import PeerData, Ties, blank_inputs
 from peer.learning.blend.finishing import Finishing, is_table
 from peer.learning.blend.progress import Progress, tracks
 from peer.learning.build import module_of
@@ -337,9 +337,15 @@ class Worker(Gauges):
                 self._tensor(self._arena[f"{name}_y"]),
                 self._job.card.schema.scale,
                 lambda peers: self._objective[np.asarray(peers) - self._job.first],
+                self._ties,
             )
             for name in ("train", "test")
         }
+
+    def _ties(self, index: int, rows: Rows) -> Ties:
+        """Return the ties of the training `rows` of the plan's peer `index`."""
+        unit = self._arena.arrays.get("train_unit")
+        return Ties(None if unit is None else unit[rows], bool(self._arena["in_time"][index]))
 
     @cached_property
     def _objective(self) -> Objective:
@@ -397,7 +403,7 @@ class Worker(Gauges):
     def _loss_rows(self, i: int, t: int, held: bool) -> Rows:
         own, index = self._rows[i], self._job.first + i
         if held:
-            return own[judging(self._plan, index, len(own))]
+            return own[judging(self._plan, index, len(own), self._ties(index, own))]
         return own[loss_sample(self._plan, index, t, len(own))]
 
     def cosines(self, pairs: Pairs) -> npt.NDArray[np.float64]:
@@ -605,6 +611,7 @@ class Worker(Gauges):
             class_names=schema.class_names,
             target=job.target,
             coded=job.card.is_coded,
+            in_time=bool(arrays["in_time"][job.first + i]),
         )
         if job.stacked and self._stack.images:  # the arena has them with their channels last
             first = [

@@ -53,6 +53,10 @@ class Dataset(Preprocessing):
         """Return the data set with arrays as its inputs. Raises UserError."""
         return replace(self, train_x=np.asanyarray(self.train_x), test_x=np.asanyarray(self.test_x))
 
+    def is_in_time(self, index: int) -> bool:
+        """Tell whether the samples of peer `index` are in the order of time."""
+        return any(self.in_time[index : index + 1] if len(self.in_time) > 1 else self.in_time)
+
     @property
     def schema(self) -> Schema:
         """What inputs and classes mean."""

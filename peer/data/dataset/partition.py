@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -22,6 +22,16 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.data import Scale
+
+
+class Ties(NamedTuple):
+    """What a draw of a peer's training samples must respect: see `PeerData`."""
+
+    unit: Labels | None = None
+    in_time: bool = False
+
+
+UNTIED = Ties()
 
 
 @dataclass(frozen=True)
@@ -47,6 +57,11 @@ class PeerData:
     each sample stands for itself."""
     in_time: bool = False
     """Whether the samples are in the order of time, and the test samples come last."""
+
+    @property
+    def ties(self) -> Ties:
+        """The units and the order of the training samples."""
+        return Ties(self.train_unit, self.in_time)
 
 
 Poison = Callable[[Array, Labels, int], tuple[Array, Labels]]
@@ -95,7 +110,7 @@ def deal(
         dataset.is_coded,
         None if dataset.train_unit is None else dataset.train_unit[train],
         None if dataset.test_unit is None else dataset.test_unit[test],
-        any(dataset.in_time[index : index + 1] if len(dataset.in_time) > 1 else dataset.in_time),
+        dataset.is_in_time(index),
     )
 
 
@@ -163,8 +178,8 @@ class Dealer:
         group, rank = self._place(index) if natural else (0, index)
         if group not in self._decks:
             self._decks[group] = self._group(group) if natural else self._everyone()
-        train, test = self._decks[group]
-        return train(rank), test(rank)
+        train, test = (deck(rank) for deck in self._decks[group])
+        return (np.sort(train), np.sort(test)) if self._dataset.is_in_time(index) else (train, test)
 
     def _samples_of(self, group: int) -> tuple[Indices, Indices]:
         data = self._dataset

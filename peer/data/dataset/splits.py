@@ -76,6 +76,16 @@ def shard_indices(m: int, shard: tuple[int, int], seed: int, name: str) -> Label
 Keys = npt.NDArray[np.uint64]
 
 
+def mixed(keys: Array, salt: int = 0) -> Keys:
+    """Return a hash [m] of 64-bit keys [m] that is the same on every machine (SplitMix64)."""
+    z: Keys = keys.astype(np.uint64) + np.uint64((salt + 1) * 0x9E3779B97F4A7C15 % 2**64)
+    for shift, factor in ((30, 0xBF58476D1CE4E5B9), (27, 0x94D049BB133111EB)):
+        z ^= z >> np.uint64(shift)
+        z *= np.uint64(factor)
+    z ^= z >> np.uint64(31)
+    return z
+
+
 class Sides(NamedTuple):
     """Hashes of the inputs that were trained on and tested on, as often as each occurred."""
 

@@ -217,7 +217,7 @@ class Finishing(Wrapper):
 
     @cached_property
     def _validation(self) -> Array:
-        return validation(self._plan, self._index, self.samples)
+        return validation(self._plan, self._index, self.samples, self._data.ties)
 
     def _validation_errors(self, part: Part) -> Array:
         assert part is not None

@@ -13,9 +13,10 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.base.rng import Purpose, generator
+from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.lazy_rows import unread
-from peer.data.dataset.partition import PeerData
+from peer.data.dataset.partition import UNTIED, PeerData, Ties
+from peer.data.dataset.splits import mixed
 from peer.plan import Plan
 
 Indices = npt.NDArray[np.int64]
@@ -66,7 +67,9 @@ def mean_square(x: npt.NDArray[Any]) -> float:
     return float(np.einsum("ij,ij->", x, x, dtype=np.float64)) / len(x)
 
 
-def epoch_orders(plan: Plan, index: int, t: int, samples: int) -> Iterator[Indices]:
+def epoch_orders(
+    plan: Plan, index: int, t: int, samples: int, ties: Ties = UNTIED
+) -> Iterator[Indices]:
     """Yield the order of each of the E local epochs of peer `index` in round t.
 
     All of its training samples [samples], without those that it holds out. With training.steps,
@@ -75,11 +78,11 @@ def epoch_orders(plan: Plan, index: int, t: int, samples: int) -> Iterator[Indic
     """
     rng = generator(plan.seed, Purpose.BATCHES, index=index, t=t)
     trained = np.ones(samples, dtype=np.bool_)
-    trained[held_out(plan, index, samples)] = False
+    trained[held_out(plan, index, samples, ties)] = False
     each = int(trained.sum())
     total = samples_per_round(plan, each)
     if t <= plan.validated_until:
-        trained[validation(plan, index, samples)] = False
+        trained[validation(plan, index, samples, ties)] = False
         each = int(trained.sum())
         # A blend must not slow the training down: the other samples come up more often.
         total = total if plan.training.steps is None else samples_per_round(plan, each)
@@ -100,7 +103,7 @@ def samples_per_round(plan: Plan, samples: int) -> int:
     return training.steps * min(training.batch, samples)
 
 
-def held_out(plan: Plan, index: int, samples: int) -> Indices:
+def held_out(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Indices:
     """Return which of its training samples peer `index` never trains on: those for the gate.
 
     [choice] The same in all rounds. With others in every round no sample is lost to training; but a
@@ -110,17 +113,22 @@ def held_out(plan: Plan, index: int, samples: int) -> Indices:
     count = plan.held_out(samples)
     if not count:
         return np.empty(0, dtype=np.int64)
+    if units := units_of(plan, Purpose.HELD_OUT, Ties(ties.unit)):
+        return _last_units(*units, count)
     return generator(plan.seed, Purpose.HELD_OUT, index=index).choice(samples, count, replace=False)
 
 
-def validation(plan: Plan, index: int, samples: int) -> Indices:
+def validation(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Indices:
     """Return the training samples by which peer `index` weighs the candidates of its blend.
 
-    They are trained on after round `plan.validated_until`. Neighbours in time are alike, so with a
-    split by time they are the last ones.
+    They are trained on after round `plan.validated_until`. Neighbours in time are alike, so of
+    samples in time they are the last ones. Units stay whole, so their number may differ from the
+    plan's.
     """
     count = plan.validation(samples)
-    if plan.table.split_by_time:
+    if count and (units := units_of(plan, Purpose.VALIDATION, ties)):
+        return _last_units(*units, count)
+    if ties.in_time or plan.table.split_by_time:
         return np.arange(samples - count, samples)
     rng = generator(plan.seed, Purpose.VALIDATION, index=index)
     if plan.rolls:  # new samples come last, and leave the draw of the others as it is
@@ -128,10 +136,38 @@ def validation(plan: Plan, index: int, samples: int) -> Indices:
     return rng.choice(samples, count, replace=False)
 
 
-def judging(plan: Plan, index: int, samples: int) -> Indices:
+def judging(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Indices:
     """Return the samples of a peer's held-out losses: the gate's, else those of `validation`."""
-    held = held_out(plan, index, samples)
-    return held if len(held) else validation(plan, index, samples)[-plan.matching.loss_samples :]
+    if count := plan.held_out(samples):
+        return held_out(plan, index, samples, ties)[-count:]
+    return validation(plan, index, samples, ties)[-plan.matching.loss_samples :]
+
+
+def units_of(plan: Plan, purpose: Purpose, ties: Ties) -> tuple[Indices, Indices] | None:
+    """Return the samples [m] in an order that keeps each unit together, and the units' sizes.
+
+    Units in time are ordered by their last sample. Others are ordered by a hash, so that peers
+    which share a subject tend to hold it out alike. None if each sample is a unit, or all are one.
+    """
+    if ties.unit is None:
+        return None
+    keys = mixed(ties.unit, integer_seed(plan.seed, purpose))
+    _, from_end, number = np.unique(keys[::-1], return_index=True, return_inverse=True)
+    if len(from_end) in (1, len(keys)):
+        return None
+    rank = (len(keys) - from_end[number] if ties.in_time else number)[::-1]
+    return np.argsort(rank, kind="stable"), np.unique(rank, return_counts=True)[1]
+
+
+def _last_units(order: Indices, sizes: Indices, count: int) -> Indices:
+    """Return the last units of `units_of` that come nearest to `count` samples, at least one.
+
+    Those that are far too large are passed over, and the largest is left to train on in any draw.
+    """
+    free = sizes <= max(2 * count, sizes.min())
+    free[np.lexsort((order[sizes.cumsum() - sizes], -sizes))[0]] = False
+    taken = np.abs(np.cumsum(sizes[free][::-1]) - count).argmin() + 1
+    return order[np.repeat(free, sizes)][-sizes[free][-taken:].sum() :]
 
 
 def batches(order: Indices, size: int, *, fewest: int = 1) -> list[Indices]:

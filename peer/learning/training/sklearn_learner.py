@@ -22,10 +22,12 @@ from peer.learning.training.schedule import (
     batches,
     damping,
     epoch_orders,
+    held_out,
     judging,
     learning_rate,
     loss_sample,
     mean_square,
+    validation,
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tasks import HUBER, REGRESSION, Task, task_for
@@ -56,6 +58,7 @@ class EstimatorLearner:
         )
         self._plan = plan
         self._index = index
+        self._ties = data.ties
         self._train_x = data.train_x.reshape(len(data.train_y), -1)
         self._scorer = Scorer(plan, task or task_for(plan), data.classes, data.target)
         self._regression = self._scorer.task is REGRESSION
@@ -65,8 +68,8 @@ class EstimatorLearner:
             # It steps after every sample, so it takes normalised least mean squares.
             self._damping = 1 / (1 + mean_square(self._train_x))
         self._weights = class_weights(plan, data)
-        left_out = plan.held_out(self.samples) + plan.validation(self.samples)
-        self._batch = min(plan.training.batch, self.samples - left_out)
+        left_out = (draw(plan, index, self.samples, data.ties) for draw in (held_out, validation))
+        self._batch = min(plan.training.batch, max(1, self.samples - sum(map(len, left_out))))
         self._manifest = Manifest(tuple(Entry(n, s) for n, s in self._shapes().items()))
         self._start: Vector | None = None
 
@@ -109,7 +112,7 @@ class EstimatorLearner:
         estimator = self._estimator(model, t)
         try:
             with np.errstate(all="ignore"):
-                for order in epoch_orders(self._plan, self._index, t, self.samples):
+                for order in epoch_orders(self._plan, self._index, t, self.samples, self._ties):
                     self._train(estimator, order)
                 return self._manifest.flatten(self._arrays(estimator))
         except ValueError:
@@ -146,7 +149,9 @@ class EstimatorLearner:
 
     def try_step(self, others: Iterable[int] = ()) -> None:  # noqa: ARG002
         """Train on one batch for nothing. Raises UserError when that cannot be."""
-        order = next(epoch_orders(self._plan, self._index, 1, self.samples))[: self._batch]
+        order = next(epoch_orders(self._plan, self._index, 1, self.samples, self._ties))[
+            : self._batch
+        ]
         what = f"the model {self._kind} cannot be trained"
         with user_code_errors(what, SCALE_HINT), np.errstate(all="ignore"):
             estimator = self._estimator(self.initial(), 1)
@@ -159,7 +164,7 @@ class EstimatorLearner:
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return each model's mean loss on the samples held out."""
-        held = judging(self._plan, self._index, self.samples)
+        held = judging(self._plan, self._index, self.samples, self._ties)
         if not len(held):
             raise ValueError("no samples are held out")
         return self._losses(models, held)

@@ -89,6 +89,7 @@ class TorchLearner:
         self._module = to_device(module, self._device)
         self._plan = plan
         self._index = index
+        self._ties = data.ties
         self._damping = damping_of(plan, data)
         self._at_once = module.at_once if isinstance(module, InParts) else None
         self._chunk = self._at_once or max(1, min(_CHUNK, _CHUNK_VALUES // math.prod(data.shape)))
@@ -235,7 +236,7 @@ class TorchLearner:
         if self._private is not None:
             yield from self._private.batches()
             return
-        for order in epoch_orders(self._plan, self._index, t, self.samples):
+        for order in epoch_orders(self._plan, self._index, t, self.samples, self._ties):
             yield from batches(order, self._plan.training.batch, fewest=self._fewest)
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
@@ -247,7 +248,7 @@ class TorchLearner:
 
     def held_losses(self, models: list[Vector]) -> list[float]:
         """Return each model's mean loss on the samples held out; infinity as above."""
-        held = judging(self._plan, self._index, self.samples)
+        held = judging(self._plan, self._index, self.samples, self._ties)
         if not len(held):
             raise ValueError("no samples are held out")
         return self._losses(models, held)
@@ -379,7 +380,7 @@ class TorchLearner:
         training samples of the peers that this learner stands for. Raises UserError.
         """
         state, draws = self._flat.local_state(), self._draws
-        order = next(epoch_orders(self._plan, self._index, 1, self.samples))
+        order = next(epoch_orders(self._plan, self._index, 1, self.samples, self._ties))
         with self._seeded(0):
             self._trial().run(order, others)
             if self._plan.task.kind == "custom":
