@@ -30,6 +30,10 @@ class FlagGroup(dict[str, Any]):
     A command's keyword parameter of the type `Annotated[Flags, group]` stands for all of them.
     """
 
+    def collected(self, **flags: Any) -> Flags:
+        """Return the value of that parameter."""
+        return flags
+
 
 def flag(kind: Any, text: str, *spellings: str, **options: Any) -> Any:
     """Return the annotation of a flag in a group; `options` are those of `typer.Option`."""
@@ -84,7 +88,7 @@ def _for_typer(function: Callable[..., Any]) -> Callable[..., Any]:
     for name, parameter in signature.parameters.items():
         match get_args(hints[name]):
             case (_, FlagGroup() as group):
-                groups[name] = dict, group
+                groups[name] = group.collected, group
                 parameters += [
                     parameter.replace(name=key, annotation=annotation, default=None)
                     for key, annotation in group.items()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 import re
+import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -23,11 +24,23 @@ if TYPE_CHECKING:
 
 _FILE = "How the file is written; detected if not given"
 _OPTION = re.compile(r"#([a-z_]+)=")
+_RULES = re.compile(r"""([#&])(rename|recode|convert|missing)=([^\s#&,;()'"]*[^\s#&,;()'".:])""")
 _COMMA = re.compile(r"(?<!\\),")
 
 
 def _written(text: str) -> Any:
     return flag(str, text, rich_help_panel=_FILE)
+
+
+def _rules(text: str, form: str) -> Any:
+    panel = "Mending the table; each is repeatable, and may end in @SITE"
+    return flag(list[str], text, metavar=form, rich_help_panel=panel)
+
+
+class _DialectGroup(FlagGroup):
+    def collected(self, **flags: Any) -> Flags:
+        """Return the flags with the rules of each in one text, as a spec has them."""
+        return {k: "|".join(own) if isinstance(own, list) else own for k, own in flags.items()}
 
 
 def _columns(text: str) -> Any:
@@ -49,13 +62,17 @@ TableTask = Annotated[
     typer.Option(help="classification, regression or MODULE:NAME; inferred if not given."),
 ]
 
-_DIALECT = FlagGroup(
+_DIALECT = _DialectGroup(
     separator=_written("Between cells: comma, semicolon, tab, pipe or space."),
     decimal=_written("Decimal mark: point or comma."),
     dates=_written("Order within dates: dmy, mdy or ymd."),
     encoding=_written("Character encoding, such as cp1250."),
     header=_written("Whether there is a header: yes, no, or the number of its line."),
     sheet=_written("Name or number of a workbook's sheet."),
+    rename=_rules("Give a column another name, which all other flags then use.", "OLD:NEW"),
+    recode=_rules("Replace a value or a label.", "COLUMN:OLD:NEW"),
+    convert=_rules("Change a unit: value * FACTOR + OFFSET.", "COLUMN:FACTOR[:OFFSET]"),
+    missing=_rules("Take a code as missing; without COLUMN, in all columns.", "[COLUMN:]CODE"),
 )
 _COLUMNS = FlagGroup(
     omit=Omit,
@@ -102,8 +119,10 @@ def table_spec(
 ) -> str:
     """Return the spec of some files. Columns that `roles` list must then be there."""
     from peer.data.sources.spec import encoded
+    from peer.data.tables.rules import FORMS, rules_of, with_rules
 
-    options = {key: encoded(value) for key, value in vars(dialect).items() if value}
+    written = vars(with_rules(dialect, rules_of(dialect))).items()
+    options = {key: own if key in FORMS else encoded(own) for key, own in written if own}
     for key in ("omit", "keep", "categorical"):
         if names := getattr(roles, key, ()):
             options[key] = "|".join(map(encoded, names))
@@ -118,7 +137,21 @@ def images_spec(folders: Sequence[Path]) -> str:
     return f"images:{'|'.join(encoded(str(folder)) for folder in folders)}"
 
 
+def _rule_flags(found: re.Match[str]) -> str:
+    """Return an option's rules as flags that can be pasted into a shell."""
+    from peer.data.tables.rules import NONE_STORED, parsed
+
+    flags = []
+    for text in found[3].split("|"):
+        value = text
+        with suppress(UserError):  # a hint may show the form of a rule
+            value = text if text == NONE_STORED else parsed(found[2], text).written(as_flag=True)
+        flags.append(f"--{found[2]} {shlex.quote(value)}")
+    return " " * (found[1] == "&") + " ".join(flags)
+
+
 def _as_flags(text: str) -> str:
+    text = _RULES.sub(_rule_flags, text)
     return _OPTION.sub(lambda found: f"--{found[1].replace('_', '-')} ", text)
 
 

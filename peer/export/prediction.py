@@ -29,10 +29,12 @@ from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import ArrayImages, Items
 from peer.data.sources import version_1
 from peer.data.sources.arrays import channels_first, read_npz_arrays, read_npz_inputs
+from peer.data.sources.mending import check_sites
 from peer.data.sources.tables import categorical
 from peer.data.sources.texts import lines_of, read_prompts
 from peer.data.tables.cells import clean
 from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose, read_table
+from peer.data.tables.rules import options_text, rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
@@ -248,14 +250,12 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
         named = card.dialect is None or card.dialect.header != "no"
         expect = [name for name in features or () if not (named and name.isdecimal())]
         read = partial(read_table, source, expect=(*card.labels * named, *expect))
-    table = read(**options)
-    # pandas numbers nameless columns from 0, where ours count from 1.
-    nameless = table.dialect.header == "no" or (
-        all(map(str.isdecimal, table.header))
-        and (not isinstance(source, Path) or "0" in table.header)
-    )
-    if nameless and card.dialect and card.dialect.header == "no":
-        table = _by_position(read, table, card, options)
+    if card.dialect and card.dialect.header == "no":
+        table = _by_position(read, card, options, is_file=isinstance(source, Path))
+    else:
+        table = read(**options)
+    check_sites(given.dialect, [table])
+    _tell_of_label(card)
     for note in table.notes:
         warn_once(note)
     for name in omitted:
@@ -279,26 +279,43 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     return x
 
 
+def _tell_of_label(card: ModelCard) -> None:
+    """Say so where the predictions are not in the unit or the words of the site's own labels."""
+    rules = rules_of(card.dialect or Dialect())
+    names = set(map(name_key, card.labels))
+    names |= {name_key(r.column) for r in rules if r.key == "rename" and r.parts[0] in card.labels}
+    if own := [r for r in rules if r.key in ("recode", "convert") and name_key(r.column) in names]:
+        warn_once(
+            f"predictions are in the federation's unit and words, as your labels are after "
+            f"{options_text(own)}"
+        )
+
+
 def _by_position(
-    read: Callable[..., Table], table: Table, card: ModelCard, options: dict[str, Any]
+    read: Callable[..., Table], card: ModelCard, options: dict[str, Any], *, is_file: bool
 ) -> Table:
-    """Return a table without a header, numbered as in training: its label may be absent."""
-    trained = sorted({*(card.schema.features or ()), *card.left_out}, key=natural)
-    if sorted(table.header, key=natural) == trained:
-        return table
-    whole = len(table.header) == len(trained)
-    names = [name for name in trained if whole or name not in card.labels]
-    if len(table.header) != len(names):
+    """Return a table for a model whose training file had no header. If it has none either, its
+    columns are numbered as in training: its label may be absent."""
+    plain = {key: with_rules(options[key], ()) for key in ("dialect", "fallback")}
+    table = read(**options | plain)
+    # pandas numbers nameless columns from 0, where ours count from 1.
+    nameless = table.dialect.header == "no" or (
+        all(map(str.isdecimal, table.header)) and (not is_file or "0" in table.header)
+    )
+    old = {r.parts[0]: r.column for r in rules_of(options["fallback"]) if r.key == "rename"}
+    known = {old.get(name, name) for name in (*(card.schema.features or ()), *card.left_out)}
+    trained, header = sorted(known, key=natural), sorted(table.header, key=natural)
+    if not nameless or header == trained:
+        return table if plain.items() <= options.items() else read(**options)
+    labels = {old.get(name, name) for name in card.labels}
+    names = [name for name in trained if len(header) == len(trained) or name not in labels]
+    if len(header) != len(names):
         raise UserError(
-            f"{table.source} has no header and {len(table.header)} columns",
+            f"{table.source} has no header and {len(header)} columns",
             f"give it the {len(trained)} columns of the training, or all of them but the label",
         )
-    now = dict(zip(names, sorted(table.header, key=natural), strict=True))
-    moved = {key: [now[name] for name in options[key] if name in now] for key in ("text", "skip")}
-    table = read(dialect=table.dialect, fallback=options["fallback"], **moved)
-    before = {own: name for name, own in now.items()}
-    columns = tuple(column._replace(name=before[column.name]) for column in table.columns)
-    return replace(table, header=tuple(names), columns=columns)
+    dialect = replace(options["dialect"], header=table.dialect.header)
+    return read(**options | {"dialect": dialect}, aliases=dict(zip(header, names, strict=True)))
 
 
 TEXT_SUFFIXES = frozenset((".txt", ".md"))
@@ -310,7 +327,8 @@ def items_of(inputs: Any, card: ModelCard) -> Items:
     images of Pillow, or an array [m, ...]) as items. Raises UserError for anything else."""
     assert card.base is not None
     if card.base.reads == "text" and is_frame(inputs):
-        return _texts_in(partial(from_frame, inputs, "the inputs"), card)
+        stored = card.dialect or Dialect()
+        return _texts_in(partial(from_frame, inputs, "the inputs", fallback=stored), card)
     is_one = isinstance(inputs, str | Mapping) or not isinstance(inputs, Iterable)
     is_one |= getattr(inputs, "ndim", 0) == 3 and inputs.shape[-1] in (3, 4)  # [h, w, colours]
     given = [inputs] if is_one else list(inputs)

@@ -11,6 +11,7 @@ from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
 from peer.data.sources import arrays, functions, tables, texts
 from peer.data.sources.spec import COMMON_OPTIONS, Request, decoded, split_list, split_spec
+from peer.data.tables.rules import FORMS
 from peer.errors import UserError
 from peer.plan.catalog import DATA_SETS, DataSet
 
@@ -51,7 +52,7 @@ SOURCES: dict[str, Source] = {
     "images": Source(_read_images, ("size", "colour")),
     "text": Source(texts.read_text, ("words", "window", "vocabulary", "topic")),
 }
-_IMPORT = Source(functions.read_import, (*tables.ROLES, "decimal", "dates", "standardise"))
+_IMPORT = Source(functions.read_import, (*tables.ROLES, *FORMS, "decimal", "dates", "standardise"))
 
 
 def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:

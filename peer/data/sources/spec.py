@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from peer.data.dataset.classes import ClassPlan
+from peer.data.tables.rules import FORMS
+from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding, TablePlan, Targets
 
@@ -40,7 +42,8 @@ class Request:
     """A parsed spec: `text` before the options, `argument` after the colon, its `parts` between
     `|`, the options, the plan's classes and `roles` of columns, the labels that the task takes,
     the `encoding` where it is known already, and the plan's `seed` and `model`. `pretrained`: a
-    base reads the samples. Those of a language model are not `labelled`."""
+    base reads the samples. Those of a language model are not `labelled`. `stored` is the dialect
+    of a stored model, whose rules go on holding."""
 
     text: str
     argument: str
@@ -54,6 +57,7 @@ class Request:
     model: str = ""
     pretrained: bool = False
     labelled: bool = True
+    stored: Dialect | None = None
 
 
 COMMON_OPTIONS = ("shard", "test", "version")
@@ -68,6 +72,10 @@ def split_spec(spec: str) -> tuple[str, str, dict[str, str]]:
     for part in filter(None, tail.split("&")):
         key, _, value = part.partition("=")
         key = key.replace("-", "_")
+        if key in FORMS and value:
+            # Rules are decoded when they are taken apart, and each note may have named some.
+            options[key] = f"{options[key]}|{value}" if key in options else value
+            continue
         if not value or key in options:
             again = ", several columns as #omit=A|B" if key in LISTS else ""
             raise UserError(

@@ -13,9 +13,11 @@ from pydantic import ValidationError
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
 from peer.data.encoding.columns import as_numbers, distinct
+from peer.data.sources.mending import check_sites
 from peer.data.sources.spec import LISTS, Request, fraction, split_list
 from peer.data.tables.cells import clean
 from peer.data.tables.reading import from_frame, named_files, read_table
+from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Column, Dialect, Table
 from peer.errors import UserError
 from peer.plan.mistakes import describe
@@ -110,6 +112,10 @@ def categorical(encoding: Encoding | None) -> list[str]:
     return [column.name for column in encoding.columns if column.categories] if encoding else []
 
 
+def _given(request: Request) -> Dialect:
+    return Dialect(**{key: request.options.get(key) for key in DIALECT})
+
+
 def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     """Return the arguments of the readers."""
     labels = roles.labels if request.targets == "classes" else ()
@@ -117,7 +123,9 @@ def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     text += tuple(filter(None, (roles.group, roles.subject, roles.split_column)))
     needed = set(map(name_key, (*roles.labels, *roles.split_by_time, *text)))
     return {
-        "dialect": Dialect(**{key: request.options.get(key) for key in DIALECT}),
+        "dialect": _given(request),
+        "fallback": with_rules(Dialect(), rules_of(request.stored or Dialect())),
+        "sites": [roles.group] if roles.group else [],
         "text": (*text, *categorical(request.encoding)),
         "skip": [name for name in roles.omit if name_key(name) not in needed],
     }
@@ -133,6 +141,7 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         raise UserError(
             f"{request.text}: only a pretrained model reads text", "see docs/pretrained.md"
         )
+    check_sites(_given(request), tables, roles.group)
     # A device's own file need not have the column that the plan's sites were found by.
     group = roles.group if "group" in request.options else None
     for table in tables:
@@ -194,6 +203,8 @@ def joined(tables: Sequence[Table]) -> Table:
                     f"{other.source} has no column {printable(column.name)!r}, {one.source} has",
                     "files that are read together have the same columns",
                 )
+    own = [set(rules_of(table.dialect)) for table in others]
+    common = [rule for rule in rules_of(first.dialect) if all(rule in rules for rules in own)]
     return JoinedTable(
         f"{first.source} and {len(others)} more",
         tuple(dict.fromkeys(name for table in tables for name in table.header)),
@@ -205,7 +216,7 @@ def joined(tables: Sequence[Table]) -> Table:
         np.concatenate([table.places for table in tables]),
         first.unit,
         reduce(frozenset.union, (table.index for table in tables)),
-        first.dialect,
+        with_rules(first.dialect, common),
         sources=tuple(table.source for table in tables),
         owners=np.repeat(np.arange(len(tables)), [len(table) for table in tables]),
     )

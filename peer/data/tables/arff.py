@@ -53,7 +53,8 @@ def read_arff(data: bytes, options: Options) -> Table:
             if line > start:
                 yield line, _row(text, zeros, f"{source}, line {line}")
 
-    options = replace(options, text=options.text | set(nominal))
+    renamed = options.among(names).mending.names
+    options = replace(options, text=options.text | {renamed[name] for name in nominal})
     options = options.found(decimal=options.dialect.decimal or "point", header="yes")
     return read_rows(
         lambda rows: rows.add(records()),

@@ -15,15 +15,14 @@ import numpy.typing as npt
 from peer.base.names import printable
 from peer.data.tables import spellings
 from peer.data.tables.cells import clean, is_missing, is_numeric
+from peer.data.tables.mending import recoded
 from peer.data.tables.options import MARKS, ORDERS, Options
-from peer.data.tables.spellings import Floats
+from peer.data.tables.spellings import LARGEST, Floats
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 
 Mask = npt.NDArray[np.bool_]
 
-LARGEST = float(np.nextafter(2.0**128 - 2.0**103, 0))
-"""The largest number that rounds to a finite float32."""
 MAX_NOTES = 20
 
 _MAY_BE_VALUE = re.compile(r"\d|inf", re.I)
@@ -57,7 +56,7 @@ def typed(raw: Table, options: Options, decimal: str | None = None) -> Table:
 
     `decimal` is the mark that its columns of numbers have proved. Raises UserError.
     """
-    return _Typing(raw, options, decimal).table()
+    return _Typing(recoded(raw, options), options, decimal).table()
 
 
 class _Typing:

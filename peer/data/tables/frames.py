@@ -13,6 +13,7 @@ from peer.base.names import printable
 from peer.data.tables.cells import clean, written
 from peer.data.tables.columns import typed
 from peer.data.tables.layout import INDEX, is_blank, named
+from peer.data.tables.mending import converted
 from peer.data.tables.options import Options, check_bytes, check_shape, unreadable
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
@@ -64,7 +65,8 @@ def read_frame(frame: Any, options: Options) -> Table:
     numbering = frozenset(
         {*filter(INDEX.fullmatch, header), *_pandas_index(frame)}.intersection(header)
     )
-    return typed(Table(source, tuple(header), tuple(columns), places, "row", numbering), options)
+    raw = Table(source, tuple(header), tuple(columns), places, "row", numbering)
+    return converted(typed(raw, options), options)
 
 
 def read_parquet(data: bytes, options: Options) -> Table:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 
 from peer.base.names import name_key, printable
+from peer.data.tables.rules import Fitted, fitted, for_site, names_of_file, rules_of
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_COLUMNS
@@ -36,16 +37,30 @@ class Options:
     text: frozenset[str]
     skip: frozenset[str]
     expect: frozenset[str] = frozenset()
+    sites: frozenset[str] = frozenset()
+    aliases: Mapping[str, str] = field(default_factory=dict)
+    mending: Fitted = field(default_factory=lambda: Fitted({}))
 
     def among(self, header: Collection[str]) -> Options:
-        """Return the options with `text` and `skip` as a header spells them. A name that it has
-        exactly means that column alone: a table may have both x and X."""
+        """Return the options for a header: with its `mending`, and with columns as it spells them.
+
+        A name that it has exactly means that column alone: a table may have both x and X. Raises
+        UserError for rules that cannot be used.
+        """
+        rules = rules_of(self.dialect, self.fallback)
+        if not self.sites:
+            rules = for_site(rules, names_of_file(self.source))
+        mending = fitted(rules, {n: self.aliases.get(n, n) for n in header}, self.source)
+        new = mending.names
 
         def spelled(names: frozenset[str]) -> frozenset[str]:
-            loose = keys(names.difference(header))
-            return frozenset(n for n in header if n in names or (loose and name_key(n) in loose))
+            loose = keys(names.difference(new.values()))
+            return frozenset(
+                n for n in header if new[n] in names or (loose and name_key(new[n]) in loose)
+            )
 
-        return replace(self, text=spelled(self.text), skip=spelled(self.skip))
+        text, skip, sites = map(spelled, (self.text, self.skip, self.sites))
+        return replace(self, text=text, skip=skip, sites=sites, mending=mending)
 
     def found(self, **words: str | None) -> Options:
         """Return the options with more of the dialect known."""

@@ -8,16 +8,18 @@ import io
 import mmap
 import re
 import zlib
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from peer.base.logs import warn_once
+from peer.base.names import name_key
 from peer.data.tables.arff import is_arff, read_arff
 from peer.data.tables.delimited import Content, copied, decoded, read_delimited
 from peer.data.tables.frames import is_frame, read_frame, read_parquet
 from peer.data.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
+from peer.data.tables.rules import rules_of
 from peer.data.tables.table import Dialect, Table
 from peer.data.tables.workbooks import read_workbook
 from peer.errors import UserError
@@ -53,6 +55,8 @@ def read_table(
     skip: Collection[str] = (),
     expect: Collection[str] = (),
     fallback: Dialect = _UNKNOWN,
+    sites: Collection[str] = (),
+    aliases: Mapping[str, str] | None = None,
 ) -> Table:
     """Read delimited text, ARFF, a workbook or Parquet, gzipped or not.
 
@@ -61,15 +65,26 @@ def read_table(
     only in the header. The names `expect` help to find the header and the sheet. Names match by
     `name_key`, and absent ones are ignored.
 
+    The table is mended by the rules of `dialect`, and by those of `fallback` that they do not
+    replace; all names above are the new ones. A rule's site is the file's name, or a cell of the
+    column in `sites`. `aliases` rename columns before any rule does.
+
     Raises UserError for a file that is damaged, ambiguous or past a limit of `options`.
     """
+    renames = [rule for rule in rules_of(dialect, fallback) if rule.key == "rename"]
+    wanted = keys(expect)
+    # Numbers alone among the expected names are evidence of a file without a header.
+    wanted -= keys([rule.parts[0] for rule in renames if rule.column.isdecimal()])
+    wanted |= keys([rule.column for rule in renames if name_key(rule.parts[0]) in keys(expect)])
     options = Options(
         str(path),
         validated(dialect),
         validated(fallback),
         frozenset(text),
         frozenset(skip),
-        keys(expect),
+        wanted,
+        frozenset(sites),
+        aliases or {},
     )
     try:
         return _read(path, options)
@@ -85,6 +100,8 @@ def from_frame(
     text: Collection[str] = (),
     skip: Collection[str] = (),
     fallback: Dialect = _UNKNOWN,
+    sites: Collection[str] = (),
+    aliases: Mapping[str, str] | None = None,
 ) -> Table:
     """Read what `is_frame` accepts, as `read_table` does; messages call it `source`.
 
@@ -93,7 +110,7 @@ def from_frame(
     options = Options(
         source, validated(dialect), validated(fallback), frozenset(text), frozenset(skip)
     )
-    return read_frame(frame, options)
+    return read_frame(frame, replace(options, sites=frozenset(sites), aliases=aliases or {}))
 
 
 def read_prose(path: Path) -> str:

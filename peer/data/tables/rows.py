@@ -22,6 +22,7 @@ from peer.data.tables.layout import (
     is_word,
     named,
 )
+from peer.data.tables.mending import converted
 from peer.data.tables.options import MARKS, Options, check_shape
 from peer.data.tables.table import Column, Table
 from peer.data.tables.totals import NO_SUMS, TOTAL, typed_without_totals
@@ -286,7 +287,7 @@ def read_rows(
                 if (np.floor(values) < values).any():
                     rows.spoiled.add(j)
         if not rows.spoiled:
-            return typed_without_totals(rows.table(), options, decimal)
+            return converted(typed_without_totals(rows.table(), options, decimal), options)
         plain = [j for j in plain if j not in rows.spoiled]
         del rows
 
@@ -312,7 +313,9 @@ def _plain_columns(
     width = len(layout.names)
     rows = [row for line, row in sample if line >= layout.start and len(row) >= width]
     cells = list(chain.from_iterable(row[:width] for row in rows))
-    special = options.text | options.skip
+    # As a plain number, a cell such as "none" would be missing before a rule could replace it.
+    recoded = (names for rule, names in options.mending.columns if rule.key == "recode")
+    special = options.text.union(options.skip, *recoded)
     wanted = [
         j
         for j, name in enumerate(layout.names if rows else ())

@@ -19,6 +19,8 @@ from peer.data.tables.cells import Exact, clean, is_missing, is_numeric
 
 Floats = npt.NDArray[np.float64]
 DAY = 86_400
+LARGEST = float(np.nextafter(2.0**128 - 2.0**103, 0))
+"""The largest number that rounds to a finite float32."""
 
 _SIGNS = str.maketrans("\u2212\u2013\ufe63\u2019", "---'") | {
     code + 0xFEE0: code

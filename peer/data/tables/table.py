@@ -7,17 +7,24 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 import numpy as np
 import numpy.typing as npt
+from pydantic import Field
 
 from peer.base.names import name_key
+
+_Rules = Annotated[str | None, Field(exclude_if=lambda rules: rules is None)]
+"""A stored card without rules keeps its bytes, which enter checksums and digests."""
 
 
 @dataclass(frozen=True)
 class Dialect:
-    """How a file is written, in the words of the options. None: it is found out."""
+    """How a file is written, in the words of the options. None: it is found out.
+
+    The last four hold the site's rules, between `|`; see `peer.data.tables.rules`.
+    """
 
     separator: str | None = None
     decimal: str | None = None
@@ -25,6 +32,10 @@ class Dialect:
     encoding: str | None = None
     header: str | None = None
     sheet: str | None = None
+    rename: _Rules = None
+    recode: _Rules = None
+    convert: _Rules = None
+    missing: _Rules = None
 
 
 class Column(NamedTuple):
