@@ -231,7 +231,8 @@ def _joined_column(parts: Sequence[Column]) -> Column:
             f"correct it, or leave it out: #omit={printable(name)}",
         )
     if "text" not in kinds:
-        return Column(name, min(kinds, default="number"), np.concatenate([p.values for p in parts]))
+        kind, padded = min(kinds, default="number"), max(part.padded for part in parts)
+        return Column(name, kind, np.concatenate([part.values for part in parts]), (), padded)
     if "number" in kinds:
         values, words = zip(*(as_numbers(p, np.arange(len(p.values))) for p in parts), strict=True)
         if (count := sum(map(len, words))) <= sum(map(len, values)) // 10:

@@ -6,7 +6,9 @@ import datetime
 import math
 import re
 import unicodedata
+from collections.abc import Iterable
 from decimal import Decimal
+from itertools import islice
 
 import numpy as np
 
@@ -22,6 +24,7 @@ MISSING = frozenset(
 """How tables spell that a value is missing, in lower case."""
 
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
+_PADDED = re.compile(r" *0[0-9]+([.,][0-9]+)? *")
 _BLANKS = re.compile(r"[^\S\r\n]+")
 
 _SHEET_ERROR = re.compile(r"#[\w/¡¿]+[!?]|#nv|#n/d")
@@ -55,6 +58,11 @@ def is_missing(text: str) -> bool:
 def is_numeric(text: str) -> bool:
     """Tell whether a name says a number of any size, infinity too."""
     return bool(_NUMBER.fullmatch(text)) or text.lower().lstrip("+-") in ("inf", "infinity")
+
+
+def first_padded(cells: Iterable[str]) -> str:
+    """Return the first of 200 cells that is a number with a leading zero (02139), else ""."""
+    return next(filter(_PADDED.fullmatch, islice(cells, 200)), "").strip()
 
 
 def whole(text: str) -> int | None:

@@ -14,7 +14,7 @@ import numpy.typing as npt
 
 from peer.base.names import printable
 from peer.data.tables import spellings
-from peer.data.tables.cells import clean, is_missing, is_numeric
+from peer.data.tables.cells import clean, first_padded, is_missing, is_numeric
 from peer.data.tables.mending import recoded
 from peer.data.tables.options import MARKS, ORDERS, Options
 from peer.data.tables.spellings import LARGEST, Floats
@@ -116,7 +116,7 @@ class _Typing:
             self.notes.append(f"{self._first(column, found.stray)} is no {noun}; {_missing(count)}")
         if found.option == "dates":
             return Column(column.name, "date", values[column.values])
-        return Column(column.name, "number", values[column.values])
+        return Column(column.name, "number", values[column.values], (), first_padded(column.levels))
 
     def _respelled(self, column: Column, found: _Readings) -> Column:
         """Return a column of text with its numbers as Python reads them: it may be a target."""

@@ -11,7 +11,7 @@ import numpy.typing as npt
 
 from peer.base.names import printable
 from peer.data.tables import spellings
-from peer.data.tables.cells import clean
+from peer.data.tables.cells import clean, first_padded
 from peer.data.tables.layout import (
     INDEX,
     Layout,
@@ -62,6 +62,7 @@ class Rows:
         self.names = named(layout.names, options.source)
         self.plain, self.mark = plain, mark
         self.spoiled: set[int] = set()
+        self.padded: dict[int, str] = {}
         self._is_plain = np.isin(np.arange(len(self.names)), plain).tolist()
         self.levels: dict[int, dict[str, int]] = {
             j: {}
@@ -121,7 +122,7 @@ class Rows:
         """Return the table with its text still raw."""
         source, names, count = self.options.source, self.names, self.count
         columns = {
-            j: Column(names[j], "number", values)
+            j: Column(names[j], "number", values, (), self.padded.get(j, ""))
             for j, values in zip(self.plain, self.numbers[:, :count], strict=True)
         }
         for j, levels in self.levels.items():
@@ -272,9 +273,11 @@ def read_rows(
     options = options.found(header=options.dialect.header or ("yes" if layout.headed else "no"))
     options = options.among(named(layout.names, options.source))
     plain, decimal, witness = _plain_columns(sample, layout, options)
+    padded = {j: first_padded(row[j] for _, row in sample if j < len(row)) for j in plain[:500]}
     sample.clear()  # the cells of a wide table take more memory than its numbers
     while True:
         rows = Rows(layout, options, unit, capacity, plain=plain, mark=MARKS[decimal or "point"])
+        rows.padded = padded
         feed(rows)
         rows.finish()
         if witness in rows.spoiled and decimal == "comma":

@@ -44,12 +44,14 @@ class Column(NamedTuple):
     `values` [m] of numbers are float64, and those of dates are float64 days since 1970; NaN is a
     missing cell. Those of text are int32 places in `levels`, the distinct cells, among which are ""
     and other spellings of a missing value. A column without any value is one of numbers.
+    `padded` is one of the first numbers that was written with a leading zero, as codes are.
     """
 
     name: str
     kind: Literal["number", "date", "text"]
     values: npt.NDArray[Any]
     levels: tuple[str, ...] = ()
+    padded: str = ""
 
 
 @dataclass(frozen=True)
