@@ -8,6 +8,7 @@ and its trees may hold that site's rows.
 from __future__ import annotations
 
 import hashlib
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,6 +16,7 @@ from safetensors import SafetensorError, safe_open
 
 from peer.base.files.tensor_file import tensor_file
 from peer.data.dataset.card import ModelCard, card_text, read_card
+from peer.data.tables.rules import with_rules
 from peer.errors import UserError
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.task_check import task_kind
@@ -40,6 +42,8 @@ class Start(NamedTuple):
         try:
             with safe_open(export, framework="numpy") as file:
                 card = read_card((file.metadata() or {})["card"], export)
+                # The rules that mend one site's table would spoil those of the others.
+                card = replace(card, dialect=card.dialect and with_rules(card.dialect, ()))
                 names = [name for name in file.keys() if not name.startswith(FINAL)]  # noqa: SIM118
                 return cls({name: file.get_tensor(name) for name in names}, card)
         except (OSError, SafetensorError, KeyError, TypeError, ValueError):

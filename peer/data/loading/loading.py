@@ -71,7 +71,7 @@ def read_data(
     request = replace(
         request, roles=plan.table, targets=targets, encoding=encoding, seed=plan.seed,
         model=plan.model, pretrained=uses_base(plan, model),
-        labelled=plan.task.kind != LANGUAGE_MODEL,
+        labelled=plan.task.kind != LANGUAGE_MODEL, stored=card.dialect if card else None,
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})

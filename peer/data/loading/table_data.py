@@ -31,6 +31,7 @@ from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_lab
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.sites import Site, file_names, groups_of
 from peer.data.loading.splitting import split_site
+from peer.data.sources.mending import of_site
 from peer.data.sources.tables import Tables, column_of, joined
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
@@ -84,7 +85,9 @@ class TableData(LocalData):
         if len(rows) == 1 and self.reading.dealt and not self._apart:
             raise UserError(f"{table.source} has one sample only: none is left to test on")
         for own, groups in self._parts(table, name, rows).items():
-            whole = Site(own, table, labels, features, identifiers, rows[:0], rows[:0])
+            whole = Site(
+                own, of_site(table, own), labels, features, identifiers, rows[:0], rows[:0]
+            )
             yield split_site(whole, groups, self.roles, self.reading)
 
     def _row_labels(self, table: Table) -> RowLabels:
