@@ -26,6 +26,7 @@ from peer.base.files.atomic import hold_directory
 from peer.base.files.formats import STATE
 from peer.base.tasks import background
 from peer.errors import RefusedError
+from peer.joining.preview import Preview, ask_around
 from peer.network.transport.router import refuse
 from peer.network.wire.devices import REPORTS, DeviceReport
 from peer.network.wire.messages import (
@@ -59,6 +60,8 @@ SWEEP = 1.0
 """Seconds between two looks for the lost."""
 HEALTH_INTERVAL = 2.0
 """Seconds between two health files."""
+PREVIEW_PATIENCE = 4.0
+"""Seconds for which members are asked on behalf of a doctor, whose call waits for six."""
 
 
 class BootstrapNode:
@@ -123,6 +126,7 @@ class BootstrapNode:
         self.registered, self.results = peers.registered, peers.results
         self.counters = transport.counters
         self._schema = SchemaStore(peers, transport)
+        self._entrance.preview = self._preview
         self._progress = Progress(peers, exit_when_done, on_results, clock)
         self._coordinator: Coordinator | None = None
         transport.introduce(sender=transport.sender, plan=plan.digest)
@@ -248,6 +252,19 @@ class BootstrapNode:
             for entry in registered if self._keeps_encoding else ():
                 if entry.present and entry.update.status.finished:
                     await self._peers.encoding.learn(entry.update.record)
+
+    async def _preview(self) -> Preview:
+        """Return the plan, and the encoding and schema that this node keeps or members show."""
+        kept = self._peers.encoding
+        preview = Preview(
+            plan=self._toml,
+            stage=kept.standing.stage,
+            encoding=kept.text,
+            description=self._schema.text,
+        )
+        members = [self.registered[index].update.record.control for index in self._peers.here()]
+        await ask_around(preview, self._transport, members, PREVIEW_PATIENCE)
+        return preview
 
     async def _report(self, request: Report) -> Response:
         assert self._coordinator is not None

@@ -155,7 +155,7 @@ def bootstrap(
                 + ("" if plan else ", or give --plan"),
             )
         directory, own = _directory(state, listen, advertise)
-        nodes = partial(_node_with_tickets, make, directory, own, relay_limit)
+        nodes = partial(_node_with_tickets, make, directory, own, relay_limit, file=plan)
         end_on_signal(serve_directory(directory, plan, nodes, page))
         return
     if plan is None:
@@ -213,11 +213,13 @@ def _node_with_tickets(
     own: Addresses,
     relay_limit: float,
     plan: Plan,
+    *,
+    file: Path | None,
 ) -> BootstrapNode:
     from bootstrap.tickets.admissions import Admissions
     from peer.network.reach.relay import RelayLimits
 
-    admissions = Admissions(directory, own, RelayLimits(rate=1e6 * relay_limit))
+    admissions = Admissions(directory, own, RelayLimits(rate=1e6 * relay_limit), file)
     return make(plan, state=directory.run, admissions=admissions)
 
 

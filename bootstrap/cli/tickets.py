@@ -45,7 +45,17 @@ def init(
     label: Annotated[
         str | None, typer.Option(help="Column that the devices predict.", metavar="COLUMN")
     ] = None,
-    task: Annotated[str | None, typer.Option(help="classification or regression.")] = None,
+    task: Annotated[
+        str | None,
+        typer.Option(help="classification or regression; if not given, the devices' labels tell."),
+    ] = None,
+    metric: Annotated[
+        str | None, typer.Option(help="The headline metric, such as balanced_accuracy or mae.")
+    ] = None,
+    subject: Annotated[
+        str | None,
+        typer.Option(help="Column of the patient whose rows stay together.", metavar="COLUMN"),
+    ] = None,
     model: Annotated[
         str | None,
         typer.Option(help="A pretrained model, for texts or photographs.", metavar="hf:NAME"),
@@ -75,23 +85,24 @@ def init(
 ) -> None:
     """Found a federation: write a commented plan and the node's key into DIR."""
     from bootstrap.tickets.directory import Addresses, FederationDirectory
-    from bootstrap.tickets.first_plan import Wishes, plan_text
+    from bootstrap.tickets.first_plan import Wishes, check_labels, plan_text
 
     if task not in (None, "classification", "regression"):
         raise UserError(f"there is no task {task!r}", "write classification or regression")
     if not (rounds == OPEN or (rounds.isascii() and rounds.isdigit() and len(rounds) < 10)):
         raise UserError(f"--rounds {rounds} is no number", "write a number, or open")
-    roles = table.roles_of(label, task, positive=positive, omit=omit, text=text)
+    roles = table.roles_of(label, task, positive=positive, omit=omit, text=text, subject=subject)
     start, content = None, None
     if start_from is not None:
         from peer.joining.agreement.requests import digest_of
         from peer.storage.start import Start
 
         first = Start.of(start_from)
+        check_labels(roles, first.card)
         content = first.content()
         start = first.card, digest_of(content)
     name, count = directory.resolve().name, OPEN if rounds == OPEN else int(rounds)
-    wishes = Wishes(name, roles, task, count, pace, min_peers, start, model)
+    wishes = Wishes(name, roles, task, count, pace, min_peers, start, model, metric)
     has_own = plan is not None or (directory / PLAN).exists()
     if has_own and not FederationDirectory.is_at(directory) and (
         wishes != Wishes(name) or (plan is not None and (directory / PLAN).exists())
@@ -125,6 +136,8 @@ def tell_of_founding(made: FederationDirectory) -> None:
     print(f"wrote {made.path / PLAN} and the node's secret key")
     if (plan := made.plan()).data == OWN and not plan.table.labels:
         print("for tables, name the column to predict there: label, under [table]")
+    if plan.task.infer:
+        print("the first devices' labels decide between classification and regression")
     if plan.model.startswith(HUB):
         print(f"each device agrees to the download by --model {plan.model}")
         print("its --data is a table with text, or images:FOLDER")

@@ -51,6 +51,11 @@ class EncodingStore:
         saved = self._saved or _Saved(stage=Stage.NO_TABLE)
         return Standing(stage=saved.stage, encoding=saved.digest, joined=True)
 
+    @property
+    def text(self) -> str:
+        """The encoding as JSON; empty without one."""
+        return "" if self._saved is None else self._saved.text
+
     def load(self) -> None:
         """Take over the stored encoding, if any. Raises StateError when it is damaged."""
         if self._path is not None and self._path.exists():

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from bootstrap.registry.device_log import DeviceLog
+from peer.joining.preview import Preview
 from peer.network.transport.transport import Transport
 from peer.network.wire.devices import DeviceReport
 
@@ -15,6 +17,9 @@ class Entrance:
 
     keeps_places = False
     """Whether the index of an absent peer stays its own for ever."""
+
+    preview: Callable[[], Awaitable[Preview]]
+    """Finds out what the members have agreed on; the node sets it."""
 
     def open(self, **options: Any) -> Transport:
         """Make the node's transport, not entered yet; the `options` are those of `Transport`."""

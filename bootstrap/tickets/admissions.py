@@ -8,28 +8,35 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
+
+from safetensors import SafetensorError, safe_open
 
 from bootstrap.registry.device_log import DeviceLog
 from bootstrap.registry.entrance import Entrance
 from bootstrap.tickets.directory import Addresses, FederationDirectory
+from bootstrap.tickets.guesses import Guesses
 from bootstrap.tickets.invitations import Invitation, with_invitations
 from peer.base.tasks import background
 from peer.errors import DeniedError, RefusedError, StateError, UserError
 from peer.network.reach.board import Routes
 from peer.network.reach.calls import Denial, Verb
-from peer.network.reach.gateway import Visit
+from peer.network.reach.gateway import DIAL_BACKS, Visit
 from peer.network.reach.overlay import Listening, Overlay
 from peer.network.reach.relay import RelayLimits
+from peer.network.reach.sealed import answer_sealed
 from peer.network.security.identity import SignedPurpose
+from peer.network.security.limits import Limiter
 from peer.network.security.member_list import Statement
 from peer.network.security.membership_file import Card
 from peer.network.transport.transport import Transport
 from peer.network.wire.counters import Fault
 from peer.network.wire.devices import DeviceReport
-from peer.network.wire.messages import MAX_SHARED, FetchStart, Reason, Response, shared
+from peer.network.wire.messages import MAX_SHARED, FetchStart, Guess, Reason, Response, shared
+from peer.plan import Plan
 from peer.storage.admission import Admission
-from peer.storage.run_directory import START, panmesh_version
+from peer.storage.run_directory import PLAN, START, panmesh_version
 
 log = logging.getLogger(__name__)
 
@@ -40,8 +47,8 @@ LOOK: Final = 0.2
 class Admissions(Entrance):
     """The entrance of a federation with tickets.
 
-    `addresses` replace those of the directory. Raises UserError or StateError for a directory that
-    cannot be used.
+    `addresses` and `plan_file` replace those of the directory. Raises UserError or StateError for a
+    directory that cannot be used.
     """
 
     keeps_places = True
@@ -52,7 +59,9 @@ class Admissions(Entrance):
         directory: FederationDirectory,
         addresses: Addresses | None = None,
         limits: RelayLimits | None = None,
+        plan_file: Path | None = None,
     ) -> None:
+        self._plan_file = plan_file or directory.path / PLAN
         self.directory = directory
         self.addresses = addresses or directory.addresses()
         self.saved = directory.invitations.read()
@@ -60,6 +69,7 @@ class Admissions(Entrance):
         self._key = directory.key()
         self._card = Card.of(self._key)
         self._admission = Admission(node=self._card, addresses=(str(self.addresses.local()),))
+        self._previews = Limiter(DIAL_BACKS)
         self._stamp: tuple[int, int] | None = None
 
     def open(self, **options: Any) -> Transport:
@@ -72,6 +82,9 @@ class Admissions(Entrance):
 
     @asynccontextmanager
     async def connected(self, toml: str) -> AsyncIterator[None]:
+        guesses = Guesses(Plan.from_toml(toml), self._plan_file)
+        # Devices go on guessing until they hear of the next plan, which is no fault.
+        self.overlay.transport.router.add(Guess, guesses.take, any_plan=True)
         async with self.overlay:
             self._serve_plan(toml)
             yield
@@ -186,14 +199,32 @@ class Admissions(Entrance):
         await self.overlay.gateway.answer(visit, str(self._card), name)
 
     async def _check(self, visit: Visit) -> None:
-        """Answer `peer doctor`, for a member or a valid ticket: with arguments, by a dial-back."""
+        """Answer `peer doctor`, for a member or a valid ticket: without arguments by its name, with
+        one by a preview, and with more by a dial-back."""
         credentials, caller = self.overlay.credentials, visit.call.caller
         name = credentials.name_of(caller)
         if name and not credentials.is_member(caller):
             raise DeniedError(Denial.REVOKED, name)
         if not name:
             name = self._decided(visit, lambda: self.directory.invitations.check(caller)).name
-        if visit.call.arguments:
+        if len(visit.call.arguments) == 1:
+            await self._send_preview(visit, name)
+        elif visit.call.arguments:
             await self.overlay.gateway.dial_back(visit)
         else:
             await self.overlay.gateway.answer(visit, name, panmesh_version())
+
+    async def _send_preview(self, visit: Visit, name: str) -> None:
+        """Show a device what its data must fit. It would get all of this by joining."""
+        if not self._previews.admits(visit.call.caller.encode(), time.monotonic()):
+            raise DeniedError(Denial.BUSY)
+        log.info("%s checks its data against the federation, from %s", name, visit.host)
+        preview, invitation = await self.preview(), self.saved.named(name)
+        preview.index = None if invitation is None else invitation.index
+        if Plan.from_toml(preview.plan).start is not None:
+            with (
+                suppress(OSError, SafetensorError),
+                safe_open(self.directory.path / START, framework="numpy") as file,
+            ):
+                preview.card = (file.metadata() or {}).get("card", "")
+        await answer_sealed(self.overlay.gateway, visit, preview.model_dump_json().encode())

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import tomli_w
 
-from peer.learning.task_check import task_kind
+from peer.base.names import name_key, shown
+from peer.errors import UserError
+from peer.learning.task_check import TASK_METRICS, task_kind
 from peer.plan.catalog import OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING
 from peer.plan.periods import OPEN
@@ -39,7 +41,7 @@ _TEXT: Final = """\
 # class_names = ["ok", "worn", "broken"]
 
 [task]
-{kind}  # classification, or regression for a quantity
+{task}
 
 [table]
 {roles}
@@ -66,6 +68,7 @@ class Wishes(NamedTuple):
     min_peers: int = 2
     start: tuple[ModelCard, str] | None = None
     model: str | None = None
+    metric: str | None = None
 
 
 def plan_text(wishes: Wishes) -> str:
@@ -82,15 +85,49 @@ def plan_text(wishes: Wishes) -> str:
         "min_peers": wishes.min_peers,
         "rounds": wishes.rounds,
         "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
-        "kind": task_kind(wishes.task or (card.task if card else "classification")),
     }
     return _TEXT.format(
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
+        task=_task_lines(wishes, card),
         base=tomli_w.dumps(_tables_of_base(card)),
         roles=tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict',
         training=tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
     )
+
+
+def _task_lines(wishes: Wishes, card: ModelCard | None) -> str:
+    """Return the keys of [task]. Where no wish tells the task of a label, the devices will."""
+    of_metric = next((kind for kind, own in TASK_METRICS.items() if wishes.metric in own), None)
+    task = wishes.task or (card.task if card else of_metric)
+    kind = task_kind(task or "classification")
+    line = f'kind = "{kind}"  # classification, or regression for a quantity'
+    if task is None and wishes.roles.labels and not wishes.roles.positive:
+        line = 'infer = true  # the first devices decide; or write kind = "regression" in its place'
+    return f"{line}\n{tomli_w.dumps({'metric': wishes.metric}) if wishes.metric else ''}".strip()
+
+
+def check_labels(roles: TablePlan, card: ModelCard) -> None:
+    """Raise UserError for a label, or positive classes, that the model to start from has not."""
+    from peer.data.loading.labels import positives
+
+    wanted, learned = ({*map(name_key, own.labels)} for own in (roles, card))
+    if wanted and learned and wanted != learned:
+        raise UserError(
+            f"the model to start from predicts {shown(card.labels)}, not {shown(roles.labels)}",
+            "leave out --label or --start-from; a device whose column has another name adds "
+            "#rename= to its --data",
+        )
+    names = card.schema.class_names or tuple(map(str, range(card.schema.classes)))
+    if card.task != "classification":
+        names = ()
+    # The classes 0 and 1 may stand for any labels that were made into two.
+    if roles.positive and names != ("0", "1") and [*positives(names, roles.positive)] != [0, 1]:
+        raise UserError(
+            f"--positive {shown(roles.positive)} does not make the classes of the model to start "
+            f"from: it has {shown(names) or 'none'}",
+            "leave out --positive or --start-from; of two classes, the second is the positive one",
+        )
 
 
 def _tables_of_base(card: ModelCard | None) -> dict[str, Any]:

@@ -13,13 +13,14 @@ from contextlib import suppress
 from typing import Final
 
 from peer.cli.process import harmless
+from peer.data.dataset.dataset import Dataset
 from peer.errors import StateError, UserError
+from peer.joining.preview import Preview
 from peer.metrics.formatting import human_bytes
-from peer.plan import Plan
-from peer.runtime.diagnosis import Finding, Level, check_network
+from peer.runtime.data_source import collected_warnings
+from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
-from peer.storage.run_directory import PLAN
 
 LEAST_FREE: Final = 50 * 10**6
 """Bytes that a peer with a small model needs; a large one needs three more checkpoints."""
@@ -27,8 +28,8 @@ LEAST_FREE: Final = 50 * 10**6
 
 def doctor(settings: PeerSettings) -> bool:
     """Print a line per check, and a hint for each that needs one; return whether none failed."""
-    network, plan = asyncio.run(check_network(settings))
-    findings = [_data(settings, plan), *network, *_disk(settings)]
+    network, preview = asyncio.run(check_network(settings))
+    findings = [*check_data(settings, preview), *network, *_disk(settings)]
     for check, level, text, hint in findings:
         print(harmless(f"{level:<8}{check + ':':<14}{text}"))
         if hint:
@@ -36,32 +37,38 @@ def doctor(settings: PeerSettings) -> bool:
     return all(finding.level is not Level.FAILED for finding in findings)
 
 
-def _data(settings: PeerSettings, served: Plan | None) -> Finding:
-    """Read the data as the peer would, by the federation's plan as far as it is known."""
-    from peer.data.loading.loading import read_data
-    from peer.learning.training.tasks import task_for
-    from peer.storage.state import stored_card
+def check_data(settings: PeerSettings, preview: Preview) -> list[Finding]:
+    """Rehearse the peer's start, by what is known of the federation; each note is a warning."""
+    from peer.runtime.rehearsal import rehearse
 
     if settings.data is None:
-        return Finding("data", Level.SKIPPED, "no data are given", "give --data FILE")
-    try:
-        file = settings.plan or settings.state / PLAN
-        plan = served or (Plan.load(file) if settings.plan or file.exists() else None)
-        if plan is None:
-            return _without_plan(settings.data)
-        card = stored_card(settings.state) if any(settings.state.glob(CHECKPOINTS)) else None
-        targets = task_for(plan, settings.task).targets
-        local = read_data(
-            settings.data, plan, targets, dealt=settings.dealt, card=card, model=settings.model
-        )
-        dataset = local.dataset(quiet=True)
-    except (UserError, StateError) as error:
-        return Finding.of("data", error)
-    rows = f"{len(dataset.train_y):,} training and {len(dataset.test_y):,} test samples"
-    kind = f"{dataset.classes} classes" if targets == "classes" else "a number as the label"
-    if dataset.base is not None:
-        kind = f"{dataset.base.reads} for {dataset.base.title} (digest {dataset.base.digest})"
-    return Finding("data", Level.OK, f"{rows}, {kind}")
+        return [Finding("data", Level.SKIPPED, "no data are given", "give --data FILE")]
+    with collected_warnings() as notes:
+        try:
+            if (plan := known_plan(settings, preview)) is None:
+                found = _without_plan(settings.data)
+            else:
+                found = _rehearsed(*rehearse(settings, plan, preview))
+        except (UserError, StateError) as error:
+            found = Finding.of("data", error)
+    parted = (note.rpartition("; ") if "; " in note else (note, "", "") for note in notes)
+    return [found, *(Finding("data", Level.WARNING, text, hint) for text, _, hint in parted)]
+
+
+def _rehearsed(dataset: Dataset | None, unchecked: str) -> Finding:
+    text = "they can be read"
+    if dataset is not None:
+        rows = f"{len(dataset.train_y):,} training and {len(dataset.test_y):,} test samples"
+        kind = "a number as the label"
+        if dataset.train_y.dtype.kind == "i":
+            kind = f"{dataset.classes} classes"
+        if (base := dataset.base) is not None:
+            kind = f"{base.reads} for {base.title} (digest {base.digest})"
+        text = f"{rows}, {kind}"
+    if not unchecked:
+        return Finding("data", Level.OK, text)
+    hint = "check again once the first devices are learning"
+    return Finding("data", Level.WARNING, f"{text}; not checked yet: {unchecked}", hint)
 
 
 def _without_plan(spec: str) -> Finding:
@@ -71,11 +78,13 @@ def _without_plan(spec: str) -> Finding:
     from peer.data.tables.reading import named_files, read_table
 
     request = parse_spec(spec, ClassPlan())[1]
+    unchecked = "not checked yet: label, columns and classes, since the plan is not known"
+    hint = "give --bootstrap or --plan; upgrade an older node, and make a keyless one --observable"
     if not request.text.startswith(("table:", "csv:")) or request.options:
-        return Finding("data", Level.SKIPPED, "they are checked once the plan is known")
+        return Finding("data", Level.WARNING, unchecked, hint)
     tables = [read_table(path) for path in named_files(request.parts)]
     size = f"{sum(len(own.places) for own in tables):,} rows of {len(tables[0].columns)} columns"
-    return Finding("data", Level.OK, f"{size}; the label is checked once the plan is known")
+    return Finding("data", Level.WARNING, f"{size}; {unchecked}", hint)
 
 
 def _disk(settings: PeerSettings) -> Iterator[Finding]:

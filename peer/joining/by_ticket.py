@@ -7,6 +7,7 @@ import logging
 import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from pydantic import ValidationError
@@ -98,19 +99,24 @@ def listen_address(settings: PeerSettings, node: Sequence[HostPort]) -> HostPort
     return HostPort(node[0].host if all(is_loopback(own.host) for own in node) else "::", 0)
 
 
+def check_state(state: Path, admission: Admission | None, ticket: Ticket | None) -> None:
+    """Raise UserError when a state directory is of another federation than the ticket."""
+    if ticket is not None and (
+        holds_rows(state) if admission is None else admission.node.peer != ticket.node
+    ):
+        raise UserError(
+            f"{state} is the state of another federation than the ticket's",
+            "give another --state; the ticket stays valid",
+        )
+
+
 async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admission:
     """Return the stored admission, or redeem the settings' ticket for one.
 
     Waits for a silent bootstrap node. Raises UserError when the ticket is refused.
     """
     admission, ticket = Admission.of(state.path), settings.given_ticket()
-    if ticket is not None and (
-        holds_rows(state.path) if admission is None else admission.node.peer != ticket.node
-    ):
-        raise UserError(
-            f"{state.path} is the state of another federation than the ticket's",
-            "give another --state; the ticket stays valid",
-        )
+    check_state(state.path, admission, ticket)
     if ticket is not None and (
         admission is None or admission.ticket != ticket_key(ticket.secret).peer
     ):

@@ -7,6 +7,8 @@ from contextlib import suppress
 from enum import StrEnum
 from typing import Final, NamedTuple, Self
 
+from pydantic import ValidationError
+
 from peer.errors import (
     DeniedError,
     NotAdmittedError,
@@ -18,12 +20,14 @@ from peer.errors import (
     UserError,
     VersionError,
 )
-from peer.joining.by_ticket import listen_address, node_addresses, refusal_of
+from peer.joining.by_ticket import check_state, listen_address, node_addresses, refusal_of
 from peer.joining.enrolment import why_silent
+from peer.joining.preview import Preview, ask_around, look_at_broker
 from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
 from peer.network.reach.calls import Verb
 from peer.network.reach.gateway import Gateway
+from peer.network.reach.sealed import ask_sealed
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.network.security.member_list import ListedCredentials, ticket_key
 from peer.network.security.membership_file import Card, Credentials
@@ -33,9 +37,11 @@ from peer.network.wire.messages import PROTOCOL, ShowPlan
 from peer.plan import Plan
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in
-from peer.storage.run_directory import panmesh_version
+from peer.storage.run_directory import PLAN, panmesh_version
 
 KEYS, VERSION, REACH = "keys", "version", "reachability"
+PATIENCE: Final = 15.0
+"""Seconds in which nodes and peers can show the encoding."""
 _OWN_VERSION: Final = f"panmesh {panmesh_version()}"
 
 
@@ -66,18 +72,30 @@ _NO_VERSION: Final = Finding(VERSION, Level.SKIPPED, f"{_OWN_VERSION}; the node'
 _NO_REACH: Final = Finding(REACH, Level.SKIPPED, "no bootstrap node was asked")
 
 
-async def check_network(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
-    """Return the findings of keys, version and reachability, and the plan if it can be had."""
+async def check_network(settings: PeerSettings) -> tuple[list[Finding], Preview]:
+    """Return the findings of keys, version and reachability, and what the federation shows."""
     try:
         if settings.is_invited:
             return await _check_invited(settings)
         return await _check_by_hand(settings)
     except (UserError, StateError) as error:
-        return [Finding.of(KEYS, error), _NO_VERSION, _NO_REACH], None
+        return [Finding.of(KEYS, error), _NO_VERSION, _NO_REACH], Preview()
 
 
-async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
-    ticket, admission, plan = settings.given_ticket(), Admission.of(settings.state), None
+def known_plan(settings: PeerSettings, preview: Preview) -> Plan | None:
+    """Return the plan of --plan, else the federation's, else that of the last start.
+
+    Raises UserError.
+    """
+    if settings.plan is None and preview.plan:
+        return Plan.from_toml(preview.plan, source="the federation's plan")
+    file = settings.plan or settings.state / PLAN
+    return Plan.load(file) if settings.plan or file.exists() else None
+
+
+async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview]:
+    ticket, admission, preview = settings.given_ticket(), Admission.of(settings.state), Preview()
+    check_state(settings.state, admission, ticket)
     if ticket is not None and (not admission or admission.ticket != ticket_key(ticket.secret).peer):
         key, node, known = ticket_key(ticket.secret), ticket.node, [*ticket.addresses]
         keys = "the ticket for {} is valid and unused"
@@ -87,8 +105,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Plan | 
         known, keys = [*map(parse_address, admission.addresses)], "this device is the member {}"
         board = admission.overlay(key, None).board
         known += board.addresses_of(node)
-        if text := board.credentials.members.plan:
-            plan = Plan.from_toml(text, source="the bootstrap node's plan")
+        preview.plan = board.credentials.members.plan
     addresses = node_addresses(settings, known)
     try:
         name, version, *_ = *await calls.ask(key, node, addresses, Verb.CHECK), "", ""
@@ -103,13 +120,15 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Plan | 
         )
         lost = Finding(REACH, Level.FAILED, f"no bootstrap node answers: {error}", hint)
         unknown = Finding(KEYS, Level.SKIPPED, "whole, but only the node can confirm them")
-        return [unknown, _NO_VERSION, lost], plan
+        return [unknown, _NO_VERSION, lost], preview
+    with suppress(UnreachableError, ValidationError):  # earlier releases show none
+        preview = Preview.model_validate_json(await ask_sealed(key, node, addresses, Verb.CHECK))
     same = Finding(VERSION, Level.OK, f"{_OWN_VERSION}, as the bootstrap node")
     if version != panmesh_version():
         told = f"{_OWN_VERSION} here, {version[:20]} at the bootstrap node"
         same = Finding(VERSION, Level.WARNING, told, "upgrade the older one")
     reach = await _reachability(settings, key, node, addresses)
-    return [Finding(KEYS, Level.OK, keys.format(name[:100])), same, reach], plan
+    return [Finding(KEYS, Level.OK, keys.format(name[:100])), same, reach], preview
 
 
 async def _reachability(
@@ -144,7 +163,7 @@ async def _reachability(
     return Finding(REACH, Level.WARNING if settings.relay else Level.OK, text, hint)
 
 
-async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Plan | None]:
+async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Preview]:
     """Check a peer without a ticket: others must be able to dial it."""
     keys = Finding(KEYS, Level.WARNING, "none: nothing is encrypted", "join by a ticket")
     credentials = None
@@ -153,25 +172,49 @@ async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Plan | 
         key = IdentityKey.load(file) if file.exists() else IdentityKey.generate()
         credentials = Credentials(key, settings.federation)
         keys = Finding(KEYS, Level.OK, f"{settings.federation} admits this peer")
-    if not settings.bootstrap:
-        return [keys, _NO_VERSION, _NO_REACH._replace(hint="give --bootstrap TICKET")], None
-    named = settings.bootstrap[0]
-    address = dial_address(named) if credentials is None else credentials.federation.at(named)
-    plan = None
-    async with Transport(data=False, credentials=credentials) as transport:
+    preview, version = Preview(), _NO_VERSION
+    reach = _NO_REACH._replace(hint="" if settings.peer else "give --bootstrap TICKET")
+    nodes = [
+        dial_address(named) if credentials is None else credentials.federation.at(named)
+        for named in settings.bootstrap
+    ]
+    others = [*nodes, *map(dial_address, settings.peer)]
+    if (login := settings.broker()) is not None:
+        federation = None if credentials is None else credentials.federation
         try:
-            reply, _ = await transport.request(address, ShowPlan(), timeout=RENDEZVOUS_TIMEOUT)
-            plan = Plan.from_toml(reply.toml, source="the bootstrap node's plan")
-        except VersionError as error:
-            return [keys, Finding(VERSION, Level.FAILED, str(error)), _NO_REACH], None
-        except (UnreachableError, ProtocolError) as error:
-            if isinstance(error, NotAdmittedError) and credentials is None:
-                pass  # it answers, but shows its plan only to observers on its own machine
-            else:
-                why = await why_silent(address, error, keyed=credentials is not None)
-                return [keys, _NO_VERSION, Finding(REACH, Level.FAILED, why)], None
-        except RefusedError as refusal:
-            raise UserError(f"{place(address)} is no bootstrap node: {refusal}") from None
+            signed, present = await look_at_broker(login, federation)
+            preview.plan, others = signed.to_toml() if signed else "", [*others, *present]
+            reach = Finding(REACH, Level.OK, f"the broker {login.place} answers")
+        except UnreachableError as error:
+            reach = Finding(REACH, Level.FAILED, str(error))
+    async with Transport(data=False, credentials=credentials) as transport:
+        if nodes:
+            version, reach = await _ask_node(settings, transport, nodes[0], preview)
+        with suppress(UserError):  # the check of the data says what is wrong with the plan
+            if (plan := known_plan(settings, preview)) is not None:
+                sender = "" if credentials is None else credentials.key.peer
+                transport.introduce(sender=sender, plan=plan.digest)
+                await ask_around(preview, transport, others, PATIENCE)
+    return [keys, version, reach], preview
+
+
+async def _ask_node(
+    settings: PeerSettings, transport: Transport, address: str, preview: Preview
+) -> tuple[Finding, Finding]:
+    """Put a bootstrap node's plan into the preview; return version and reachability."""
+    keyed = transport.credentials is not None
+    try:
+        reply, _ = await transport.request(address, ShowPlan(), timeout=RENDEZVOUS_TIMEOUT)
+        preview.plan = reply.toml
+    except VersionError as error:
+        return Finding(VERSION, Level.FAILED, str(error)), _NO_REACH
+    except (UnreachableError, ProtocolError) as error:
+        # A node without keys answers, but shows its plan only to observers on its own machine.
+        if keyed or not isinstance(error, NotAdmittedError):
+            why = await why_silent(address, error, keyed=keyed)
+            return _NO_VERSION, Finding(REACH, Level.FAILED, why)
+    except RefusedError as refusal:
+        raise UserError(f"{place(address)} is no bootstrap node: {refusal}") from None
     version = Finding(VERSION, Level.OK, f"{_OWN_VERSION}; both speak protocol {PROTOCOL}")
     reach = Finding(REACH, Level.OK, f"the bootstrap node answers at {place(address)}")
     listen = parse_address(settings.listen, listening=True)
@@ -180,4 +223,4 @@ async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Plan | 
             REACH, Level.FAILED, f"others cannot dial this peer at {listen.host}",
             "join by a ticket; or open two ports, with --listen 0.0.0.0:PORT --advertise auto",
         )  # fmt: skip
-    return [keys, version, reach], plan
+    return version, reach

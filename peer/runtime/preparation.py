@@ -14,6 +14,7 @@ from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
+from peer.joining.task_guess import awaits_task, guess_task, tell_guess
 from peer.learning.learner import Learner
 from peer.learning.personal import with_personal
 from peer.learning.training.budget import Budget
@@ -21,9 +22,10 @@ from peer.learning.trial import try_learner
 from peer.network.wire.messages import PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
-from peer.runtime.data_source import DataSource, DataWatch, NewData
+from peer.runtime.data_source import DataSource, DataWatch, NewData, collected_warnings
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
+from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout
 from peer.storage.state import StateDirectory
 
@@ -72,12 +74,22 @@ class Preparation:
     async def run(
         self, checkpoint: Checkpoint | None, start: Start
     ) -> tuple[Learner, ModelCard | None]:
-        """Return the learner and its card, which is stored with the split of the rows.
+        """Return the learner and its card, which is stored with the split and the data's notes.
 
         From here on the peer answers requests about the encoding; `start` runs its own requests.
         Raises UserError or StateError when data, model and checkpoint do not fit each other.
         """
+        with collected_warnings() as notes:
+            prepared = await self._prepare(checkpoint, start)
+        self._state.keep_notes(notes)
+        return prepared
+
+    async def _prepare(
+        self, checkpoint: Checkpoint | None, start: Start
+    ) -> tuple[Learner, ModelCard | None]:
         plan, index, state, contacts = self._plan, self._index, self._state, self.contacts
+        if self._settings.is_invited and awaits_task(plan):
+            await self._guess_task()
         self._start = await self._fetch_start()
         source = DataSource(plan, self._settings, state, self._start and self._start.card)
         summary, watch = None, await self._in_worker(self._watch)
@@ -101,12 +113,7 @@ class Preparation:
             await encode(await agreement.reach(encode))
         dataset, sides = await self._in_worker(source.take)
         learner, card = await self._in_worker(self._learner, dataset)
-        asked = self._settings.share_frozen
-        follow = partial(follow_layout, asked=asked, model_digest=plan.model_digest)
-        await self._in_worker(follow, learner, checkpoint)
-        if checkpoint is not None:
-            schema = card.schema if card else None
-            check_learner(completed(checkpoint, learner), learner, schema, state.path)
+        await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
         if card is not None:
             state.keep_card(card)
         if sides is not None:
@@ -122,6 +129,15 @@ class Preparation:
             new_data = NewData(watch, source, index, card, self._learner, state)
             self.newer_learner = new_data.learner_after
         return learner, card
+
+    async def _guess_task(self) -> None:
+        """Help the node to decide the task. Its next plan ends this start by `PlanChanged`."""
+        plan, settings, transport = self._plan, self._settings, self._joining.transport
+        if settings.data is None and self._make_learner is None:
+            return  # `prepare` says what is missing
+        guess = await self._in_worker(guess_task, settings.data, plan)
+        transport.plan = plan.digest
+        await tell_guess(transport, settings.bootstrap[0], guess, plan.quorum)
 
     async def _fetch_start(self) -> StartModel | None:
         """Return the model that replaces w_0, if the plan names one."""
@@ -154,20 +170,46 @@ class Preparation:
             learner = self._make_learner(plan, index)
             try_learner(learner, plan)
             return with_personal(learner, plan), None
-        from peer.learning.build import prepare
+        return build_learner(plan, index, self._settings, dataset, budget=budget, start=self._start)
 
-        settings = self._settings
-        return prepare(
-            plan,
-            index,
-            data=settings.data,
-            dealt=settings.dealt,
-            model=settings.model,
-            device=settings.device,
-            threads=settings.threads,
-            task=settings.task,
-            dataset=dataset,
-            budget=budget,
-            verdict=settings.data is not None and not settings.dealt,
-            start=self._start and self._start.tensors,
-        )
+
+def build_learner(
+    plan: Plan,
+    index: int,
+    settings: PeerSettings,
+    dataset: Dataset | None,
+    *,
+    budget: Budget | None,
+    start: StartModel | None,
+) -> tuple[Learner, ModelCard]:
+    """Return a peer's learner after a trial step, and its card. Raises UserError."""
+    from peer.learning.build import prepare
+
+    return prepare(
+        plan,
+        index,
+        data=settings.data,
+        dealt=settings.dealt,
+        model=settings.model,
+        device=settings.device,
+        threads=settings.threads,
+        task=settings.task,
+        dataset=dataset,
+        budget=budget,
+        verdict=settings.data is not None and not settings.dealt,
+        start=start and start.tensors,
+    )
+
+
+def fit_to_checkpoint(
+    learner: Learner,
+    card: ModelCard | None,
+    checkpoint: Checkpoint | None,
+    plan: Plan,
+    settings: PeerSettings,
+) -> None:
+    """Give an unused learner the layout of its checkpoint. Raises UserError or StateError."""
+    follow_layout(learner, checkpoint, asked=settings.share_frozen, model_digest=plan.model_digest)
+    if checkpoint is not None:
+        schema = card.schema if card else None
+        check_learner(completed(checkpoint, learner), learner, schema, settings.state)

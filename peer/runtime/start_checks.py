@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import logging
+from dataclasses import replace
 from pathlib import Path
 
 from peer.data.dataset.schema import Schema
 from peer.errors import StateError, UserError
 from peer.learning.learner import FINAL, MAKING, Learner, local_state
+from peer.learning.personal import PartlyPersonal
 from peer.plan import Plan
 from peer.plan.history import is_digest_of
 from peer.runtime.data_source import AS_BEFORE, check_schema
@@ -56,6 +58,16 @@ def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path
         )
     if checkpoint.index != index:
         raise StateError(f"{path} belongs to peer {checkpoint.index}, this is {index}")
+
+
+def in_common(schema: Schema | None, learner: Learner) -> Schema | None:
+    """Return what of a schema all peers must agree on: with heads of their own, not the classes.
+
+    Those of a text are its words, which the inputs are made of, too.
+    """
+    if schema and not schema.text and isinstance(learner, PartlyPersonal) and learner.has_own_head:
+        return replace(schema, classes=0, class_names=None)
+    return schema
 
 
 def check_learner(

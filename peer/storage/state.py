@@ -58,6 +58,7 @@ MODEL_CARD = "model.json"
 CARD_COPY = "model-copy.json"
 """The card again, with a checksum: the peer's data alone do not give its scale back."""
 SIDES = "split.safetensors"
+NOTES = "notes.txt"
 
 
 class Identity(Checksummed):
@@ -94,6 +95,7 @@ class StateDirectory:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._identity: Identity | None = None
+        self._notes: list[str] = []
         self._lock = hold_directory(path)
         try:
             remove_unfinished(path / MODELS)
@@ -243,6 +245,14 @@ class StateDirectory:
                 return Sides(**tensors)
         log.warning("%s is damaged; if the data have changed, rows may change sides", path)
         return None
+
+    def keep_notes(self, notes: Sequence[str]) -> None:
+        """Add notes on the data to those of this process, which says each only once."""
+        self._notes += notes
+        if self._notes or (self.path / NOTES).exists():
+            self._write(
+                NOTES, "".join(f"{note}\n" for note in self._notes).encode(errors="replace")
+            )
 
     def remember(self, records: Sequence[PeerRecord]) -> None:
         """Write the peers to look for after a restart."""

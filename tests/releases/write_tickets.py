@@ -192,7 +192,8 @@ def _write_invited():
     folder, address = Path("invited"), f"{FORMER_HOST}:{free_port()}"
     node = folder / "node"
     write_keys(folder)
-    bootstrap("init", node, "--label", "state", "--pace", "0.2s", "--listen", address)
+    task = ["--label", "state", "--task", "classification"]
+    bootstrap("init", node, *task, "--pace", "0.2s", "--listen", address)
     text = (node / "plan.toml").read_text(encoding="utf-8")
     text = text.replace('rounds = "open"', 'rounds = 4\nuntil = "open"\nrenew = 4')
     (node / "plan.toml").write_text(text, encoding="utf-8")

@@ -329,7 +329,7 @@ class PingRequest(Request[Pong]):
 
 
 class Done(Reply):
-    """Reply to `Leave` and `Conclusion`: noted."""
+    """Reply to `Leave`, `Conclusion` and `Guess`: noted."""
 
     kind: Literal["done"] = "done"
 
@@ -583,6 +583,18 @@ class Conclusion(Request[Done]):
     round: Round
     verdict: Verdict
     partners: Indices = ()
+
+
+class Guess(Request[Done]):
+    """To the bootstrap node: what my label holds, and how many rows I have.
+
+    Only plans with `task.infer` have it, and earlier releases refuse those.
+    """
+
+    kind: Literal["guess"] = "guess"
+    is_quantity: bool = False
+    has_names: bool = False
+    rows: Annotated[int, Field(ge=0, le=2**40)] = 0
 
 
 class Sync(Request[Shared]):

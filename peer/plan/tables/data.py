@@ -29,6 +29,11 @@ class TaskPlan(PlanTable):
         description="language-model: the next token, by a pretrained model; custom: every peer "
         "names its own with --task",
     )
+    infer: bool = Field(
+        default=False,
+        description="with tickets: the labels of the first devices decide between classification "
+        "and regression, unless another key does; the node then writes kind into the plan",
+    )
     metric: str | None = Field(
         default=None,
         pattern=METRIC_NAME,

@@ -1,6 +1,7 @@
 """The commands of a federation with tickets, as people type them."""
 
 import json
+import re
 import signal
 import time
 from dataclasses import replace
@@ -128,10 +129,14 @@ def test_doctor_says_what_is_wrong_and_leaves_the_ticket_unused(terminal):
     def findings(*flags, code):
         lines = terminal.run("peer", "doctor", *flags, code=code).stdout.splitlines()
         told = [line.split(maxsplit=2) for line in lines if not line.startswith(" ")]
-        return {check.rstrip(":"): f"{level} {text}" for level, check, text in told}
+        found = {}
+        for level, check, text in told:  # notes on the data follow their first line
+            found.setdefault(check.rstrip(":"), f"{level} {text}")
+        return found
 
     found = findings("--bootstrap", ticket, "--data", data, code=0)
     assert [*found] == ["data", "keys", "version", "reachability", "disk"]
+    assert re.match("warning .* classes; not checked yet: ", found.pop("data"))
     assert all(text.startswith("ok ") for text in found.values())
     assert "can dial this device" in found["reachability"]
     hidden = findings("--bootstrap", ticket, "--listen", f"{UNSEEN}:0", code=0)

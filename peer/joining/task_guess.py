@@ -1,0 +1,90 @@
+"""How a federation finds its task: devices guess it from their labels, and the node decides.
+
+Until then no device makes a summary, which would list the values of a numeric label as classes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, NoReturn
+
+from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
+from peer.learning.task_check import check_learning
+from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
+from peer.network.wire.messages import Guess
+from peer.plan import Plan
+
+log = logging.getLogger(__name__)
+
+REPEAT: Final = 1.0
+"""Seconds between two guesses of a device: a node that restarts has forgotten them."""
+TELLING_ROWS: Final = 50
+"""[choice] Among fewer rows, a few codes can look like a quantity, as most of them occur once."""
+
+
+def with_task(plan: Plan, kind: str) -> Plan:
+    """Return the plan with its task decided."""
+    task = plan.task.model_copy(update={"kind": kind, "infer": False})
+    return plan.model_copy(update={"task": task})
+
+
+def awaits_task(plan: Plan) -> bool:
+    """Tell whether the devices' labels are to decide the task, since no other key does."""
+    is_fixed = plan.table.positive or plan.start or plan.privacy.enabled or plan.encoding.columns
+    if not plan.task.infer or plan.task.kind != "classification" or is_fixed:
+        return False
+    try:
+        check_learning(with_task(plan, "regression"))
+    except UserError:
+        return False
+    return True
+
+
+def guess_task(spec: str | None, plan: Plan) -> Guess:
+    """Return what a device's labels suggest; data that are no table file suggest classes.
+
+    Raises UserError for a table that cannot be read.
+    """
+    from peer.data.dataset.classes import ClassPlan
+    from peer.data.loading.labels import infer_task
+    from peer.data.sources.registry import parse_spec
+    from peer.data.sources.tables import column_of, read_tables
+
+    read, request = parse_spec(spec, ClassPlan()) if spec else (None, None)
+    if spec is None or request is None or read is not read_tables:
+        return Guess()
+    request = replace(request, roles=plan.table, targets="number", pretrained=True)
+    found = read_tables(request, quiet=True)
+    labels = [column_of(table, found.roles.labels[0]) for table in found.tables]
+    is_quantity = infer_task(spec, found.roles)[0] == "regression"
+    return Guess(
+        is_quantity=is_quantity,
+        has_names=not is_quantity and any(column.kind == "text" for column in labels),
+        rows=sum(map(len, found.tables)),
+    )
+
+
+def decided_task(guesses: Collection[Guess]) -> str:
+    """Return the task that the devices' labels would suggest if they were in one table.
+
+    [choice] Names in half of the rows make classes. Otherwise one device of `TELLING_ROWS` rows
+    with a quantity is enough, as more rows only add values. Smaller ones need most of the rows.
+    """
+    rows = sum(guess.rows for guess in guesses)
+    named = sum(guess.rows for guess in guesses if guess.has_names)
+    sizes = [guess.rows for guess in guesses if guess.is_quantity]
+    is_quantity = 2 * sum(sizes) > rows or max(sizes, default=0) >= TELLING_ROWS
+    return "regression" if is_quantity and 2 * named < rows else "classification"
+
+
+async def tell_guess(transport: Transport, node: str, guess: Guess, quorum: int) -> NoReturn:
+    """Repeat a guess to the bootstrap node, until its next plan makes this peer start again."""
+    log.info("waiting for the start: the labels of %d devices decide the task", quorum)
+    while True:
+        with suppress(UnreachableError, RefusedError, ProtocolError):
+            await transport.request(node, guess, timeout=RENDEZVOUS_TIMEOUT)
+        await asyncio.sleep(REPEAT)

@@ -1,0 +1,88 @@
+"""The steps of a peer's start, up to its trial step, without joining or writing to its state."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pydantic import ValidationError
+
+from peer.data.dataset.card import read_card
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.schema import difference
+from peer.data.encoding.summary import merge
+from peer.errors import ProtocolError, UserError
+from peer.joining.preview import Preview
+from peer.joining.task_guess import awaits_task, decided_task, guess_task, with_task
+from peer.learning.training.budget import Budget
+from peer.network.wire.description import open_description
+from peer.network.wire.messages import Stage
+from peer.plan import Plan
+from peer.plan.history import continued
+from peer.plan.tables.data import Encoding
+from peer.runtime.data_source import DataSource
+from peer.runtime.plan_check import check_plan
+from peer.runtime.preparation import build_learner, fit_to_checkpoint
+from peer.runtime.start_checks import check_start, in_common
+from peer.settings import PeerSettings
+from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.run_directory import PLAN, START
+from peer.storage.start import stored_start
+from peer.storage.state import StateDirectory
+
+_NOT_SHOWN = "the federation's columns and classes, which no device or node has shown yet"
+
+
+class _Unheld(StateDirectory):
+    """A state that is only read: it need not exist, and a running peer may hold it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path, self._identity = path, None
+
+
+def rehearse(settings: PeerSettings, plan: Plan, preview: Preview) -> tuple[Dataset | None, str]:
+    """Return the peer's own data set, if it can be made, and in words what is still unchecked.
+
+    Raises the UserError or StateError that would end the peer.
+    """
+    checkpoint, unchecked = newest_checkpoint(settings.state), ""
+    index = preview.index or settings.index or 0
+    if checkpoint is not None:
+        index = checkpoint.index if settings.index is None else settings.index
+        if (settings.state / PLAN).exists():
+            plan = continued(plan, Plan.load(settings.state / PLAN), checkpoint.t)
+    if settings.is_invited and awaits_task(plan):
+        plan = with_task(plan, decided_task([guess_task(settings.data, plan)]))
+        unchecked = "the task, columns and classes, on which the first devices have yet to agree"
+    if settings.plan is not None:
+        check_plan(plan, data=settings.data)
+    check_start(plan, index, settings, checkpoint)
+    start = stored_start(settings.state, plan.start) if plan.start else None
+    try:
+        first = read_card(preview.card, Path(START)) if preview.card else start and start.card
+        agreed = Encoding.model_validate_json(preview.encoding) if preview.encoding else None
+        theirs = open_description([preview.description.encode()]) if preview.description else None
+    except (ValidationError, ProtocolError):
+        raise UserError("the federation's encoding cannot be read", "upgrade panmesh") from None
+
+    source = DataSource(plan, settings, _Unheld(settings.state), first)
+    if (summary := source.read(index, checkpoint)) is not None:
+        if agreed is None and preview.stage is not Stage.AS_BEFORE:
+            agreed, unchecked = merge({index: summary}, plan), unchecked or _NOT_SHOWN
+            if len(agreed.classes) == 1:  # no model can be built, until others bring more
+                return None, f"{_NOT_SHOWN}; they must add a class, as these data have only one"
+        source.encode(agreed)
+    dataset, _ = source.take()
+    budget = Budget(plan.privacy, []) if plan.privacy.enabled else None
+    learner, card = build_learner(plan, index, settings, dataset, budget=budget, start=start)
+    fit_to_checkpoint(learner, card, checkpoint, plan, settings)
+
+    ours = in_common(card.schema, learner)
+    if theirs is None:
+        is_settled = checkpoint or first or (card.encoding and not card.base)
+        return dataset, unchecked or ("" if is_settled else _NOT_SHOWN)
+    # Where the members have no tables, nobody has an encoding to show.
+    is_comparable = not unchecked or not theirs.features
+    if ours is not None and is_comparable and (parted := difference(theirs, ours)):
+        message = f"the federation has {parted.theirs}; this peer has {parted.ours}"
+        raise UserError(message, parted.hint)
+    return dataset, unchecked
