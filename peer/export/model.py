@@ -31,6 +31,7 @@ from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.table import Dialect
 from peer.errors import UserError, install
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs
+from peer.learning.blend.blend import own_encoding_in
 from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import (
     Learner,
@@ -60,7 +61,7 @@ class LearnedModel:
     """The model of a state directory's last finished round, ready for use."""
 
     def __init__(self, learner: Learner, card: ModelCard, checkpoint: Checkpoint) -> None:
-        self.card = card
+        self.card = replace(card, own=own_encoding_in(checkpoint.local))
         self.checkpoint = checkpoint
         self._learner = learner
 
@@ -115,14 +116,15 @@ class LearnedModel:
             return task_of(self.card.task).scores(outputs, self.card.target)
 
     def cells(self, rows: Any) -> npt.NDArray[np.float32]:
-        """Return a data frame, or the table at a path, as an exported module takes it: [m, columns
-        of `card.schema.features`]. Raises UserError."""
+        """Return a data frame, or the table at a path, as an exported module takes it: [m,
+        `columns`]. Raises UserError."""
         return read_cells(user_path(rows) if isinstance(rows, str) else rows, self.card)
 
     @property
     def columns(self) -> tuple[str, ...]:
-        """The names of a table's columns in the order of `cells`; none for other data."""
-        return tuple(self.card.schema.features or ())
+        """The names of a table's columns in the order of `cells`; none for other data. Those that
+        only the site's own models take come last."""
+        return self.card.columns
 
     def inputs_text(self) -> str:
         """Say in a line what an exported module takes, which cannot notice a wrong order."""
@@ -254,13 +256,11 @@ class LearnedModel:
         if isinstance(learner, PartlyPersonal):
             model = learner.joined(model)
             learner = learner.whole
-        blend = None
-        if isinstance(learner, Finishing):
-            blend = learner.progress.blend
-            learner = learner.whole
-        if not isinstance(learner, TorchLearner):
+        whole = learner.whole if isinstance(learner, Finishing) else learner
+        if not isinstance(whole, TorchLearner):
             raise UserError(f"{self.card.model} is not a torch model", "use --format safetensors")
-        return final_module(learner, model, blend, classifies=self.card.task == "classification")
+        final = learner if isinstance(learner, Finishing) else whole
+        return final_module(final, model, classifies=self.card.task == "classification")
 
     def _traceable(self) -> tuple[Any, Any, Any]:
         """Return a torch module with the weights, an example batch, and its free dimension."""
@@ -280,7 +280,7 @@ class LearnedModel:
         schema, encoding = self.card.schema, self.card.encoding
         shape = schema.shape
         if encoding is not None and schema.features is not None:
-            module, shape = Encoded(module, encoding).eval(), (len(encoding.columns),)
+            module, shape = Encoded(module, encoding, self.card.own).eval(), (len(self.columns),)
         elif self.card.statistics is not None:
             module = Standardised(module, self.card.statistics, shape).eval()
         if self.card.target and isinstance(task_of(self.card.task), Regression):

@@ -3,39 +3,51 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
+from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 import torch
 from torch import Tensor, nn
 
 from peer.data.encoding.inputs import Layout
-from peer.learning.blend.blend import LEAST_PROBABLE, Blend, Network
+from peer.data.encoding.own import OwnEncoding
+from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimators import Estimator
-from peer.learning.learner import Vector
+from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.networks import Network
+from peer.learning.learner import Vector, local_state, restore
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
 
 
 def final_module(
-    learner: TorchLearner, model: Vector, blend: Blend | None, *, classifies: bool
+    learner: TorchLearner | Finishing, model: Vector, *, classifies: bool
 ) -> nn.Module:
     """Return a module in evaluation mode that gives the outputs of `model` [e], with the learner's
-    prior, or those of its `blend`. The learner's next call may change it."""
-    state = learner.local_state()
+    prior, or those of its blend. The learner's next call may change it."""
+    whole = learner.whole if isinstance(learner, Finishing) else learner
+    state = local_state(whole)
     exported, prior = Network(model, state), state.get(PRIOR)
 
-    def network(part: Network | None) -> nn.Module:
-        learner.restore((part or exported).local)
-        module = learner.module((part or exported).vector)
+    def network(own: Any, part: Network | None) -> nn.Module:
+        own.restore((part or exported).local)
+        module: nn.Module = own.module((part or exported).vector)
         return module if prior is None else _Shifted(module, prior).eval()
 
-    if blend is None:
-        return network(None)
-    blended = _Blended(blend, network, classifies=classifies)
-    learner.restore(state)
-    return blended.eval()
+    if not isinstance(learner, Finishing) or (blend := learner.progress.blend) is None:
+        return network(whole, None)
+    parts: list[nn.Module] = []
+    for name, part in blend.parts.items():
+        if part is None or isinstance(part, Network):
+            own = learner.alone.networks(encoding_of(name, blend.own)).learner
+            module = copy.deepcopy(network(own, part))
+            parts.append(nn.Sequential(module, nn.Softmax(1)) if classifies else module)
+        else:
+            parts.append(_Fitted(part))
+    restore(whole, state)
+    return _Blended(blend, parts, classifies=classifies).eval()
 
 
 class _Shifted(nn.Module):
@@ -71,44 +83,63 @@ class _Fitted(nn.Module):
 
 
 class _Blended(nn.Module):
-    """Inputs [m, *shape] -> what `Blend.outputs` returns. `network` returns the module of a part,
-    which the next call may change."""
+    """Inputs [m, ...] -> what `Finishing.outputs` returns. `parts` give the scores of the blend's
+    parts, in their order."""
 
-    def __init__(
-        self, blend: Blend, network: Callable[[Network | None], nn.Module], *, classifies: bool
-    ) -> None:
+    def __init__(self, blend: Blend, parts: Sequence[nn.Module], *, classifies: bool) -> None:
         super().__init__()
-        self._classifies, self._weights = classifies, [*map(blend.weights.get, blend.parts)]
-        self.parts = nn.ModuleList()
-        for part in blend.parts.values():
-            if part is None or isinstance(part, Network):
-                module = copy.deepcopy(network(part))
-                self.parts.append(nn.Sequential(module, nn.Softmax(1)) if classifies else module)
-            else:
-                self.parts.append(_Fitted(part))
+        self._classifies, self._least = classifies, blend.least
+        self._weights = [*map(blend.weights.get, blend.parts)]
+        self._is_apart = [encoding_of(name, blend.own) is not None for name in blend.parts]
+        self._width = None if blend.own is None else blend.own.shared_width
+        self.parts = nn.ModuleList(parts)
+        if blend.own is not None and (target := blend.own.own.target) is not None:
+            for at in np.flatnonzero(self._is_apart).tolist():
+                self.parts[at] = Unscaled(parts[at], target)
 
     def forward(self, x: Tensor) -> Tensor:
         """Return logits, or standardised numbers, [m, k]."""
-        scores = [weight * part(x) for weight, part in zip(self._weights, self.parts, strict=True)]
+        shared, own = (x, x) if self._width is None else (x[:, : self._width], x[:, self._width :])
+        scores = [
+            weight * part(own if is_apart else shared)
+            for weight, part, is_apart in zip(
+                self._weights, self.parts, self._is_apart, strict=True
+            )
+        ]
         mean = torch.stack(scores).sum(dim=0)
+        mean = mean if self._least is None else mean.clamp_min(self._least)
         return mean.clamp_min(LEAST_PROBABLE).log() if self._classifies else mean
 
 
-class Encoded(nn.Module):
-    """Cells [m, columns], as `inputs.cells_of` gives them -> the outputs of `module`."""
+class _Laid(nn.Module):
+    """Cells [m, columns] -> the inputs [m, width] of a layout."""
 
-    def __init__(self, module: nn.Module, encoding: Encoding) -> None:
+    def __init__(self, layout: Layout) -> None:
         super().__init__()
-        self.module = module
         # The prefix keeps clear of a loaded program's own attributes, such as `code`.
-        for name, array in Layout.of(encoding)._asdict().items():
+        for name, array in layout._asdict().items():
             if len(array):  # exporters do not take empty tensors
                 self.register_buffer(f"layout_{name}", torch.from_numpy(array))
 
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the outputs [m, k]."""
+    def forward(self, x: Tensor) -> Tensor:
         layout = Layout(*(getattr(self, f"layout_{name}", ()) for name in Layout._fields))
-        outputs: torch.Tensor = self.module(layout.apply(x, torch, torch.Tensor.float))
+        inputs: Tensor = layout.apply(x, torch, torch.Tensor.float)
+        return inputs
+
+
+class Encoded(_Laid):
+    """Cells [m, columns], as `inputs.cells_of` gives them -> the outputs of `module`. It gets the
+    inputs of the federation's `encoding`, and after them those of the site's `own`."""
+
+    def __init__(self, module: nn.Module, encoding: Encoding, own: OwnEncoding | None) -> None:
+        super().__init__(Layout.of(encoding))
+        self.module, self.own = module, None if own is None else _Laid(own.layout)
+
+    def forward(self, x: Tensor) -> Tensor:
+        """Return the outputs [m, k]."""
+        shared = super().forward(x)
+        inputs = shared if self.own is None else torch.cat([shared, self.own(x)], 1)
+        outputs: Tensor = self.module(inputs)
         return outputs
 
 

@@ -38,6 +38,7 @@ from peer.data.tables.rules import options_text, rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
+from peer.plan.tables.data import Encoding
 
 log = logging.getLogger(__name__)
 
@@ -138,8 +139,9 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
     A model of a table takes a data frame, or the numbers of `read_cells`; a pretrained one what
     `items_of` does; one of a torch Dataset with several inputs a dict or a tuple of them.
     Bytes are scaled where the training's were, other numbers are then taken as scaled already; all
-    are standardised where the training's were. `what` names them in messages. Raises UserError when
-    they have another shape or scale, or are not finite numbers.
+    are standardised where the training's were. The inputs of `card.own` follow in each row. `what`
+    names them in messages. Raises UserError when they have another shape or scale, or are not
+    finite numbers.
     """
     schema = card.schema
     if card.base is not None:
@@ -152,14 +154,7 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
     if x.dtype.kind not in "buif" or x.ndim < 1:
         raise UserError(f"{what}: type {x.dtype} and shape {x.shape} are no inputs of a model")
     if schema.features is not None and card.encoding is not None:
-        if (given := card.with_identifiers) and x.shape[1:] == (len(given),):
-            places = {name: place for place, name in enumerate(given)}
-            x = x[:, [places[name] for name in schema.features if name in places]]
-        if x.shape[1:] != (wanted := (len(schema.features),)):
-            raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {wanted}")
-        x = inputs_of(np.where(np.isinf(x), np.nan, x).astype(np.float32), card.encoding)
-        warn_of_units(what, x, card.encoding)
-        return x
+        return _encoded_cells(x, card, card.encoding, what)
     finite = np.isfinite(x).all(axis=tuple(range(1, x.ndim)))
     if not finite.all():
         raise UserError(f"{what}: input {int(np.argmin(finite))} (from 0) is not finite")
@@ -176,6 +171,25 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
         _warn_of_unit(x, what)
         return x
     return to_inputs(x, _scale(x, schema, what))
+
+
+def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> Array:
+    """Return the inputs of cells x [m, columns]. Those of the own models alone may be absent."""
+    features, columns = card.schema.features or (), card.columns
+    if (given := card.with_identifiers) and x.shape[1:] == (len(given),):
+        places = {name: place for place, name in enumerate(given)}
+        x = x[:, [places[name] for name in features if name in places]]
+    if x.shape[1:] not in ((len(features),), (len(columns),)):
+        raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {(len(columns),)}")
+    cells = np.where(np.isinf(x), np.nan, x).astype(np.float32)
+    x = inputs_of(cells[:, : len(features)].copy(), encoding)
+    warn_of_units(what, x, encoding)
+    if card.own is None:
+        return x
+    if lacking := columns[cells.shape[1] :]:
+        warn_once(f"{what} lack {shown(lacking)}, which count as missing; give a data frame")
+        cells = np.pad(cells, ((0, 0), (0, len(lacking))), constant_values=np.nan)
+    return np.hstack([x, card.own.inputs(cells)])
 
 
 _FAR = 20.0
@@ -233,8 +247,8 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     They are read as the training's rows were, and columns are matched by name. Other columns are
     ignored. Raises UserError for a column that is missing or cannot be read.
     """
-    features = card.schema.features
-    encoding = None if features is None else card.encoding
+    features = card.columns or None
+    encoding = None if features is None else card.cells
     omitted = [name for name in (given.label, *given.omit) if name is not None]
     needed = set(map(name_key, features or ()))
     unused = [name for name in card.left_out if name_key(name) not in needed]

@@ -259,15 +259,18 @@ def _learner(
     from peer.learning.training.torch_learner import TorchLearner
 
     torch.set_num_threads(threads)
-    return TorchLearner(module_of(card), data, plan, index, device=device, budget=budget, task=task)
+    module = module_of(card, data.shape)
+    return TorchLearner(module, data, plan, index, device=device, budget=budget, task=task)
 
 
-def module_of(card: ModelCard) -> nn.Module:
-    """Return the torch module of a card, with w_0. Raises UserError."""
+def module_of(card: ModelCard, shape: tuple[int, ...] | None = None) -> nn.Module:
+    """Return the torch module of a card, with w_0; for inputs of another `shape` if one is given.
+    Raises UserError."""
     from peer.compute.architectures import head
     from peer.learning.modules import calling, models
 
-    shape, outputs = card.schema.shape, output_count(task_of(card.task), card.schema.classes)
+    shape = shape or card.schema.shape
+    outputs = output_count(task_of(card.task), card.schema.classes)
     if card.base is not None and card.base.lora is not None:
         from peer.learning.modules.lora import Adapted
 

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from peer.errors import ProtocolError
-from peer.learning.blend.candidates import candidates_of
+from peer.learning.blend.candidates import summarised
 from peer.learning.blend.summary import UNNAMED, ErrorSummary
 from peer.network.wire.messages import Assignment, Consult, Report, Summary
 from peer.plan import Plan
@@ -27,7 +27,7 @@ _TICK, _MARK = 2.0**-10, 2.0**-40
 
 def marked_wait(plan: Plan, wait: float) -> float:
     """Return the `wait` [s] for a `Consult` or a `Report`, marked if the sender needs names."""
-    names = {*candidates_of(plan, is_table=True), *candidates_of(plan, is_table=False)}
+    names = {*summarised(plan, is_table=True), *summarised(plan, is_table=False)}
     return wait - wait % _TICK + _MARK if plan.blends and names.difference(UNNAMED) else wait
 
 

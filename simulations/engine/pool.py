@@ -178,6 +178,7 @@ class Engine(Commands):
                 plan, self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
                 self.peers.start, own, part, modules, task, dataset.target,
+                {i: dataset.own_of(i) for i in self.peers[slice(*own)]},
             )
             for own, part in zip(peers, self._columns, strict=True)
         ]  # fmt: skip

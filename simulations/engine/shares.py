@@ -35,7 +35,7 @@ from peer.plan import Plan
 
 Array = npt.NDArray[Any]
 _ALIGNMENT = 64
-_BESIDE = ("unit",)
+_BESIDE = ("unit", "cells")
 """The optional arrays of a `Dataset` and of `PeerData` that have a row for each sample."""
 
 

@@ -22,7 +22,7 @@ from torch import Tensor
 
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.partition import Ties
-from peer.learning.blend.blend import Network
+from peer.learning.blend.networks import Network
 from peer.learning.blend.progress import Progress
 from peer.learning.learner import UNTESTED, Scores
 from peer.learning.training.optimisation import OPTIMISERS, Sgd

@@ -21,6 +21,9 @@ from peer.compute.device import find_device
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.partition import PeerData, Ties, blank_inputs
+from peer.data.encoding.own import OwnEncoding
+from peer.learning.blend.blend import encoding_of
+from peer.learning.blend.candidates import NETWORK
 from peer.learning.blend.finishing import Finishing, is_table
 from peer.learning.blend.progress import Progress, tracks
 from peer.learning.build import module_of
@@ -102,6 +105,8 @@ class Job:
     """Those that register metrics of one's own."""
     task: str | None
     target: Scale | None
+    own: dict[int, OwnEncoding | None]
+    """The own encodings of this worker's peers, by the plan's index."""
 
 
 class Pairs(NamedTuple):
@@ -292,7 +297,9 @@ class Worker(Gauges):
 
     def _keep_up(self, own: Sequence[int], t: int) -> None:
         """Do for stacked peers what `Finishing.fit` does before the training of round t."""
-        progress = {self._job.first + i: self._progress[i] for i in own}
+        # A network on a site's own inputs fits into no stack: `Finishing` catches up on it.
+        stacked = [i for i in own if not encoding_of(NETWORK, self._job.own[self._job.first + i])]
+        progress = {self._job.first + i: self._progress[i] for i in stacked}
         rows = {self._job.first + i: self._rows[i] for i in own}
         table = is_table(self._job.card.schema.shape, self._task, text=self._job.card.is_coded)
         for name, (plan, until) in tracks(self._plan, is_table=table).items():
@@ -612,6 +619,7 @@ class Worker(Gauges):
             target=job.target,
             coded=job.card.is_coded,
             in_time=bool(arrays["in_time"][job.first + i]),
+            own=job.own.get(job.first + i),
         )
         if job.stacked and self._stack.images:  # the arena has them with their channels last
             first = [
@@ -625,10 +633,8 @@ class Worker(Gauges):
     ) -> TorchLearner | EstimatorLearner:
         if model_of(plan.model).library == "sklearn":
             return EstimatorLearner(plan.model, data, plan, index)
-        device = self._job.device
-        return TorchLearner(
-            module_of(self._job.card), data, plan, index, device=device, task=self._task
-        )
+        module = module_of(self._job.card, data.shape)
+        return TorchLearner(module, data, plan, index, device=self._job.device, task=self._task)
 
     def _module(self) -> nn.Module:
         """Return a module with all that lazy layers lack at first."""

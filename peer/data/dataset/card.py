@@ -8,18 +8,21 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
+import pydantic
 from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serializer
 
 from peer.base.files.formats import CARD
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
+from peer.data.encoding.own import OwnEncoding
 from peer.data.tables.table import Dialect
 from peer.plan.tables.data import Encoding, Scale
 from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
 
 Reads = Literal["text", "images"]
+_NOT_STORED = pydantic.Field(exclude=True)
 
 
 @dataclass(frozen=True)
@@ -91,6 +94,20 @@ class ModelCard(Preprocessing):
     schema: Schema
     left_out: tuple[str, ...] = ()
     task: str = field(default="classification", kw_only=True)
+    own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)
+    """The site's own encoding. It is stored with the blend that uses it, because a card may be
+    handed to other sites."""
+
+    @property
+    def cells(self) -> Encoding | None:
+        """The encoding by which a table's cells are read for this model."""
+        return self.encoding if self.own is None else self.own.cells
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """The names of those cells; none for other data than a table."""
+        further = () if self.own is None else self.own.cells.columns[len(self.own.shared.columns) :]
+        return (*(self.schema.features or ()), *(column.name for column in further))
 
     @model_serializer(mode="wrap")
     def _in_stored_order(self, dump: SerializerFunctionWrapHandler) -> Any:

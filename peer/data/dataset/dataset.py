@@ -12,6 +12,7 @@ import numpy.typing as npt
 from peer.data.dataset.card import BaseCard, Preprocessing
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import Schema
+from peer.data.encoding.own import OwnEncoding
 
 Array = npt.NDArray[Any]
 Labels = npt.NDArray[np.int64]
@@ -27,7 +28,8 @@ class Dataset(Preprocessing):
     topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
     table's columns that are no features. Byte inputs may be mapped from the disk; what panmesh
     reads itself may be `LazyRows`. `drawn`: the test set was drawn by the seed. Labels that are
-    numbers, and the units, are as `PeerData` has them; `in_time` has an entry for each site.
+    numbers, the units and the cells are as `PeerData` has them. `in_time` and `own` have an entry
+    for each site.
     """
 
     train_x: Array
@@ -48,6 +50,9 @@ class Dataset(Preprocessing):
     train_unit: Labels | None = field(default=None, kw_only=True)
     test_unit: Labels | None = field(default=None, kw_only=True)
     in_time: tuple[bool, ...] = field(default=(), kw_only=True)
+    train_cells: Array | None = field(default=None, kw_only=True)
+    test_cells: Array | None = field(default=None, kw_only=True)
+    own: tuple[OwnEncoding | None, ...] = field(default=(), kw_only=True)
 
     def in_memory(self) -> Dataset:
         """Return the data set with arrays as its inputs. Raises UserError."""
@@ -56,6 +61,10 @@ class Dataset(Preprocessing):
     def is_in_time(self, index: int) -> bool:
         """Tell whether the samples of peer `index` are in the order of time."""
         return any(self.in_time[index : index + 1] if len(self.in_time) > 1 else self.in_time)
+
+    def own_of(self, index: int) -> OwnEncoding | None:
+        """Return the own encoding of peer `index`, if it has one."""
+        return self.own[index if len(self.own) > 1 else 0] if self.own else None
 
     @property
     def schema(self) -> Schema:

@@ -18,6 +18,7 @@ from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array, Dataset, Labels, is_text
 from peer.data.dataset.lazy_rows import Indices, as_rows, unread
 from peer.data.dataset.splits import stratified
+from peer.data.encoding.own import OwnEncoding
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
@@ -57,6 +58,10 @@ class PeerData:
     each sample stands for itself."""
     in_time: bool = False
     """Whether the samples are in the order of time, and the test samples come last."""
+    train_cells: Array | None = None
+    test_cells: Array | None = None
+    own: OwnEncoding | None = None
+    """A site's own encoding, and the cells [m, columns] of which it makes inputs."""
 
     @property
     def ties(self) -> Ties:
@@ -111,6 +116,9 @@ def deal(
         None if dataset.train_unit is None else dataset.train_unit[train],
         None if dataset.test_unit is None else dataset.test_unit[test],
         dataset.is_in_time(index),
+        None if dataset.train_cells is None else dataset.train_cells[train],
+        None if dataset.test_cells is None else dataset.test_cells[test],
+        dataset.own_of(index),
     )
 
 

@@ -124,7 +124,7 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     rank = places[np.searchsorted(earlier, copies, sorter=places) % len(places)]
     order = np.argsort(np.where(known, rank, len(earlier)), kind="stable")
     train, test = order[~held[order]], order[held[order]]
-    for name in ("x", "y", "group", "unit"):
+    for name in ("x", "y", "group", "unit", "cells"):
         if (first := getattr(dataset, f"train_{name}")) is not None:
             both = concatenated([first, getattr(dataset, f"test_{name}")])
             parts |= {f"train_{name}": both[train], f"test_{name}": both[test]}

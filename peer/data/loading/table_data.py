@@ -29,6 +29,7 @@ from peer.data.loading.advice import (
 )
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
+from peer.data.loading.own_inputs import with_own_encodings
 from peer.data.loading.sites import Site, file_names, groups_of
 from peer.data.loading.splitting import split_site
 from peer.data.sources.mending import of_site
@@ -263,6 +264,7 @@ class TableData(LocalData):
         self, encoding: Encoding, classes: Classes | None, *, complete: bool = False
     ) -> Dataset:
         parts: dict[str, list[Array]] = defaultdict(list)
+        sides: list[tuple[Rows, Rows]] = []
         for place, site in enumerate(self.sites):
             rows = np.concatenate([site.train, site.test])
             count, y = len(site.train), site.labels.values[rows]
@@ -277,6 +279,7 @@ class TableData(LocalData):
                 warn_of_units(site.name or self.name, x[:count], encoding)
                 if self.targets == "number":
                     warn_of_label(site.name or self.name, y[:count])
+            sides.append((rows[:count], rows[count:]))
             group = np.full(len(site.table), place)
             for number, own in enumerate(self._groups.values()):
                 group[own] = number
@@ -292,7 +295,7 @@ class TableData(LocalData):
         labels = tuple(column_of(first, name).name for name in self.roles.labels)
         used, tied = _names(first, features), any(site.unit is not None for site in self.sites)
         others = (*labels, *self.roles.omit, *(name for name in first.header if name not in used))
-        return Dataset(
+        dataset = Dataset(
             whole["train_x"], whole["train_y"], whole["test_x"], whole["test_y"],
             classes=len(labels) if classes is None else classes.size,
             shape=whole["train_x"].shape[1:],
@@ -311,6 +314,10 @@ class TableData(LocalData):
             drawn=self.roles.split_column is None and not self.roles.split_by_time,
             with_identifiers=self._with_identifiers(features),
         )  # fmt: skip
+        if complete or not encoding.columns or (self.reading.dealt and not self._apart):
+            return dataset
+        keep = (*self.roles.keep, *self.roles.categorical)
+        return with_own_encodings(dataset, self.sites, sides, self.plan, keep)
 
     def _inputs(self, site: Site, rows: Array, encoding: Encoding, *, complete: bool) -> Array:
         x = cells_of(site.table, rows, encoding)

@@ -231,16 +231,16 @@ def _joined_column(parts: Sequence[Column]) -> Column:
             f"correct it, or leave it out: #omit={printable(name)}",
         )
     if "text" not in kinds:
-        kind, padded = min(kinds, default="number"), max(part.padded for part in parts)
-        return Column(name, kind, np.concatenate([part.values for part in parts]), (), padded)
+        values, padded = np.concatenate([p.values for p in parts]), max(p.padded for p in parts)
+        return Column(name, min(kinds, default="number"), values, (), padded)
     if "number" in kinds:
-        values, words = zip(*(as_numbers(p, np.arange(len(p.values))) for p in parts), strict=True)
-        if (count := sum(map(len, words))) <= sum(map(len, values)) // 10:
+        each, words = zip(*(as_numbers(p, np.arange(len(p.values))) for p in parts), strict=True)
+        if (count := sum(map(len, words))) <= sum(map(len, each)) // 10:
             if count:
                 warn_once(
                     f"{count} words among the numbers of {printable(name)!r} count as missing"
                 )
-            return Column(name, "number", np.concatenate(values))
+            return Column(name, "number", np.concatenate(each))
     levels: dict[str, int] = {}
     codes = []
     for part in parts:

@@ -1,67 +1,52 @@
-"""The best model that a site can make of its table alone: the network, or one of its estimators.
+"""What a site reaches alone: the blend of its own models, on its own encoding.
 
-Verdicts and `simulate sites` compare with the same one. No test row enters the choice.
+It depends on no other site, and on no test row. Verdicts and `simulate sites` compare with it, and
+it is one candidate of the federated blend, which can thus fall back on it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import logging
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
-from peer.data.dataset.partition import PeerData
-from peer.learning.blend.candidates import LINEAR, NETWORK, own_estimators
+from peer.data.dataset.partition import PeerData, blank_inputs
+from peer.data.encoding.own import OwnEncoding
+from peer.learning.blend import weights
+from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of
+from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
 from peer.learning.blend.estimators import MOST_ROWS, scores_of
-from peer.learning.learner import Learner, Vector
+from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
+from peer.learning.blend.summary import summarise
+from peer.learning.learner import local_state, restore
+from peer.learning.training.folds import folds
+from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import class_weights
-from peer.learning.training.tasks import CLASSIFICATION
-from peer.plan import FinalPlan, Plan
-from peer.plan.methods import ALONE
+from peer.plan import Plan
+from peer.plan.tables.data import Scale
+
+if TYPE_CHECKING:
+    from peer.learning.training.sklearn_learner import EstimatorLearner
+    from peer.learning.training.torch_learner import TorchLearner
+
+log = logging.getLogger(__name__)
 
 FOLDS = 3
-_FEW_SITES = 40
-"""[choice] With more sites one fold is held out, not each in turn: their errors average out."""
+_ENOUGH = 500
+"""[choice] Validation rows from which on they replace the folds."""
+_NETWORK_SHARE = 1 / 3
+"""[choice] The own network's weight before any row has told more."""
+_LEAST_LABELS = 20
+"""[choice] If so many labels are not negative, then no prediction is."""
 
-MakeLearner = Callable[[Plan, PeerData], Learner]
-"""Returns an unused learner of a peer's model, for another plan and other samples."""
-
-
-def plan_alone(plan: Plan) -> Plan:
-    """Return the plan by which a peer trains the same network alone, on all its samples."""
-    return plan.model_copy(update={"method": ALONE, "final": FinalPlan(blend=False)})
-
-
-def last_round(plan: Plan) -> int:
-    """Return the number of a peer's last training, with those of training.fine_tune."""
-    return plan.rounds + plan.training.fine_tune
-
-
-def trained(learner: Learner, plan: Plan, model: Vector, rounds: range) -> Vector:
-    """Return `model` [e] after the local training of `rounds`, without those that diverge."""
-    for t in rounds:
-        fitted = learner.fit(model, t)
-        with np.errstate(all="ignore"):
-            square = np.einsum("i,i->", fitted, fitted, dtype=np.float64)
-        model = fitted if square <= plan.network.norm_limit**2 else model
-    return model
-
-
-def part_of(data: PeerData, rows: Array) -> PeerData:
-    """Return the data with only these training `rows`, and no test rows."""
-    return replace(
-        data, train_x=data.train_x[rows], train_y=data.train_y[rows],
-        test_x=data.test_x[:0], test_y=data.test_y[:0],
-    )  # fmt: skip
-
-
-def network_scores(outputs: Array, *, classifies: bool) -> Array:
-    """Return a network's outputs [m, k] as an estimator's scores; finite, whatever they are."""
-    finite = np.nan_to_num(outputs.astype(np.float64), posinf=0.0, neginf=0.0)
-    return CLASSIFICATION.scores(finite) if classifies else finite
+MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
+"""Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
 
 
 def residuals(plan: Plan, data: PeerData, scores: Array, labels: Array) -> Array:
@@ -71,34 +56,201 @@ def residuals(plan: Plan, data: PeerData, scores: Array, labels: Array) -> Array
         return np.asarray(scores - labels[:, None])
     errors: Array = scores.copy()
     errors[np.arange(len(labels)), labels] -= 1
-    weights = class_weights(plan, data)
-    return errors if weights is None else errors * np.sqrt(weights[labels])[:, None]
+    found = class_weights(plan, data)
+    return errors if found is None else errors * np.sqrt(found[labels])[:, None]
 
 
-def _scores_alone(
-    kind: str, plan: Plan, index: int, data: PeerData, x: Array, *, make: MakeLearner
-) -> Array:
-    """Return the scores [m, k] that a model of this kind gives inputs x [m, inputs], after peer
-    `index` has trained it on `data` alone."""
-    if kind != NETWORK:
-        return scores_of(own_estimators(plan)[kind].fit(plan, index, data), x)
-    learner: Any = make(plan_alone(plan), data)
-    model = trained(learner, plan, learner.initial(), range(1, last_round(plan) + 1))
-    return network_scores(learner.outputs(model, x), classifies=data.train_y.dtype.kind != "f")
+class OwnModels:
+    """The models that peer `index` trains alone on its `data`. Those of a table are a network, a
+    linear model, trees and the mean; other data have the network only.
+
+    `shared` has the networks of the federation's inputs. `progress` keeps the own networks.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        index: int,
+        data: PeerData,
+        shared: Networks,
+        *,
+        make: MakeLearner,
+        progress: Progress,
+        is_table: bool,
+        classifies: bool,
+    ) -> None:
+        self._plan, self._index, self._data, self._make = plan, index, data, make
+        self._shared, self._progress, self._classifies = shared, progress, classifies
+        self._apart: dict[OwnEncoding, Networks] = {}
+        self.estimators = own_estimators(plan) if is_table else {}
+        self._fitted: dict[str, Part] = {}
+        self.tracks = tracks(plan, is_table=is_table)
+        self.encoding = data.own if is_table else None
+
+    def networks(self, encoding: OwnEncoding | None) -> Networks:
+        """Return the networks of an own encoding, also of a stored one; see `NetworksOf`."""
+        if encoding is None:
+            return self._shared
+        if encoding not in self._apart:
+            data = self._view
+            if encoding != self.encoding:  # such a network is only applied
+                x, y = blank_inputs(2, (encoding.width,), text=False), data.train_y[[0, 0]]
+                data = PeerData(x, y, x, y, data.classes, x.shape[1:], data.class_names)
+            self._apart[encoding] = Networks(self._make(self.tracks[OWN].plan, data))
+            restore(self._apart[encoding].learner, local_state(self._shared.learner))  # the prior
+        return self._apart[encoding]
+
+    def train(self, t: int, *names: str) -> None:
+        """Bring the networks of all tracks, or of some, up to round t. A peer that was absent has
+        several rounds to train."""
+        progress, networks = self._progress, self._own_networks
+        for name in names or self.tracks:
+            plan, until = self.tracks[name]
+            if rounds := range(progress.rounds.get(name, 0) + 1, min(t, until) + 1):
+                progress.networks[name] = networks.trained(self.network(name), plan, rounds)
+                progress.rounds[name] = rounds[-1]
+
+    def blend(self, shares: Mapping[str, float], track: str = OWN) -> Blend:
+        """Return a blend of own models. Those of the track `TRIAL` lack the validation rows."""
+        parts = {name: self._part(name, track) for name in CANDIDATES if name in shares}
+        is_apart = any(encoding_of(name, self.encoding) for name in shares)
+        return Blend(shares, parts, self.encoding if is_apart else None, self.least)
+
+    def scores(self, blend: Blend, x: Inputs, exported: Network | None = None) -> Array:
+        """Return the scores [m, k] of any blend of this peer; see `Blend.scores`."""
+        exported = exported or self._shared.initial()
+        return blend.scores(x, self.networks, exported, classifies=self._classifies)
+
+    def errors(self, blend: Blend, rows: Indices) -> Array:
+        """Return the `residuals` [m, k] of a blend on some training rows [m]."""
+        x = Inputs(self._data.train_x[rows], self._view.train_x[rows if blend.own else rows[:0]])
+        return residuals(self._plan, self._data, self.scores(blend, x), self._data.train_y[rows])
+
+    def behind(self, x: Array, encoding: OwnEncoding | None = None) -> Inputs:
+        """Return the federation's inputs x [m, ...] with the own ones, as far as x tells them."""
+        encoding = encoding or self.encoding
+        return Inputs(x, x if encoding is None else encoding.inputs(encoding.cells_behind(x)))
+
+    @property
+    def tests(self) -> Inputs:
+        """The inputs of the test rows."""
+        return Inputs(self._data.test_x, self._view.test_x)
+
+    @cached_property
+    def validation(self) -> Indices:
+        """The training rows that the track `TRIAL` leaves out."""
+        data = self._data
+        return validation(self.tracks[TRIAL].plan, self._index, len(data.train_y), data.ties)
+
+    @cached_property
+    def least(self) -> float | None:
+        """The standardised label 0 if no label is negative, as of costs or counts; else None."""
+        target, y = self._data.target, self._data.train_y
+        if target is None or len(y) < _LEAST_LABELS:
+            return None
+        zero = -target.centre / target.scale
+        rounding = 2e-7 * abs(zero)  # labels, and the scores of an export, are float32
+        return zero + rounding if y.min() >= zero - rounding else None
+
+    @cached_property
+    def shares(self) -> dict[str, float]:
+        """The positive weights of the own models in the blend alone.
+
+        [choice] The estimators are weighed on folds. A network for each fold would triple the
+        training, so its share beside them comes from the validation rows.
+        """
+        if not self.estimators:
+            return {NETWORK: 1.0}
+        usual = {name: float(name != MEAN) for name in self.estimators}
+        found = weights.own_weights(summarise(self._held_out), usual)
+        errors = {"others": np.empty((0, 1)), NETWORK: np.empty((0, 1))}
+        if len(self.validation):
+            self.train(self.tracks[TRIAL].until, TRIAL)
+            pair = self.blend(found, TRIAL), self.blend({NETWORK: 1.0}, TRIAL)
+            errors = dict(zip(errors, (self.errors(b, self.validation) for b in pair), strict=True))
+        usual = dict(zip(errors, (1 - _NETWORK_SHARE, _NETWORK_SHARE), strict=True))
+        both = weights.own_weights(summarise(errors), usual)
+        others = both.pop("others", 0.0)
+        return both | {name: others * share for name, share in found.items() if others}
+
+    @property
+    def kind(self) -> str:
+        """The name of the only model in the blend alone, or else "blend"."""
+        return next(iter(self.shares)) if len(self.shares) == 1 else "blend"
+
+    @cached_property
+    def error(self) -> float:
+        """The least mean squared error of an own estimator on rows that it has not seen, in the
+        federation's scale of the label. It is 0 where the rows are too few to tell."""
+        scale = 1.0 if self._target is None else self._target.scale
+        return float(summarise(self._held_out).products.diagonal().min()) * scale**2
+
+    @cached_property
+    def _held_out(self) -> dict[str, Array]:
+        """The `residuals` [m, k] of each estimator on the folds."""
+        plan, index, data = self._plan, self._index, self._view
+        pairs = [(self._unvalidated, self.validation)]
+        if len(self.validation) < _ENOUGH:
+            pairs = folds(plan, index, data, FOLDS, MOST_ROWS)
+        else:
+            log.info("comparing this site's own models")
+        found = {}
+        for name, entry in self.estimators.items():
+            parts = []
+            for fitted, held in pairs:
+                model = entry.fit(plan, index, _part_of(data, fitted))
+                scores = scores_of(model, data.train_x[held])
+                parts.append(residuals(plan, data, scores, data.train_y[held]))
+                if held is self.validation:
+                    self._fitted[f"{TRIAL}/{name}"] = model
+            found[name] = np.concatenate(parts) if parts else np.empty((0, 1))
+        return found
+
+    def _part(self, name: str, track: str) -> Part:
+        if name == NETWORK:
+            return self.network(track)
+        if (key := f"{track}/{name}") not in self._fitted:
+            entry: Any = CANDIDATES[name]
+            data = self._view if entry.is_own else self._data
+            data = _part_of(data, self._unvalidated) if track == TRIAL else data
+            self._fitted[key] = entry.fit(self._plan, self._index, data)
+        return self._fitted[key]
+
+    def forget(self) -> None:
+        """Free the fitted estimators; trees are large."""
+        self._fitted.clear()
+
+    def network(self, track: str) -> Network:
+        """Return the network of a track, as far as it is trained."""
+        return self._progress.networks.get(track) or self._own_networks.initial()
+
+    @property
+    def _own_networks(self) -> Networks:
+        return self.networks(encoding_of(NETWORK, self.encoding))
+
+    @property
+    def _unvalidated(self) -> Indices:
+        return np.setdiff1d(np.arange(len(self._data.train_y)), self.validation)
+
+    @property
+    def _target(self) -> Scale | None:
+        return None if self.encoding is None else self.encoding.own.target
+
+    @cached_property
+    def _view(self) -> PeerData:
+        """The data by the site's own encoding, or as they are without one. The test labels, which
+        no own model needs, keep the federation's scale."""
+        data, encoding = self._data, self.encoding
+        if encoding is None or data.train_cells is None or data.test_cells is None:
+            return data
+        x, test_x = map(encoding.inputs, (data.train_cells, data.test_cells))
+        y = data.train_y
+        if (target := self._target) is not None:
+            y = ((y - target.centre) / target.scale).astype(np.float32)
+        return replace(data, train_x=x, train_y=y, test_x=test_x, shape=x.shape[1:])
 
 
-def best_kind(plan: Plan, index: int, data: PeerData, make: MakeLearner) -> str:
-    """Return the kind of model with the least squared `residuals` on held-out training rows."""
-    count = len(data.train_y)
-    if count < 2 * FOLDS:
-        return LINEAR
-    # Neighbours in time are alike, so a split by time holds out blocks of rows.
-    order = generator(plan.seed, Purpose.HELD_OUT, index=index).permutation(count)[:MOST_ROWS]
-    folds = np.array_split(np.sort(order) if plan.table.split_by_time else order, FOLDS)
-    errors = dict.fromkeys((*own_estimators(plan), NETWORK), 0.0)
-    for held in folds if plan.n <= _FEW_SITES else folds[-1:]:
-        part = part_of(data, np.setdiff1d(order, held))
-        for kind in errors:
-            found = _scores_alone(kind, plan, index, part, data.train_x[held], make=make)
-            errors[kind] += float(np.square(residuals(plan, data, found, data.train_y[held])).sum())
-    return min(errors, key=errors.__getitem__)
+def _part_of(data: PeerData, rows: Indices) -> PeerData:
+    """Return only these training `rows` of the data, for an estimator."""
+    x, y = data.train_x[rows], data.train_y[rows]
+    return PeerData(x, y, x[:0], y[:0], data.classes, data.shape, data.class_names)

@@ -10,100 +10,128 @@ from typing import NamedTuple, Self
 import numpy as np
 
 from peer.data.dataset.dataset import Array
-from peer.learning.blend.alone import network_scores
-from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate
+from peer.data.encoding.own import WIDEST, OwnEncoding
+from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.estimators import Estimator, scores_of
-from peer.learning.learner import FINAL, LocalState, Manifest, Vector
+from peer.learning.blend.networks import Network, Networks
+from peer.learning.learner import FINAL, LocalState
+from peer.learning.training.tasks import CLASSIFICATION
 
 PREFIX = f"{FINAL}blend/"
-_SHARE = "share"
+_SHARE, _OWN, _LEAST = "share", f"{PREFIX}own.encoding", f"{PREFIX}least.score"
 LEAST_PROBABLE = 1e-30
 """A blend's logits are the logarithms of its probabilities, which trees can make 0."""
 
-
-class Network(NamedTuple):
-    """A network's vector [e], and its integer tensors by name."""
-
-    vector: Vector
-    local: LocalState
-
-    @classmethod
-    def of(cls, tensors: LocalState, manifest: Manifest) -> Self:
-        """Return the network of its `tensors`. Raises ValueError for those of another model."""
-        return cls(
-            manifest.flatten(tensors), {n: tensors[n] for n in manifest.local if n in tensors}
-        )
-
-    def tensors(self, manifest: Manifest) -> LocalState:
-        """Return its tensors by name."""
-        return manifest.unflatten(self.vector) | self.local
-
-
 Part = Network | Estimator | None
 """None is the network whose vector the peer exports: it is not stored twice."""
+NetworksOf = Callable[[OwnEncoding | None], Networks]
+"""Returns the networks that take the inputs of an own encoding; for None, the federation's."""
+
+
+class Inputs(NamedTuple):
+    """Samples as the federation encodes them [m, ...], and as the site does [m, width]."""
+
+    shared: Array
+    own: Array
+
+
+def encoding_of(name: str, own: OwnEncoding | None) -> OwnEncoding | None:
+    """Return `own` if the candidate `name` takes its inputs, and None if the federation's."""
+    is_apart = own is not None and CANDIDATES[name].is_own and (name != NETWORK or own.has_network)
+    return own if is_apart else None
 
 
 @dataclass(frozen=True)
 class Blend:
-    """The `parts` by name, and their positive `weights`, which sum to 1."""
+    """The `parts` by name, and their positive `weights`, which sum to 1.
+
+    `own` is the site's encoding, if a part takes its inputs. No score of a regression is below
+    `least`.
+    """
 
     weights: Mapping[str, float]
     parts: Mapping[str, Part]
+    own: OwnEncoding | None = None
+    least: float | None = None
 
-    def outputs(
-        self, x: Array, network: Callable[[Network | None], Array], *, classifies: bool
+    def scores(
+        self, x: Inputs, networks: NetworksOf, exported: Network, *, classifies: bool
     ) -> Array:
-        """Return logits, or standardised numbers, [m, k] of inputs x [m, ...]. `network` returns
-        the outputs of a part that is one."""
+        """Return probabilities, or standardised numbers, [m, k]. `exported` is the part None."""
         mean = np.zeros(())
         for name, part in self.parts.items():
+            own = encoding_of(name, self.own)
+            inputs = x.shared if own is None else x.own
             if part is None or isinstance(part, Network):
-                scores = network_scores(network(part), classifies=classifies)
+                outputs = networks(own).outputs(part or exported, inputs).astype(np.float64)
+                scores = np.nan_to_num(outputs, posinf=0.0, neginf=0.0)
+                scores = CLASSIFICATION.scores(scores) if classifies else scores
             else:
-                scores = scores_of(part, x)
+                scores = scores_of(part, inputs)
+            scores = scores if own is None else own.in_shared_scale(scores)
             mean = mean + self.weights[name] * scores
-        return np.log(mean.clip(LEAST_PROBABLE)) if classifies else mean
+        return mean if self.least is None else mean.clip(self.least)
 
-    def tensors(self, manifest: Manifest) -> LocalState:
-        """Return all tensors by name: final/blend/PART.share, and final/blend/PART/TENSOR."""
-        found = {}
+    def tensors(self, networks: NetworksOf) -> LocalState:
+        """Return all tensors by name: final/blend/PART.share and final/blend/PART/TENSOR, and
+        `own` as the bytes of its JSON."""
+        found = {} if self.own is None else {_OWN: as_tensor(self.own)}
+        if self.least is not None:
+            found[_LEAST] = np.array([self.least])
         for name, part in self.parts.items():
-            own: LocalState = {}
-            if part is not None:
-                own = part.tensors(manifest) if isinstance(part, Network) else part._asdict()
+            tensors: LocalState = {}
+            if isinstance(part, Network):
+                tensors = part.tensors(networks(encoding_of(name, self.own)).learner.manifest)
+            elif part is not None:
+                tensors = part._asdict()
             found[f"{PREFIX}{name}.{_SHARE}"] = np.array([self.weights[name]])
-            found |= under(f"{PREFIX}{name}/", own)
+            found |= under(f"{PREFIX}{name}/", tensors)
         return found
 
     @classmethod
     def of(
-        cls, tensors: LocalState, manifest: Manifest, shape: tuple[int, ...], k: int
+        cls, tensors: LocalState, networks: NetworksOf, shape: tuple[int, ...], k: int
     ) -> Self | None:
         """Return the blend among a model's tensors, None if there is none. Raises ValueError unless
-        it fits the manifest, inputs of `shape` and k outputs."""
+        it fits the networks, the federation's inputs of `shape` and k outputs."""
         stored = within(PREFIX, tensors)
         if not stored:
             return None
-        weights = shares_of(tensors)
+        weights, own = shares_of(tensors), own_encoding_in(tensors)
         if min(weights.values(), default=0) <= 0 or not np.isclose(sum(weights.values()), 1):
             raise ValueError("the weights of a blend are positive, and sum to 1")
+        if own is not None and not (0 < own.width <= WIDEST and shape == (own.shared_width,)):
+            raise ValueError("an own encoding of another shape")
         parts: dict[str, Part] = {}
         for name in weights:
-            own, entry = within(f"{name}/", stored), CANDIDATES[name]
+            arrays, entry = within(f"{name}/", stored), CANDIDATES[name]
+            apart = encoding_of(name, own)
             if isinstance(entry, NetworkCandidate):
-                parts[name] = Network.of(own, manifest) if own else None
-            elif own.keys() != signature(entry.model).parameters.keys() or len(shape) != 1:
+                manifest = networks(apart).learner.manifest
+                parts[name] = Network.of(arrays, manifest) if arrays or apart else None
+            elif arrays.keys() != signature(entry.model).parameters.keys() or len(shape) != 1:
                 raise ValueError(f"the tensors of the part {name} are not those of one")
             else:
-                parts[name] = estimator = entry.model(**own)
-                estimator.check(shape[0], k)
-        return cls(weights, parts)
+                parts[name] = estimator = entry.model(**arrays)
+                estimator.check(shape[0] if apart is None else apart.width, k)
+        least = float(tensors[_LEAST].item()) if _LEAST in tensors else None
+        return cls(weights, parts, own, least)
 
 
 def shares_of(tensors: LocalState) -> dict[str, float]:
     """Return the weights of the blend among a model's tensors, by part; none without a blend."""
     shares = {name: tensors.get(f"{PREFIX}{name}.{_SHARE}") for name in CANDIDATES}
     return {name: float(own.item()) for name, own in shares.items() if own is not None}
+
+
+def own_encoding_in(tensors: LocalState) -> OwnEncoding | None:
+    """Return the own encoding of the blend among a model's tensors. Raises ValueError."""
+    return OwnEncoding.model_validate_json(tensors[_OWN].tobytes()) if _OWN in tensors else None
+
+
+def as_tensor(own: OwnEncoding) -> Array:
+    """Return an own encoding as the bytes of its JSON."""
+    return np.frombuffer(own.model_dump_json(exclude_defaults=True).encode(), np.uint8)
 
 
 def under(prefix: str, tensors: LocalState) -> LocalState:

@@ -11,7 +11,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend.estimators import Estimator, Forest, Linear, fit_forest, fit_linear
+from peer.learning.blend.estimators import (
+    Estimator,
+    Forest,
+    Linear,
+    fit_forest,
+    fit_linear,
+    fit_mean,
+)
 from peer.plan import Plan
 
 
@@ -36,7 +43,8 @@ class NetworkCandidate(_Candidate):
 @dataclass(frozen=True, kw_only=True)
 class EstimatorCandidate(_Candidate):
     """A model of a table. `fit(plan, index, data)` fits it to the training rows of peer `index`,
-    and returns a `model`, whose class says how it is scored, stored and exported."""
+    and returns a `model`, whose class says how it is scored, stored and exported. An own one gets
+    the rows by the site's own encoding."""
 
     model: type[Estimator]
     fit: Callable[[Plan, int, PeerData], Estimator]
@@ -46,15 +54,16 @@ def _always(_plan: Plan, _is_table: bool) -> bool:
     return True
 
 
-FEDERATED, NETWORK, LINEAR = "federated", "network", "linear"
+FEDERATED, NETWORK, MEAN = "federated", "network", "mean"
 
 CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate] = {
     FEDERATED: NetworkCandidate(is_default=True, applies=_always),
     "tuned-lightly": NetworkCandidate(tuning=1, is_default=True, applies=_always),
     NETWORK: NetworkCandidate(is_own=True, applies=_always),
     "tuned-heavily": NetworkCandidate(tuning=8),
-    LINEAR: EstimatorCandidate(model=Linear, fit=fit_linear, is_own=True),
+    "linear": EstimatorCandidate(model=Linear, fit=fit_linear, is_own=True),
     "trees": EstimatorCandidate(model=Forest, fit=fit_forest, is_own=True),
+    MEAN: EstimatorCandidate(model=Linear, fit=fit_mean, is_own=True),
 }
 """By name, of up to 32 lower-case letters and hyphens. Names are stored and sent, so they never
 change. New entries go at the end, because summaries list the first six by position. The lengths of
@@ -64,6 +73,13 @@ the tunings are a [choice]."""
 def candidates_of(plan: Plan, *, is_table: bool) -> list[str]:
     """Return the names of the candidates that a site has under a plan, in the table's order."""
     return [name for name, entry in CANDIDATES.items() if entry.applies(plan, is_table)]
+
+
+def summarised(plan: Plan, *, is_table: bool) -> list[str]:
+    """Return the names in a site's summary of errors. Its own models are blended before they meet
+    the federation's, and `NETWORK` stands for that blend."""
+    names = candidates_of(plan, is_table=is_table)
+    return [name for name in names if name == NETWORK or not CANDIDATES[name].is_own]
 
 
 def own_estimators(plan: Plan) -> dict[str, EstimatorCandidate]:

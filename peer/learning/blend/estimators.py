@@ -128,6 +128,17 @@ def row_weights(plan: Plan, data: PeerData) -> Array | None:
     return None if weights is None else weights[data.train_y]
 
 
+def fit_mean(plan: Plan, _index: int, data: PeerData) -> Linear:
+    """Return the model that answers every row with the labels' mean, or the classes' shares."""
+    y = data.train_y
+    if y.dtype.kind == "f":
+        bias = np.full(1, y.mean(dtype=np.float64))
+    else:
+        counts = np.bincount(y, row_weights(plan, data), data.classes)
+        bias = np.where(counts > 0, np.log(counts.clip(1e-30)), _ABSENT)
+    return Linear(np.zeros((data.shape[0], len(bias))), bias)
+
+
 @_quietly()
 def fit_linear(plan: Plan, _index: int, data: PeerData) -> Linear:
     """Return the linear model of the training rows. Ridge regression chooses its penalty by leaving

@@ -1,6 +1,6 @@
 """A learner that prepares its peer's blend and verdict while it takes part in the rounds.
 
-Beside the rounds it trains the same network alone. When the validation rows are about to be
+Beside the rounds it trains the site's own models. When the validation rows are about to be
 trained on, it measures all candidates on them. After the last round it makes those candidates
 again that have weight. All this is local state, so every driver checkpoints it.
 
@@ -10,10 +10,8 @@ rows only. They are made when they are first needed, and are not stored, so new 
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from functools import cached_property
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -21,23 +19,22 @@ import numpy as np
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
-from peer.learning.blend import alone, comparison, weights
-from peer.learning.blend.alone import MakeLearner
-from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Network, Part
+from peer.data.encoding.own import WIDEST
+from peer.learning.blend import comparison, weights
+from peer.learning.blend.alone import MakeLearner, OwnModels
+from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.candidates import (
     CANDIDATES,
     FEDERATED,
     NETWORK,
     EstimatorCandidate,
     NetworkCandidate,
-    candidates_of,
-    own_estimators,
+    summarised,
 )
-from peer.learning.blend.estimators import MOST_ROWS, scores_of
-from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
+from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.progress import OWN, TRIAL, Progress
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
-from peer.learning.training.schedule import validation
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
 from peer.metrics.verdict import Verdict
@@ -47,10 +44,6 @@ if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
     from peer.learning.training.torch_learner import TorchLearner
 
-log = logging.getLogger(__name__)
-
-WIDEST = 2000
-"""Inputs of the widest table that gets a linear model and trees."""
 TUNING_RATE = 0.3
 """[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
 
@@ -83,18 +76,19 @@ class Finishing(Wrapper):
         progress: Progress | None = None,
     ) -> None:
         self.whole, self.progress = whole, progress or Progress()
-        self._plan, self._index, self._data, self._make = plan, index, data, make
+        self._plan, self._index, self._data = plan, index, data
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
         self._classifies = task is CLASSIFICATION
         self._is_table = is_table(data.shape, task, text=self._scorer.text) and not (
             data.coded or unread(data.train_x)
         )
-        self._tracks = tracks(plan, is_table=self._is_table)
-        self._candidates = candidates_of(plan, is_table=self._is_table)
-        self._initial_integers = self._integers()
+        self._networks = Networks(whole)
+        self.alone = OwnModels(
+            plan, index, data, self._networks, make=make, progress=self.progress,
+            is_table=self._is_table, classifies=self._classifies,
+        )  # fmt: skip
+        self._candidates = summarised(plan, is_table=self._is_table)
         self._is_rolling = False
-        self._estimators: dict[tuple[str, str], Part] = {}
-        self._best_kind: str | None = None
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
@@ -102,17 +96,19 @@ class Finishing(Wrapper):
             self.weigh(model)
         self._is_rolling = self._plan.rolls and t > self._plan.rounds
         if not self._is_rolling:
-            self._train_alone(t)
+            self.alone.train(t)
         return self.whole.fit(model, t)
 
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
-        self._train_alone(self._plan.validated_until)
-        federated = Network(model, self._integers())
+        self.alone.train(self._plan.validated_until)
+        federated, rows = self._networks.current(model), self.alone.validation
         errors = dict.fromkeys(self._candidates, np.empty((0, 1)))
-        for name in self._candidates if len(self._validation) else ():
-            errors[name] = self._validation_errors(self._candidate(name, federated, TRIAL))
+        for name in self._candidates if len(rows) else ():
+            errors[name] = self._errors(self._candidate(name, federated, TRIAL), rows)
         self.progress.summary = summarise(errors)
+        if self._plan.until is None:
+            self.alone.forget()
 
     def summary(self) -> ErrorSummary | None:
         """Return the summary that other peers may have; None before `weigh`, and of few rows."""
@@ -128,21 +124,22 @@ class Finishing(Wrapper):
         t = t or plan.rounds
         if plan.blends and progress.summary is None:
             self.weigh(model)
-        self._train_alone(t + plan.training.fine_tune)
+        self.alone.train(t + plan.training.fine_tune)
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
-            federated = Network(model.copy(), self._integers())
-            shares = self._shares(federated, advice)
-            model = self._blend(federated, shares)
+            federated = self._networks.current(model.copy())
+            blend = self._blend(federated, self._shares(federated, advice))
+            model, shares = self._keep(blend, federated), {**blend.weights}
         if plan.has_verdict:
             progress.verdict = comparison.with_parts(self._verdict(model), shares)
         self._is_rolling = plan.rolls
         if t >= plan.last:
             progress.networks, progress.rounds = {}, {}
+            self.alone.forget()
         return model
 
     def _shares(self, federated: Network, advice: weights.Advice) -> dict[str, float]:
-        """Return the positive weights of the candidates, by name."""
+        """Return the positive weights of the candidates in the summary, by name."""
         own, pooled = self.progress.summary, advice.pooled
         assert own is not None
         # A checkpoint of another release may have measured other candidates.
@@ -156,40 +153,56 @@ class Finishing(Wrapper):
         if self._plan.final.single_network:
             networks = [at for at in allowed if isinstance(entries[at], NetworkCandidate)]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}
-        found = weights.blend_weights(own, pooled, allowed).tolist()
+        found = weights.blend_weights(own, pooled, allowed, wary=self._is_table).tolist()
         return {name: share for name, share in zip(names, found, strict=True) if share}
 
     def _is_spoiled(self, federated: Network, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
-        has since been trained on them."""
-        before = len(self._validation) * summary.only([FEDERATED]).products[0, 0]
-        return weights.is_far_worse(np.square(self._validation_errors(federated)).sum(), before)
+        has since been trained on them. A site with a table but too few of these asks whether it is
+        far worse on the training rows than the own models are on rows that they have not seen."""
+        rows, before = self.alone.validation, summary.only([FEDERATED]).products[0, 0]
+        if self._is_table and self.summary() is None and self.alone.error:
+            rows, before = np.arange(self.samples), self.alone.error / self._unit**2
+        errors = self._errors(self._candidate(FEDERATED, federated, OWN), rows)
+        return weights.is_far_worse(np.square(errors).sum(), len(rows) * before)
 
-    def _blend(self, federated: Network, shares: Mapping[str, float]) -> Vector:
-        """Make the parts on all training rows, and return the vector of the heaviest network."""
-        parts = {name: self._candidate(name, federated, OWN) for name in shares}
-        for name in sorted(shares, key=shares.__getitem__, reverse=True):
-            if isinstance(part := parts[name], Network):
+    def _blend(self, federated: Network, shares: Mapping[str, float]) -> Blend:
+        """Return the blend of the candidates, each made on all training rows."""
+        found = {name: self._candidate(name, federated, OWN) for name in shares}
+        weighed = {n: shares[name] * w for name in shares for n, w in found[name].weights.items()}
+        parts = {n: part for name in shares for n, part in found[name].parts.items()}
+        # In the order in which a stored blend is read, so that it adds up to the same bits.
+        names = [name for name in CANDIDATES if name in parts]
+        return Blend(
+            {name: weighed[name] for name in names},
+            {name: parts[name] for name in names},
+            found[NETWORK].own if NETWORK in found else None,
+            None if self._plan.final.single_network else self.alone.least,
+        )
+
+    def _keep(self, blend: Blend, federated: Network) -> Vector:
+        """Make a blend the final model, and return the vector [e] of its heaviest network on the
+        federation's inputs."""
+        parts: dict[str, Part] = {**blend.parts}
+        for name in sorted(parts, key=blend.weights.__getitem__, reverse=True):
+            if isinstance(part := parts[name], Network) and not encoding_of(name, blend.own):
                 federated, parts[name] = part, None
                 restore(self.whole, part.local)
                 break
-        if [*parts.values()] != [None]:
-            self.progress.blend = Blend(shares, parts)
+        if [*parts.values()] != [None] or blend.least is not None:
+            self.progress.blend = replace(blend, parts=parts)
         return federated.vector
 
-    def _candidate(self, name: str, federated: Network, track: str) -> Part:
-        """Return a candidate that has learned from the samples that the `track` has."""
-        entry, plan, data = CANDIDATES[name], self._tracks[track].plan, self._data
+    def _candidate(self, name: str, federated: Network, track: str) -> Blend:
+        """Return a candidate of the summary that has learned from the samples of the `track`."""
+        entry, plan = CANDIDATES[name], self.alone.tracks[track].plan
+        if entry.is_own:
+            single = self._plan.final.single_network
+            return self.alone.blend({NETWORK: 1.0} if single else self.alone.shares, track)
         if isinstance(entry, EstimatorCandidate):
-            if track == TRIAL:
-                data = alone.part_of(data, np.setdiff1d(np.arange(self.samples), self._validation))
-            kept = self._estimators if self._plan.until is not None else {}
-            if (name, track) not in kept:
-                kept[name, track] = entry.fit(plan, self._index, data)
-            return kept[name, track]
-        network = self._network(track) if entry.is_own else federated
+            return self.alone.blend({name: 1.0}, track)
         if not entry.tuning:
-            return network
+            return Blend({name: 1.0}, {name: federated})
         training, times = plan.training, entry.tuning
         tuning = {
             "lr": TUNING_RATE * training.lr,
@@ -198,87 +211,55 @@ class Finishing(Wrapper):
             "steps": training.steps and times * training.steps,
         }
         plan = plan.model_copy(update={"training": training.model_copy(update=tuning)})
-        return self._trained(network, plan, range(1, 2))
+        return Blend({name: 1.0}, {name: self._networks.trained(federated, plan, range(1, 2))})
+
+    def _errors(self, blend: Blend, rows: Array) -> Array:
+        return self.alone.errors(blend, rows) / self._unit
+
+    @property
+    def _unit(self) -> float:
+        """What errors are divided by, see `weights.COIN`."""
+        if self._classifies or not self._is_table:
+            return 1.0
+        return float(np.sqrt(self.alone.error / weights.COIN)) or 1.0
 
     def _verdict(self, model: Vector) -> Verdict:
-        plan, index, data = self._plan, self._index, self._data
-        if self._best_kind is None and self._is_table and len(data.test_y):
-            if self.samples > MOST_ROWS // 4:
-                log.info("choosing the best model alone, for the verdict")
-            self._best_kind = alone.best_kind(plan, index, data, self._make)
-        kind = self._best_kind or NETWORK
-        if kind == NETWORK:
-            theirs = self._network_outputs(self._network(OWN), data.test_x)
-        else:
-            theirs = scores_of(own_estimators(plan)[kind].fit(plan, index, data), data.test_x)
-            theirs = np.log(theirs.clip(LEAST_PROBABLE)) if self._classifies else theirs
-        ours = self.outputs(model, data.test_x)
-        return comparison.compare(self._scorer, index, data, ours, theirs, kind=kind)
-
-    @cached_property
-    def _validation(self) -> Array:
-        return validation(self._plan, self._index, self.samples, self._data.ties)
-
-    def _validation_errors(self, part: Part) -> Array:
-        assert part is not None
-        x, y = self._data.train_x[self._validation], self._data.train_y[self._validation]
-        if isinstance(part, Network):
-            outputs = self._network_outputs(part, x)
-            scores = alone.network_scores(outputs, classifies=self._classifies)
-        else:
-            scores = scores_of(part, x)
-        return alone.residuals(self._plan, self._data, scores, y)
-
-    # Other networks, in the same learner
-
-    def _network(self, track: str) -> Network:
-        return self.progress.networks.get(track) or Network(self.initial(), self._initial_integers)
-
-    def _integers(self) -> LocalState:
-        state = local_state(self.whole) if self.manifest.local else {}
-        return {name: state[name] for name in self.manifest.local}
-
-    def _train_alone(self, t: int) -> None:
-        """Bring the own networks up to round t; a peer that was absent has several to train."""
-        progress = self.progress
-        for name, (plan, until) in self._tracks.items():
-            if rounds := range(progress.rounds.get(name, 0) + 1, min(t, until) + 1):
-                progress.networks[name] = self._trained(self._network(name), plan, rounds)
-                progress.rounds[name] = rounds[-1]
-
-    def _trained(self, network: Network, plan: Plan, rounds: range) -> Network:
-        with self._as(network):
-            vector = alone.trained(self.whole.following(plan), plan, network.vector, rounds)
-            return Network(vector, self._integers())
-
-    def _network_outputs(self, network: Network, x: Array) -> Array:
-        with self._as(network):
-            return self.whole.outputs(network.vector, x)
-
-    @contextmanager
-    def _as(self, network: Network) -> Iterator[None]:
-        """Let `whole` have the integer tensors of another network for a while."""
-        before = self._integers()
-        restore(self.whole, network.local)
-        try:
-            yield
-        finally:
-            restore(self.whole, before)
+        alone = self.alone
+        if self._is_table:
+            theirs = self._outputs(alone.blend(alone.shares), model, alone.tests)
+        else:  # a custom task has no scores that could be blended
+            theirs = self._networks.outputs(alone.network(OWN), self._data.test_x)
+        ours = self._tested(model)
+        return comparison.compare(
+            self._scorer, self._index, self._data, ours, theirs, kind=alone.kind
+        )
 
     # The final model
 
     def outputs(self, model: Vector, inputs: Array) -> Array:
-        """Return the raw outputs [m, k] of inputs [m, *shape]. Raises ValueError for others."""
+        """Return the raw outputs [m, k] of inputs [m, *shape]. Raises ValueError for others.
+
+        A blend with an own encoding takes those inputs, too, after the federation's in each row.
+        Without them it makes do with what the federation's tell.
+        """
         if (blend := self.progress.blend) is None:
             return self.whole.outputs(model, inputs)
-        if inputs.shape[1:] != self._data.shape:
-            raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {self._data.shape}")
-        exported = Network(model, self._integers())
-        return blend.outputs(
-            inputs,
-            lambda part: self._network_outputs(part or exported, inputs),
-            classifies=self._classifies,
-        )
+        shape, own = self._data.shape, blend.own
+        if own is not None and inputs.shape[1:] == (shape[0] + own.width,):
+            return self._outputs(blend, model, Inputs(*np.hsplit(inputs, [shape[0]])))
+        if inputs.shape[1:] != shape:
+            raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {shape}")
+        return self._outputs(blend, model, self.alone.behind(inputs, own))
+
+    def _outputs(self, blend: Blend, model: Vector, x: Inputs) -> Array:
+        scores = self.alone.scores(blend, x, self._networks.current(model))
+        return np.log(scores.clip(LEAST_PROBABLE)) if self._classifies else scores
+
+    def _tested(self, model: Vector) -> Array:
+        """Return the outputs [m, k] of the test rows."""
+        if (blend := self.progress.blend) is not None and blend.own in (None, self.alone.encoding):
+            return self._outputs(blend, model, self.alone.tests)
+        return self.outputs(model, self._data.test_x)
 
     def predict(self, model: Vector, inputs: Array) -> Array:
         """Return the prediction [m] of each input [m, *shape]."""
@@ -291,20 +272,21 @@ class Finishing(Wrapper):
         if self.progress.blend is None:
             scores = self.whole.evaluate(model)
         else:
-            outputs = self.outputs(model, self._data.test_x)
-            scores = comparison.evaluate(self._scorer, outputs, self._data.test_y)
+            scores = comparison.evaluate(self._scorer, self._tested(model), self._data.test_y)
         return Scores(*scores, scores.named, self.progress.verdict)
 
     def local_state(self) -> LocalState:
         """Return the state of `whole`, and the progress."""
-        progress = self.progress.tensors(self.manifest, networks=not self._is_rolling)
+        own, kept = encoding_of(NETWORK, self.alone.encoding), not self._is_rolling
+        progress = self.progress.tensors(self.alone.networks, own, with_networks=kept)
         return local_state(self.whole) | progress
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
         restore(self.whole, {n: v for n, v in state.items() if not n.startswith((MAKING, PREFIX))})
         k = output_count(self._scorer.task, self._data.classes)
-        self.progress.restore(state, self.manifest, self._data.shape, k)
+        own = encoding_of(NETWORK, self.alone.encoding)
+        self.progress.restore(state, self.alone.networks, own, self._data.shape, k)
 
     # What only the built-in learners have
 

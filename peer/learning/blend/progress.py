@@ -7,12 +7,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.blend.alone import last_round, plan_alone
-from peer.learning.blend.blend import Blend, Network, under, within
+from peer.data.encoding.own import OwnEncoding
+from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
+from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
-from peer.learning.learner import MAKING, LocalState, Manifest
+from peer.learning.learner import MAKING, LocalState
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan
+from peer.plan.methods import ALONE
 
 OWN, TRIAL = "own", "trial"
 """The networks that a peer trains alone beside the rounds. The own one learns from all samples, as
@@ -30,17 +32,23 @@ class Track(NamedTuple):
     until: int
 
 
+def plan_alone(plan: Plan) -> Plan:
+    """Return the plan by which a peer trains the same network alone, on all its samples."""
+    return plan.model_copy(update={"method": ALONE, "final": FinalPlan(blend=False)})
+
+
 def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
     """Return the networks that a peer of a plan with a blend or a verdict trains alone."""
     training = plan.training.model_copy(update={"prior": plan.prior})
     alone = plan_alone(plan).model_copy(update={"training": training})
     # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
     later = 0 if plan.rolls else plan.last - plan.rounds
-    found = {OWN: Track(alone, last_round(plan) + later)}
-    if plan.blends:
+    found = {OWN: Track(alone, plan.rounds + plan.training.fine_tune + later)}
+    if plan.blends or is_table:
+        trial = alone.model_copy(update={"final": FinalPlan(blend=True)})
         is_short = plan.traits.blend and not is_table
-        until = -(-min(plan.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
-        found[TRIAL] = Track(alone.model_copy(update={"final": FinalPlan(blend=True)}), until)
+        until = -(-min(trial.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
+        found[TRIAL] = Track(trial, until)
     return found
 
 
@@ -66,29 +74,44 @@ class Progress:
             return plan.blends and plan.periods.ends(t)
         return plan.blends and self.summary is None and t > plan.validated_until
 
-    def tensors(self, manifest: Manifest, *, networks: bool = True) -> LocalState:
-        """Return the blend's tensors, and under `MAKING` the rest, with or without `networks`."""
+    def tensors(
+        self, networks: NetworksOf, own: OwnEncoding | None, *, with_networks: bool = True
+    ) -> LocalState:
+        """Return the blend's tensors, and under `MAKING` the rest. The networks of the tracks take
+        the inputs of the encoding `own`."""
         making = LocalState()
-        for name, network in self.networks.items() if networks else ():
-            making |= under(f"{name}/", network.tensors(manifest))
+        for name, network in self.networks.items() if with_networks else ():
+            making |= under(f"{name}/", network.tensors(networks(own).learner.manifest))
             making[f"{name}.rounds"] = np.array([self.rounds[name]])
+        if making and own is not None:
+            making["encoding"] = as_tensor(own)
         if self.summary is not None:
             making["summary"], named = self.summary.split()
             making |= under("summary/", named)
         if self.verdict is not None:
             making["verdict"] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
-        return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(manifest))
+        return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(networks))
 
     def restore(
-        self, state: LocalState, manifest: Manifest, shape: tuple[int, ...], k: int
+        self,
+        state: LocalState,
+        networks: NetworksOf,
+        own: OwnEncoding | None,
+        shape: tuple[int, ...],
+        k: int,
     ) -> None:
-        """Take over `tensors`. Raises ValueError as `Blend.of` does."""
+        """Take over `tensors`. Networks of another encoding than `own`, as after a change of the
+        rows, are left to be trained again. Raises ValueError as `Blend.of` does."""
         making = within(MAKING, state)
-        names = [name for name in (OWN, TRIAL) if f"{name}.rounds" in making]
-        self.networks = {name: Network.of(within(f"{name}/", making), manifest) for name in names}
+        fits = np.array_equal(making.get("encoding", ()), () if own is None else as_tensor(own))
+        names = [name for name in (OWN, TRIAL) if fits and f"{name}.rounds" in making]
+        self.networks = {
+            name: Network.of(within(f"{name}/", making), networks(own).learner.manifest)
+            for name in names
+        }
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
         values, text = making.get("summary"), making.get("verdict")
         named = within("summary/", making)
         self.summary = None if values is None else ErrorSummary.joined(values, named)
         self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
-        self.blend = Blend.of(state, manifest, shape, k)
+        self.blend = Blend.of(state, networks, shape, k)

@@ -6,7 +6,7 @@ The weights a minimise the squared error a' G a on the validation rows, where G 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -23,6 +23,14 @@ RIDGE = 0.02
 decides where the candidates hardly differ yet, because the model learns late."""
 FAR_WORSE = 1.5, 3.0
 """[choice] A factor, and a margin of a few wholly wrong rows."""
+COIN = 0.5
+"""The Brier score of a coin flip. A site with a table scales the errors of numbers so that its own
+models have this much per row: sites whose labels differ in size then count alike."""
+DOUBT = 3.0
+"""[choice] On a table, borrowed weights may add the error of so many rows to a site's validation
+rows. More is no chance: the excess is about chi-squared, with one degree of freedom."""
+PRIOR_ROWS = 5.0
+"""[choice] The pull of the own models' weights towards their usual ones, in rows' errors."""
 LEAST_WEIGHT = 0.1
 """[choice] A part with less is not worth its size."""
 
@@ -41,22 +49,47 @@ def is_far_worse(error: float, other: float) -> bool:
     return bool(error > factor * other + margin)
 
 
-def blend_weights(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[int]) -> Matrix:
+def blend_weights(
+    own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[int], *, wary: bool = False
+) -> Matrix:
     """Return the weights [c] that minimise a' (G + `BORROWED` G_pooled) a on the simplex of the
     candidates `allowed` (places in `own.names`), with the `RIDGE`. Each is 0 or at least
     `LEAST_WEIGHT`. Without any evidence the first one allowed has all.
 
-    The peer's own rows have a veto: the others may lie, or have a model that it does not have.
+    The peer's own rows have a veto: the others may lie, or have a model that it does not have. A
+    `wary` peer also borrows fewer rows, until its own leave no `DOUBT` (B. Efron, C. Morris,
+    "Limiting the risk of Bayes and empirical Bayes estimators", 1972).
     """
-    g, defaults = _evidence(own, None), [CANDIDATES[name].is_default for name in own.names]
-    alone, advised = (_weights(q, allowed, defaults) for q in (g, _evidence(own, pooled)))
-    return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised
+    usual = np.array([CANDIDATES[name].is_default for name in own.names], dtype=np.float64)
+
+    def borrowing(rows: float) -> Matrix:
+        q = _evidence(own, pooled, rows)
+        return _weights(q, allowed, usual, RIDGE * q.diagonal().min())
+
+    g, alone = _evidence(own, None), borrowing(0)
+    least = float(alone @ g @ alone)
+    tolerated = least + DOUBT * max(COIN, least / max(1, own.rows)) if wary else np.inf
+    for rows in BORROWED / 3.0 ** np.arange(5 if wary else 1):
+        error = float((advised := borrowing(rows)) @ g @ advised)
+        if error <= tolerated and not is_far_worse(error, least):
+            return advised
+    return alone
 
 
-def _weights(g: Matrix, allowed: Sequence[int], defaults: list[bool]) -> Matrix:
-    # On the simplex, the squared distance from the mean of the defaults is a' D' D a.
-    d = np.eye(len(g)) - np.eye(len(g))[defaults].mean(axis=0)[:, None]
-    q = g + RIDGE * g.diagonal().min() * np.einsum("ic,id->cd", d, d)
+def own_weights(errors: ErrorSummary, usual: Mapping[str, float]) -> dict[str, float]:
+    """Return the positive weights of a site's own models by their `errors`. The fewer the rows, the
+    nearer they are to the proportions `usual`."""
+    prior = np.array([usual[name] for name in errors.names])
+    found = prior / prior.sum()
+    if (g := _evidence(errors, None)).trace() > 0:
+        found = _weights(g, range(len(g)), prior, PRIOR_ROWS * errors.products.diagonal().min())
+    return {name: share for name, share in zip(errors.names, found.tolist(), strict=True) if share}
+
+
+def _weights(g: Matrix, allowed: Sequence[int], usual: Matrix, pull: float) -> Matrix:
+    # On the simplex, the squared distance from the usual weights is a' D' D a.
+    d = np.eye(len(g)) - (usual / usual.sum())[:, None]
+    q = g + pull * np.einsum("ic,id->cd", d, d)
     weights, kept = np.zeros(len(q)), [*allowed] if q.trace() > 0 else [allowed[0]]
     while (found := _on_simplex(q[np.ix_(kept, kept)])).min() < LEAST_WEIGHT:
         del kept[int(found.argmin())]
@@ -82,10 +115,10 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
 
 
-def _evidence(own: ErrorSummary, pooled: ErrorSummary | None) -> Matrix:
+def _evidence(own: ErrorSummary, pooled: ErrorSummary | None, most: float = BORROWED) -> Matrix:
     q = own.rows * own.products
     if pooled is not None and pooled.unnamed == own.unnamed:
-        q += min(BORROWED, pooled.rows) * _completed(pooled, own)
+        q += min(most, pooled.rows) * _completed(pooled, own)
     return q
 
 

@@ -1,6 +1,6 @@
 """What sites reach without a federation, and with all rows in one place.
 
-All models see the inputs and the class weights that the peers have.
+All models have the class weights of the peers. The pooled one has the federation's encoding.
 """
 
 from __future__ import annotations
@@ -13,38 +13,38 @@ from sklearn import ensemble
 
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.partition import PeerData, deal
-from peer.learning.blend.alone import best_kind
-from peer.learning.blend.candidates import own_estimators
+from peer.data.dataset.partition import PeerData
+from peer.learning.blend.access import finishing_in
+from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.blend.estimators import fit_linear, scores_of
 from peer.learning.build import prepare
-from peer.learning.learner import Learner
 from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import unscaled
 from peer.plan import Plan
 
+BEST = "best-alone"
+OWN_ESTIMATORS = [
+    name for name, entry in CANDIDATES.items() if entry.is_own and name not in (NETWORK, MEAN)
+]
 _MOST_BINS = 255
 
 
 def alone(
-    plan: Plan, dataset: Dataset, index: int, x: Array, model: str | None = None
+    plan: Plan, dataset: Dataset, index: int, others: Array, model: str | None = None
 ) -> tuple[dict[str, Array], str]:
-    """Return the scores that a site's own estimators give inputs x [m, width], and which of
-    these and the network is best on held-out training rows (Brier score, or squared error)."""
-    data = deal(dataset, plan, index, own=False)
-
-    def make(alone: Plan, part: PeerData) -> Learner:
-        own = Dataset(
-            part.train_x, part.train_y, part.test_x, part.test_y, part.classes, part.shape,
-            part.class_names, base=dataset.base,
-        )  # fmt: skip
-        return prepare(alone, index, dataset=own, model=model)[0]
-
-    entries = own_estimators(plan).items()
-    scores = {kind: scores_of(entry.fit(plan, index, data), x) for kind, entry in entries}
-    if data.target is not None:
-        scores = {kind: unscaled(own[:, 0], data.target) for kind, own in scores.items()}
-    return scores, best_kind(plan, index, data, make)
+    """Return the scores of a site's own estimators by name, and under `BEST` those of its blend
+    alone, with that blend's kind. They are of its test rows, and then of the inputs `others`."""
+    learner = prepare(plan, index, dealt=True, dataset=dataset, model=model)[0]
+    finishing = finishing_in(learner)
+    assert finishing is not None
+    own, found = finishing.alone, {}
+    own.train(plan.last + plan.training.fine_tune)
+    kinds = {kind: {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}
+    for name, shares in (kinds | {BEST: own.shares}).items():
+        blend = own.blend(shares)
+        scores = np.concatenate([own.scores(blend, x) for x in (own.tests, own.behind(others))])
+        found[name] = scores if dataset.target is None else unscaled(scores[:, 0], dataset.target)
+    return found, own.kind
 
 
 def pooled(plan: Plan, dataset: Dataset) -> Array:

@@ -16,24 +16,21 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.data.loading.loading import data_key
 from peer.data.tables.table import Dialect
 from peer.export.model import model_of_tensors
-from peer.learning.blend.alone import plan_alone
-from peer.learning.blend.candidates import CANDIDATES, NETWORK, own_estimators
+from peer.learning.blend.progress import plan_alone
 from peer.learning.build import prepare, provide
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
+from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.workers import Workers
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
 from simulations.running.run import changed, run_population
 from simulations.running.study import CELLS
 
-BEST, POOLED, POOLED_LINEAR = "best-alone", "pooled-boosting", "pooled-linear"
-OWN_MODELS = {kind: f"local-{kind}" for kind, entry in CANDIDATES.items() if entry.is_own}
-OWN_MODELS[NETWORK] = ALONE
-"""The name, among the methods, of each kind of model that a site trains alone."""
+POOLED, POOLED_LINEAR = "pooled-boosting", "pooled-linear"
 _EVALUATIONS = 10
 _PARTS = 6
 """Jobs among which the sites' own models are shared."""
@@ -42,7 +39,7 @@ _PARTS = 6
 @dataclass
 class Trial:
     """One seed: its plan and data, and then the `scores` of all test rows by method, and the kind
-    of each site's best own model. With `exports`, every site's model is written by name."""
+    of each site's blend alone. With `exports`, every site's model is written by name."""
 
     plan: Plan
     dataset: Dataset
@@ -73,16 +70,17 @@ class Trial:
         """Return the final model of a site by the names of its tensors, once the method has run."""
         return load_file(self.folder(method) / MODELS / f"peer-{index:03}.safetensors")
 
-    def asked_of(self, index: int) -> Array:
-        """Return the test rows that a peer predicts: its own, and those of sites without a peer."""
+    def tests_of(self, index: int | None) -> Array:
+        """Return the test rows of a peer; for None, those of the sites without a peer."""
         group = np.asarray(self.dataset.test_group)
-        return np.flatnonzero((group == index) | (group >= self.plan.n))
+        return np.flatnonzero(group >= self.plan.n if index is None else group == index)
 
     def joined(self, parts: Sequence[Array]) -> Array:
-        """Return the scores of all test rows, of each peer's scores of `asked_of`."""
+        """Return the scores of all test rows. Each peer has scored its own, and then those of the
+        sites without a peer."""
         total = np.zeros((len(self.dataset.test_y), *parts[0].shape[1:]))
         for index, part in enumerate(parts):
-            total[self.asked_of(index)] += part
+            total[np.concatenate([self.tests_of(index), self.tests_of(None)])] += part
         total[np.asarray(self.dataset.test_group) >= self.plan.n] /= self.plan.n
         return total
 
@@ -108,10 +106,9 @@ def run_trial(
         done(name, len(jobs))
     by_peer = {name: found[name] for name in methods}
     if own := [site for name in parts for site in found[name]]:
-        for kind in own_estimators(trial.plan):
-            by_peer[OWN_MODELS[kind]] = [scores[kind] for scores, _ in own]
+        for kind in own[0][0]:
+            by_peer[kind if kind == BEST else f"local-{kind}"] = [site[kind] for site, _ in own]
         trial.chosen = [kind for _, kind in own]
-        by_peer[BEST] = [by_peer[OWN_MODELS[kind]][i] for i, kind in enumerate(trial.chosen)]
     trial.scores = {name: trial.joined(scores) for name, scores in by_peer.items()}
     if trial.pooled in found:
         trial.scores[trial.pooled] = found[trial.pooled]
@@ -130,7 +127,12 @@ def _method(trial: Trial, method: str) -> list[Array]:
     for index, name in enumerate(_file_names(plan)):
         own = replace(card, dialect=trial.dialects[index])
         model = model_of_tensors(own, trial.tensors(method, index), plan.digest, plan.rounds)
-        scores.append(model.scores_of(dataset.test_x[trial.asked_of(index)]))
+        rows, encoding = trial.tests_of(index), model.card.own
+        x = dataset.test_x[rows]
+        if encoding is not None and dataset.test_cells is not None:
+            x = np.hstack([x, encoding.inputs(dataset.test_cells[rows])])
+        asked = (x, dataset.test_x[trial.tests_of(None)])
+        scores.append(np.concatenate([model.scores_of(part) for part in asked]))
         if trial.exports:
             (trial.out / MODELS / method).mkdir(parents=True, exist_ok=True)
             model.export(trial.out / MODELS / method / f"{name}.safetensors", "safetensors")
@@ -146,6 +148,6 @@ def _file_names(plan: Plan) -> list[str]:
 
 
 def _alone(trial: Trial, indices: Sequence[int]) -> list[tuple[dict[str, Array], str]]:
-    plan, data = trial.plan_of(ALONE), trial.dataset
-    model = trial.compute.model
-    return [baselines.alone(plan, data, i, data.test_x[trial.asked_of(i)], model) for i in indices]
+    plan, data = changed(trial.plan, {"final.verdict": True}), trial.dataset
+    others = data.test_x[trial.tests_of(None)]
+    return [baselines.alone(plan, data, i, others, trial.compute.model) for i in indices]

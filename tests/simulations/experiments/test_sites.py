@@ -77,7 +77,14 @@ def test_every_test_row_is_predicted_in_the_labels_unit(study):
     assert "task: regression (cost holds fractions)" in text
     found, scores = pd.read_csv(out / "predictions.csv"), pd.read_csv(out / "scores.csv")
     assert list(found) == ["method", "seed", "site", "row", "prediction"]
-    assert set(found.method) == {"panm-loss", jobs.BEST, jobs.POOLED, *jobs.OWN_MODELS.values()}
+    assert set(found.method) == {
+        "panm-loss",
+        jobs.BEST,
+        jobs.POOLED,
+        "local",
+        "local-linear",
+        "local-trees",
+    }
     scores = scores[scores.site == "10"].set_index("method")
     for method, own in found.groupby("method"):
         assert sorted(own.row) == [0, 1, 2, *range(4, 40), 161]

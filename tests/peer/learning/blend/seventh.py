@@ -31,7 +31,7 @@ def fit_squares(_plan, _index, data):
     return Squares(np.linalg.solve(terms.T @ terms + np.eye(terms.shape[1]), terms.T @ targets))
 
 
-SQUARES = EstimatorCandidate(model=Squares, fit=fit_squares, is_own=True)
+SQUARES = EstimatorCandidate(model=Squares, fit=fit_squares)
 
 if __name__ == "__main__":
     CANDIDATES["squares"] = SQUARES

@@ -13,6 +13,7 @@ from peer import Plan, load_model
 from peer.errors import UserError
 from peer.learning.blend import weights
 from peer.learning.blend.access import concluded, summary_of
+from peer.learning.blend.alone import OwnModels
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import UNNAMED, ErrorSummary
 from peer.learning.build import make_learner, rebuild
@@ -26,7 +27,13 @@ from tests.support.bootstrapped import federate
 
 DIGITS = Plan(n=2, rounds=4, method="auto", partition={"train_per_peer": 60})
 
-SHARES = np.arange(1, len(CANDIDATES) + 1) / sum(range(len(CANDIDATES) + 1))
+SHARES = {"federated": 0.1, "tuned-lightly": 0.15, "network": 0.5, "tuned-heavily": 0.25}
+OWN_SHARES = {"network": 0.125, "linear": 0.25, "trees": 0.5, "mean": 0.125}
+
+
+def weigh(patch, shares, own_shares):
+    patch.setattr(weights, "blend_weights", lambda *_, wary: np.array(shares))
+    patch.setattr(OwnModels, "shares", own_shares)
 
 
 def frame(seed, count, classes):
@@ -50,7 +57,7 @@ def learn(folder, classes=3, changes=None):
 def blended(request, tmp_path_factory):
     """A live peer's result with all candidates as parts, and new rows."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(weights, "blend_weights", lambda *_: SHARES)
+        weigh(patch, [*SHARES.values()], OWN_SHARES)
         result = learn(tmp_path_factory.mktemp("blended"), request.param)
     return result, frame(9, 25, request.param).drop(columns="y")
 
@@ -58,7 +65,8 @@ def blended(request, tmp_path_factory):
 def test_it_is_the_weighted_mean_of_its_parts(blended):
     result, new = blended
     model = load_model(result.state)
-    assert result.scores.verdict.parts == dict(zip(CANDIDATES, SHARES, strict=True))
+    assert result.scores.verdict.parts == SHARES | {n: w / 2 for n, w in OWN_SHARES.items()}
+    assert result.scores.verdict.parts.keys() == CANDIDATES.keys()
     assert read_metrics(result.state)[-1].verdict == result.scores.verdict
     blend, whole, mean = model._learner.progress.blend, model.scores(new), 0
     for name, part in blend.parts.items():
@@ -106,6 +114,12 @@ def test_other_programs_get_the_same_scores(blended, tmp_path, ending):
         ("trees.share", lambda a: a * np.nan),
         ("trees.share", None),
         ("federated/1.bias", None),
+        ("network/1.weight", lambda a: a[:, :-1]),
+        ("own.encoding", lambda a: a[:-1]),
+        (
+            "own.encoding",
+            lambda a: np.frombuffer(a.tobytes().replace(b'"d"', b'"d","indicator":true'), "u1"),
+        ),
     ],
 )
 def test_a_damaged_export_is_refused(blended, tmp_path, name, change):
@@ -120,9 +134,9 @@ def test_a_damaged_export_is_refused(blended, tmp_path, name, change):
 
 
 def test_parts_without_weight_are_dropped(tmp_path, monkeypatch):
-    monkeypatch.setattr(weights, "blend_weights", lambda *_: np.array([0, 0.7, 0, 0, 0.3, 0]))
+    weigh(monkeypatch, [0, 0.7, 0.3, 0], {"linear": 1.0})
     stored = {name for name in load_model(learn(tmp_path).state).arrays if "/blend/" in name}
-    parts = ["tuned-lightly.share", "linear.share", "linear/weight", "linear/bias"]
+    parts = ["tuned-lightly.share", "linear.share", "linear/weight", "linear/bias", "own.encoding"]
     assert stored == {f"final/blend/{name}" for name in parts}
 
 

@@ -1,5 +1,7 @@
 """One more line in the table of candidates is all that a new one needs."""
 
+from dataclasses import replace
+
 import msgpack
 import numpy as np
 import pandas as pd
@@ -41,21 +43,22 @@ def consult(plan=AUTO):
 
 @pytest.fixture
 def seventh(monkeypatch):
-    for name in [*CANDIDATES][6:]:
-        monkeypatch.delitem(CANDIDATES, name)
     monkeypatch.setitem(CANDIDATES, "squares", SQUARES)
 
 
-@pytest.mark.usefixtures("seventh")
 @pytest.mark.parametrize(
-    ("method", "ending"),
+    ("method", "ending", "is_own"),
     [
-        ("auto", "pt2"),
-        ("fedavg", "safetensors"),
-        pytest.param("auto", "onnx", marks=pytest.mark.system),
+        ("auto", "pt2", False),
+        ("fedavg", "safetensors", False),
+        ("auto", "safetensors", True),
+        pytest.param("auto", "onnx", True, marks=pytest.mark.system),
     ],
 )
-def test_a_seventh_is_pooled_resumed_named_and_exported(method, ending, tmp_path, monkeypatch):
+def test_a_further_one_is_pooled_resumed_named_and_exported(
+    method, ending, is_own, tmp_path, monkeypatch
+):
+    monkeypatch.setitem(CANDIDATES, "squares", replace(SQUARES, is_own=is_own))
     for i in range(2):
         parabola(i, 70).to_csv(tmp_path / f"{i}.csv", index=False)
     plan = Plan(
@@ -64,22 +67,24 @@ def test_a_seventh_is_pooled_resumed_named_and_exported(method, ending, tmp_path
     )  # fmt: skip
     pooled, blend_weights = [], weights.blend_weights
 
-    def noting(own, others, allowed):
+    def noting(own, others, allowed, wary):
         pooled.append((own.names, others.names, others.rows / own.rows))
-        return blend_weights(own, others, allowed)
+        return blend_weights(own, others, allowed, wary=wary)
 
     monkeypatch.setattr(weights, "blend_weights", noting)
     with power_cut(3, tmp_path / "resumed"):
         result, _ = federate(plan, tmp_path / "live", str(tmp_path / "{}.csv"))
     resumed, _ = federate(plan, tmp_path / "resumed", str(tmp_path / "{}.csv"))
-    assert pooled == 4 * [(SEVEN, SEVEN, 2)]
+    names = UNNAMED[:4] + ("squares",) * (not is_own)  # an own one is part of the own blend
+    assert pooled == 4 * [(names, names, 2)]
 
     verdict = read_metrics(result.state)[-1].verdict
     assert verdict == resumed.scores.verdict
     assert verdict.parts["squares"] > 0.5
-    assert verdict.alone_model == "squares"
-    assert "% own squares" in dict(details(plan, PeerVerdict(0, verdict, ())))["exported blend"]
-    assert is_own_only(verdict.model_copy(update={"parts": {"squares": 1.0}}))
+    assert (verdict.alone_model == "squares") == is_own
+    blend = dict(details(plan, PeerVerdict(0, verdict, ())))["exported blend"]
+    assert f"% {'own ' * is_own}squares" in blend
+    assert is_own_only(verdict.model_copy(update={"parts": {"squares": 1.0}})) == is_own
 
     new, model, path = parabola(9, 25), load_model(result.state), tmp_path / f"model.{ending}"
     labels, expected = new.pop("y"), result.predict(new)
@@ -101,9 +106,7 @@ def test_the_table_begins_with_the_candidates_that_summaries_list_by_position():
     assert (*CANDIDATES,)[:6] == UNNAMED
 
 
-def test_with_six_candidates_messages_and_verdicts_are_those_of_4d309dc(monkeypatch):
-    for name in [*CANDIDATES][6:]:
-        monkeypatch.delitem(CANDIDATES, name)
+def test_without_further_candidates_messages_and_verdicts_are_those_of_4d309dc():
     assert consult().wait == 0.15
     for own in (None, summary(0, UNNAMED)):
         values = [] if own is None else own.values.tolist()

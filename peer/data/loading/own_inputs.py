@@ -1,0 +1,56 @@
+"""Gives a data set of tables the own encoding of each site."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+import numpy as np
+
+from peer.data.dataset.dataset import Dataset
+from peer.data.encoding.columns import Rows
+from peer.data.encoding.inputs import cells_of
+from peer.data.encoding.own import OwnEncoding, own_columns, scale_of
+from peer.data.loading.sites import Site
+from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
+
+
+def with_own_encodings(
+    dataset: Dataset,
+    sites: Sequence[Site],
+    rows: Sequence[tuple[Rows, Rows]],
+    plan: Plan,
+    keep: Collection[str],
+) -> Dataset:
+    """Return the data set of some sites, whose (training, test) `rows` it holds, with their own
+    encodings and cells. `keep` names the columns that the user wants as they are."""
+    shared, start, found = dataset.encoding, 0, []
+    # The peers of a natural partition share one table, and under privacy none trains alone.
+    if shared is None or plan.partition.kind == "natural" or plan.privacy.enabled:
+        return dataset
+    has_network = plan.model != CUSTOM and plan.start is None and not plan.final.single_network
+    for site, (train, _) in zip(sites, rows, strict=True):
+        features = [column for column in site.features if column.name not in site.identifiers]
+        kept = {column.name for column in map(site.table.find, keep) if column is not None}
+        own = own_columns(site.table, features, train, shared, kept) if len(train) else None
+        if own is not None and shared.target is not None:
+            target = scale_of(dataset.train_y[start : start + len(train)])
+            own = own.model_copy(update={"target": target})
+        found.append(
+            None if own is None else OwnEncoding(shared=shared, own=own, has_network=has_network)
+        )
+        start += len(train)
+    if not any(found):
+        return dataset
+    width = max(len(own.cells.columns) for own in found if own)
+    train_cells, test_cells = (
+        np.full((len(y), width), np.nan, np.float32) for y in (dataset.train_y, dataset.test_y)
+    )
+    for side, cells in enumerate((train_cells, test_cells)):
+        parts = np.split(cells, np.cumsum([len(pair[side]) for pair in rows])[:-1])
+        for part, site, pair, encoding in zip(parts, sites, rows, found, strict=True):
+            if encoding is not None and len(part):
+                own_cells = cells_of(site.table, pair[side], encoding.cells)
+                part[:, : own_cells.shape[1]] = own_cells
+    return replace(dataset, train_cells=train_cells, test_cells=test_cells, own=tuple(found))

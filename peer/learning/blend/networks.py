@@ -1,0 +1,81 @@
+"""Several networks of one layout, trained and applied in one learner."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, NamedTuple, Self
+
+import numpy as np
+
+from peer.data.dataset.dataset import Array
+from peer.learning.learner import LocalState, Manifest, Vector, local_state, restore
+from peer.plan import Plan
+
+if TYPE_CHECKING:
+    from peer.learning.training.sklearn_learner import EstimatorLearner
+    from peer.learning.training.torch_learner import TorchLearner
+
+
+class Network(NamedTuple):
+    """A network's vector [e], and its integer tensors by name."""
+
+    vector: Vector
+    local: LocalState
+
+    @classmethod
+    def of(cls, tensors: LocalState, manifest: Manifest) -> Self:
+        """Return the network of its `tensors`. Raises ValueError for those of another model."""
+        return cls(
+            manifest.flatten(tensors), {n: tensors[n] for n in manifest.local if n in tensors}
+        )
+
+    def tensors(self, manifest: Manifest) -> LocalState:
+        """Return its tensors by name."""
+        return manifest.unflatten(self.vector) | self.local
+
+
+class Networks:
+    """Lends an unused built-in `learner` to other networks, and leaves its state as it was."""
+
+    def __init__(self, learner: TorchLearner | EstimatorLearner) -> None:
+        self.learner = learner
+        self._initial_integers = self._integers()
+
+    def initial(self) -> Network:
+        """Return the network w_0."""
+        return Network(self.learner.initial(), self._initial_integers)
+
+    def current(self, model: Vector) -> Network:
+        """Return the network of `model` [e] and of the integer tensors that the learner has now."""
+        return Network(model, self._integers())
+
+    def trained(self, network: Network, plan: Plan, rounds: range) -> Network:
+        """Return a network after the local training of `rounds`, without those that diverge."""
+        learner, model = self.learner.following(plan), network.vector
+        with self._as(network):
+            for t in rounds:
+                fitted = learner.fit(model, t)
+                with np.errstate(all="ignore"):
+                    square = np.einsum("i,i->", fitted, fitted, dtype=np.float64)
+                model = fitted if square <= plan.network.norm_limit**2 else model
+            return self.current(model)
+
+    def outputs(self, network: Network, x: Array) -> Array:
+        """Return a network's raw outputs [m, k] of inputs x [m, ...]."""
+        with self._as(network):
+            return self.learner.outputs(network.vector, x)
+
+    def _integers(self) -> LocalState:
+        names = self.learner.manifest.local
+        state = local_state(self.learner) if names else {}
+        return {name: state[name] for name in names}
+
+    @contextmanager
+    def _as(self, network: Network) -> Iterator[None]:
+        before = self._integers()
+        restore(self.learner, network.local)
+        try:
+            yield
+        finally:
+            restore(self.learner, before)
