@@ -13,7 +13,6 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -21,14 +20,12 @@ import zmq.asyncio
 
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background
-from peer.data.dataset.schema import Schema
 from peer.errors import ModelMismatchError, PanmeshError, PlanChanged
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.errands import Conclusions
 from peer.joining.joining import Joining
 from peer.joining.ways import joining_for
 from peer.learning.learner import Learner, digest, local_state, restore
-from peer.learning.personal import PartlyPersonal
 from peer.learning.trial import other_model
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import verdict_in
@@ -59,7 +56,7 @@ from peer.runtime.data_source import prior_of
 from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
-from peer.runtime.start_checks import check_start
+from peer.runtime.start_checks import check_start, in_common
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.recorder import Recorder
@@ -194,7 +191,7 @@ class Peer:
         reuse_memory(learner.initial().nbytes)
         state.keep_identity(identity)
         schema = None if card is None else card.schema
-        common = _in_common(schema, learner)
+        common = in_common(schema, learner)
         model = await self._in_worker(_model_digest, learner, plan)
         if plan.model_digest not in (None, model):
             raise other_model(model, plan.model_digest)
@@ -389,16 +386,6 @@ def _model_digest(learner: Learner, plan: Plan) -> str:
     if plan.model_digest and plan.model_digest == learner.manifest.digest(learner.initial()):
         return plan.model_digest
     return digest(learner)
-
-
-def _in_common(schema: Schema | None, learner: Learner) -> Schema | None:
-    """Return what of a schema all peers must agree on: with heads of their own, not the classes.
-
-    Those of a text are its words, which the inputs are made of, too.
-    """
-    if schema and not schema.text and isinstance(learner, PartlyPersonal) and learner.has_own_head:
-        return replace(schema, classes=0, class_names=None)
-    return schema
 
 
 async def _remember(state: StateDirectory, swarm: Swarm) -> None:
