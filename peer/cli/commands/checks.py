@@ -18,9 +18,10 @@ from peer.storage.run_directory import HEALTH, replica_states
 HEALTHY_AGE = 15.0
 """Seconds after which a health file is too old: the event loop is stuck, or the process is gone."""
 
-DoctorFlags = Annotated[
-    Flags, setting_flags("bootstrap", "data", "model", "state", "listen", "federation")
-]
+_OF_DATA = ("data", "model", "task", "imports", "dealt")
+_OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
+_OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
+DoctorFlags = Annotated[Flags, setting_flags(*_OF_DATA, *_OF_JOINING, *_OF_BROKER, "secret_file")]
 
 
 def health(
