@@ -256,12 +256,7 @@ class BootstrapNode:
     async def _preview(self) -> Preview:
         """Return the plan, and the encoding and schema that this node keeps or members show."""
         kept = self._peers.encoding
-        preview = Preview(
-            plan=self._toml,
-            stage=kept.standing.stage,
-            encoding=kept.text,
-            description=self._schema.text,
-        )
+        preview = Preview(plan=self._toml, stage=kept.standing.stage, encoding=kept.text)
         members = [self.registered[index].update.record.control for index in self._peers.here()]
         await ask_around(preview, self._transport, members, PREVIEW_PATIENCE)
         return preview

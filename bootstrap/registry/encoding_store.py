@@ -11,19 +11,10 @@ from pathlib import Path
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import ProtocolError, RefusedError, UnreachableError
-from peer.joining.agreement.requests import download, knows_agreement
+from peer.joining.agreement.requests import encoding_at
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import (
-    Meet,
-    PeerRecord,
-    Reason,
-    Response,
-    Share,
-    Stage,
-    Standing,
-    shared,
-)
+from peer.network.wire.messages import PeerRecord, Reason, Response, Share, Stage, Standing, shared
 
 log = logging.getLogger(__name__)
 
@@ -87,13 +78,7 @@ class EncodingStore:
             log.error("cannot write %s: %s", self._path, error.strerror)
 
     async def _ask(self, address: str) -> _Saved:
-        if not await knows_agreement(self._transport, address, RENDEZVOUS_TIMEOUT):
-            return _Saved(stage=Stage.AS_BEFORE)
-        met, _ = await self._transport.request(address, Meet(), timeout=RENDEZVOUS_TIMEOUT)
-        stage, digest = met.standing.stage, met.standing.encoding
-        if stage is Stage.WAITING:
+        met, text = await encoding_at(self._transport, address, RENDEZVOUS_TIMEOUT)
+        if met.standing.stage is Stage.WAITING:
             raise RefusedError(Reason.NOT_YET, "it has started again")
-        if stage is not Stage.FIXED:
-            return _Saved(stage=stage)
-        content = await download(self._transport, address, digest)
-        return _Saved(stage=stage, digest=digest, text=content.decode())
+        return _Saved(stage=met.standing.stage, digest=text and met.standing.encoding, text=text)

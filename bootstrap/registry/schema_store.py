@@ -40,13 +40,6 @@ class SchemaStore:
         self._fetching = asyncio.Lock()
         transport.router.add(Describe, self._describe)
 
-    @property
-    def text(self) -> str:
-        """The description; empty while it is not known."""
-        kept = self._kept
-        is_known = kept is not None and kept.schema == self._peers.registry.schema
-        return kept.content.decode(errors="replace") if kept and is_known else ""
-
     async def refresh(self) -> None:
         """Fetch the description from a peer that has it, unless it is known."""
         async with self._fetching:

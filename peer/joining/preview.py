@@ -13,9 +13,9 @@ from pydantic import BaseModel
 
 from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError
-from peer.joining.agreement.requests import FEW, download, knows_agreement
+from peer.joining.agreement.requests import FEW, encoding_at
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
-from peer.network.wire.messages import MAX_DESCRIPTION, Describe, Index, Meet, Stage
+from peer.network.wire.messages import MAX_DESCRIPTION, Describe, Index, Stage
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -49,27 +49,15 @@ async def ask_around(
                 if preview.description and preview.stage is not Stage.NO_TABLE:
                     return
                 with suppress(UnreachableError, RefusedError, ProtocolError, UnicodeError):
-                    named = await _ask_for_encoding(preview, transport, address)
+                    met, encoding = await encoding_at(transport, address, PATIENCE)
+                    if preview.stage is Stage.NO_TABLE and met.standing.stage is not Stage.WAITING:
+                        preview.stage, preview.encoding = met.standing.stage, encoding
+                    named = [update.record.control for update in met.updates]
                     queue += [own for own in named if own not in queue][: 2 * FEW - len(queue)]
                     _, chunks = await transport.request(
                         address, Describe(), timeout=PATIENCE, max_payload=MAX_DESCRIPTION
                     )
                     preview.description = preview.description or b"".join(chunks).decode()
-
-
-async def _ask_for_encoding(preview: Preview, transport: Transport, address: str) -> list[str]:
-    """Return the addresses that a node names. Raises as `Transport.request`."""
-    if preview.stage is not Stage.NO_TABLE:
-        return []
-    if not await knows_agreement(transport, address, PATIENCE):
-        preview.stage = Stage.AS_BEFORE
-        return []
-    met, _ = await transport.request(address, Meet(), timeout=PATIENCE)
-    if met.standing.stage is Stage.FIXED:
-        preview.encoding = (await download(transport, address, met.standing.encoding)).decode()
-    if met.standing.stage is not Stage.WAITING:
-        preview.stage = met.standing.stage
-    return [update.record.control for update in met.updates]
 
 
 async def look_at_broker(

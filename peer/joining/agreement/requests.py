@@ -66,6 +66,19 @@ async def download(transport: Transport, address: str, digest: str) -> bytes:
     return content
 
 
+async def encoding_at(transport: Transport, address: str, patience: float) -> tuple[Met, str]:
+    """Return a node's answer to a `Meet`, and its encoding as JSON if it has fixed one.
+
+    Raises as `Transport.request`, or UnicodeError.
+    """
+    if not await knows_agreement(transport, address, patience):
+        return Met(standing=Standing(stage=Stage.AS_BEFORE), updates=(), present=0), ""
+    met, _ = await transport.request(address, Meet(), timeout=patience)
+    if met.standing.stage is not Stage.FIXED:
+        return met, ""
+    return met, (await download(transport, address, met.standing.encoding)).decode()
+
+
 class Roster:
     """The peers that a node has lately heard from itself, one per index below `n`."""
 

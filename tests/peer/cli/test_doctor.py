@@ -12,13 +12,15 @@ from peer.base.logs import warn_once
 from peer.base.tasks import background
 from peer.cli.doctor import check_data
 from peer.data.dataset.schema import Schema
-from peer.errors import DeniedError
+from peer.data.sources.mending import mending_option
+from peer.errors import DeniedError, UserError
 from peer.joining.preview import Preview
 from peer.network.reach import calls
 from peer.network.reach.sealed import ask_sealed
 from peer.network.security.member_list import ticket_key
 from peer.runtime.diagnosis import check_network
 from tests.support.invited import federation, table_plan, write_site
+from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 from tests.support.waiting import until
 
 FAULTS = {
@@ -78,6 +80,22 @@ async def test_an_unused_ticket_is_checked_against_the_encoding(tmp_path, monkey
         await finds_every_fault(tmp_path, state=tmp_path / "north")
 
 
+async def test_a_device_that_its_table_has_ended_starts_again_with_a_mending_option(tmp_path):
+    async with federation(tmp_path, table_plan(until="open", pace=0.3)) as made:
+        for seed, name in enumerate(("north", "south")):
+            made.peer(name, data=write_site(tmp_path / f"{name}.csv", seed))
+        await made.until(lambda: made.round_of("north"))
+        data = changed(tmp_path, lambda table: table.rename(columns={"age": "years"}))
+        way = {"bootstrap": [made.directory.invite("late", 600).text()], "ticket": False}
+        with pytest.raises(UserError, match="no column 'age'"):
+            await made.peer("late", data=data, **way)
+        mended = data + mending_option("rename", ("years", "age"))
+        found, _ = await examined(state=tmp_path / "late", data=mended)
+        assert found.level == "ok", found
+        made.peer("late", data=mended, **way)
+        await made.until(lambda: made.round_of("late"))
+
+
 async def test_only_a_valid_ticket_is_shown_anything(tmp_path):
     async with federation(tmp_path) as made:
         used = made.directory.invite("used", 600)
@@ -114,6 +132,22 @@ async def test_without_a_ticket_the_node_or_a_peer_shows_the_encoding(tmp_path):
             tmp_path, state=state, plan=tmp_path / "plan.toml", peer=addresses[:1]
         )
         assert len(node.registered) == 2
+
+
+@needs_mosquitto
+async def test_at_a_broker_a_present_peer_shows_the_encoding(tmp_path):
+    plan, rows = table_plan(name="town", n=3, min_peers=2, rounds=1000, pace=0.3), []
+    (tmp_path / "plan.toml").write_text(plan.to_toml())
+    with mosquitto(tmp_path / "broker") as broker:
+        way = {"plan": tmp_path / "plan.toml", "mqtt": f"{broker.url}/town"}
+        way |= {"mqtt_ca": broker.ca, "mqtt_password": PASSWORD}
+        async with background() as start:
+            for seed in range(2):
+                data = write_site(tmp_path / f"{seed}.csv", seed)
+                own = PeerSettings(state=tmp_path / str(seed), data=data, **way)
+                start(Peer(own, on_round=lambda _, row: rows.append(row)).run(), "peer")
+            await until(lambda: rows, 60)
+            await finds_every_fault(tmp_path, state=tmp_path / "new", **way)
 
 
 def test_data_without_a_plan_are_not_called_ok(tmp_path):
