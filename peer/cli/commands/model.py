@@ -14,6 +14,8 @@ from peer.cli.process import harmless
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 
+_NOT_WRITTEN = (".xlsx", ".xls", ".ods", ".parquet", ".feather", ".jsonl", ".sav", ".dta")
+
 Pretrained = Annotated[
     str | None,
     typer.Option(help="The pretrained model: hf:FOLDER, or hf:NAME to allow its download."),
@@ -81,7 +83,7 @@ def predict(
         raise UserError("there is nothing to predict", "name a file or a folder, or give --text")
     if out is not None and out.is_file() and any(p.exists() and out.samefile(p) for p in paths):
         raise UserError(f"--out {out} is the file to predict", "name another file")
-    if out is not None and out.suffix.lower() in (".xlsx", ".xls", ".ods", ".parquet"):
+    if out is not None and out.suffix.lower() in _NOT_WRITTEN:
         raise UserError(f"predictions are not written as {out.suffix}", "name a .csv file")
     state = settings_of(context, state=state).state
     with table.in_terms_of_flags():

@@ -47,8 +47,11 @@ def read_tables(request: Request, *, quiet: bool = False) -> Tables:
     """
     roles = _roles(request)
     expect = (*roles.labels, *roles.text, *filter(None, (roles.group, roles.split_column)))
+    # A quiet look, which finds the task, must see that labels have names.
+    numbers = quantities(request.encoding)
+    numbers += () if quiet or request.targets == "classes" else roles.labels
     tables = [
-        read_table(path, expect=expect, **_reading(request, roles))
+        read_table(path, expect=expect, numbers=numbers, **_reading(request, roles))
         for path in named_files(request.parts)
     ]
     if quiet:
@@ -110,6 +113,11 @@ def own_roles(request: Request, **columns: Any) -> TablePlan:
 def categorical(encoding: Encoding | None) -> list[str]:
     """Return the columns that an encoding takes as text, whatever they look like."""
     return [column.name for column in encoding.columns if column.categories] if encoding else []
+
+
+def quantities(encoding: Encoding | None) -> list[str]:
+    """Return the columns that an encoding takes as numbers, whatever labels their values have."""
+    return [own.name for own in encoding.columns if own.kind == "number"] if encoding else []
 
 
 def _given(request: Request) -> Dialect:

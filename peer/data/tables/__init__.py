@@ -1,4 +1,4 @@
-"""Reads tables as people save them: CSV, ARFF, workbooks, Parquet and data frames.
+"""Reads tables as people save them: the files of `formats`, and data frames.
 
 Every format becomes a `table.Table` of typed columns. The room knows nothing of labels or models.
 """

@@ -1,4 +1,4 @@
-"""Tables whose columns have types: Parquet files and data frames."""
+"""Tables whose columns have types: data frames, and the files that become one."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from peer.data.tables.cells import clean, written
 from peer.data.tables.columns import typed
 from peer.data.tables.layout import INDEX, is_blank, named
 from peer.data.tables.mending import converted
-from peer.data.tables.options import Options, check_bytes, check_shape, unreadable
+from peer.data.tables.options import Options, check_shape
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 
@@ -67,25 +67,6 @@ def read_frame(frame: Any, options: Options) -> Table:
     )
     raw = Table(source, tuple(header), tuple(columns), places, "row", numbering)
     return converted(typed(raw, options), options)
-
-
-def read_parquet(data: bytes, options: Options) -> Table:
-    """Return the table of a Parquet file. Raises UserError."""
-    import pyarrow as pa
-    from pyarrow.parquet import ParquetFile
-
-    try:
-        file = ParquetFile(pa.BufferReader(data))
-        about = file.metadata
-        check_shape(options.source, about.num_rows, about.num_columns)
-        groups = map(about.row_group, range(about.num_row_groups))
-        check_bytes(options.source, sum(group.total_byte_size for group in groups))
-        # A long text that many rows repeat is stored once, and must stay so.
-        texts = [field.name for field in file.schema_arrow if "string" in str(field.type)[-6:]]
-        file = ParquetFile(pa.BufferReader(data), read_dictionary=texts)
-        return read_frame(file.read(use_threads=False), options)
-    except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
-        raise unreadable(options.source, "Parquet", error) from None
 
 
 def as_numpy(array: Any, dtype: Any = np.float64, null: Any = np.nan) -> npt.NDArray[Any]:

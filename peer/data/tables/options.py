@@ -20,6 +20,8 @@ MAX_WORKBOOK_BYTES = 1 << 30
 """Bytes of a workbook, unpacked."""
 MAX_SHEET_CELLS = 30_000_000
 """Cells of the rectangle around a sheet's values."""
+MAX_OBJECT_CELLS = 1 << 27
+"""Cells of a format whose reader makes a Python object of each: some 40 bytes."""
 
 SEPARATORS = {"tab": "\t", "semicolon": ";", "pipe": "|", "comma": ",", "space": " "}
 """Of two separators that fit a file equally well, the earlier one is rarer inside cells."""
@@ -39,6 +41,7 @@ class Options:
     expect: frozenset[str] = frozenset()
     sites: frozenset[str] = frozenset()
     aliases: Mapping[str, str] = field(default_factory=dict)
+    numbers: frozenset[str] = frozenset()
     mending: Fitted = field(default_factory=lambda: Fitted({}))
 
     def among(self, header: Collection[str]) -> Options:
@@ -59,8 +62,8 @@ class Options:
                 n for n in header if new[n] in names or (loose and name_key(new[n]) in loose)
             )
 
-        text, skip, sites = map(spelled, (self.text, self.skip, self.sites))
-        return replace(self, text=text, skip=skip, sites=sites, mending=mending)
+        text, skip, sites, numbers = map(spelled, (self.text, self.skip, self.sites, self.numbers))
+        return replace(self, text=text, skip=skip, sites=sites, numbers=numbers, mending=mending)
 
     def found(self, **words: str | None) -> Options:
         """Return the options with more of the dialect known."""
@@ -112,12 +115,12 @@ def _word(option: str, given: str | None, words: dict[str, str], noun: str) -> s
     )
 
 
-def check_shape(source: str, rows: int, columns: int) -> None:
+def check_shape(source: str, rows: int, columns: int, *, most: int | None = None) -> None:
     """Raise UserError for too many columns or cells."""
     if columns > MAX_COLUMNS:
         raise UserError(f"{source} has more than {MAX_COLUMNS:,} columns", "give a part of it")
-    if rows * columns > MAX_CELLS:
-        raise UserError(f"{source} has more than {MAX_CELLS:,} cells", "give a part of it")
+    if rows * columns > (most := most or MAX_CELLS):
+        raise UserError(f"{source} has more than {most:,} cells", "give a part of it")
 
 
 def check_bytes(source: str, size: int, *, workbook: bool = False) -> None:

@@ -15,36 +15,28 @@ from pathlib import Path
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key
-from peer.data.tables.arff import is_arff, read_arff
-from peer.data.tables.delimited import Content, copied, decoded, read_delimited
-from peer.data.tables.frames import is_frame, read_frame, read_parquet
+from peer.data.tables.formats import arrow, signatures, statistical
+from peer.data.tables.formats.arff import is_arff, read_arff
+from peer.data.tables.formats.delimited import Content, copied, decoded, read_delimited
+from peer.data.tables.formats.workbooks import read_workbook
+from peer.data.tables.frames import is_frame, read_frame
 from peer.data.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
 from peer.data.tables.rules import rules_of
 from peer.data.tables.table import Dialect, Table
-from peer.data.tables.workbooks import read_workbook
 from peer.errors import UserError
 
 __all__ = ["from_frame", "is_frame", "is_table", "named_files", "read_table"]
 
 SUFFIXES = frozenset(
     (".csv", ".tsv", ".tab", ".psv", ".txt", ".dat", ".data", ".arff", ".parquet", ".pq", ".xlsx",
-     ".xlsm", ".xls", ".ods")
+     ".xlsm", ".xls", ".ods", ".feather", ".arrow", ".arrows", ".ipc", ".jsonl", ".ndjson", ".sav",
+     ".zsav", ".por", ".dta", ".sas7bdat", ".xpt")
 )  # fmt: skip
 
 MAPPED = 1 << 25
 """Bytes from which a file is mapped: a copy would take a tenth of the reading time."""
 
 _UNKNOWN = Dialect()
-_OTHER_KINDS = {
-    rb"BZh\d": ("compressed by bzip2", "unpack it, or use gzip"),
-    rb"\xfd7zX": ("compressed by xz", "unpack it, or use gzip"),
-    rb"\x28\xb5\x2f\xfd": ("compressed by zstd", "unpack it, or use gzip"),
-    rb"\x89PNG|\xff\xd8\xff|GIF8[79]a|II\*\0|MM\0\*|RIFF....WEBP": ("an image", "give a table"),
-    rb"%PDF-": ("a PDF document", "save the table as CSV"),
-    rb"(?i)\s*<(!doctype|html|\?xml|table)\b": ("HTML or XML", "save the table as CSV"),
-    rb'\s*(\[\s*)?\{\s*"[^"]*"\s*:': ("JSON", "save the table as CSV"),
-}
-"""How files begin that are no table, what they are, and what to do."""
 
 
 def read_table(
@@ -54,16 +46,18 @@ def read_table(
     text: Collection[str] = (),
     skip: Collection[str] = (),
     expect: Collection[str] = (),
+    numbers: Collection[str] = (),
     fallback: Dialect = _UNKNOWN,
     sites: Collection[str] = (),
     aliases: Mapping[str, str] | None = None,
 ) -> Table:
-    """Read delimited text, ARFF, a workbook or Parquet, gzipped or not.
+    """Read a file of one of the `formats`, gzipped or not.
 
     What `dialect` leaves open is found out; `fallback` settles what the file does not prove.
     The columns `text` stay text, with numbers spelled as Python reads them. The columns `skip` are
     only in the header. The names `expect` help to find the header and the sheet. Names match by
-    `name_key`, and absent ones are ignored.
+    `name_key`, and absent ones are ignored. The columns `numbers` keep their codes where the file
+    has value labels.
 
     The table is mended by the rules of `dialect`, and by those of `fallback` that they do not
     replace; all names above are the new ones. A rule's site is the file's name, or a cell of the
@@ -85,6 +79,7 @@ def read_table(
         wanted,
         frozenset(sites),
         aliases or {},
+        frozenset(numbers),
     )
     try:
         return _read(path, options)
@@ -158,18 +153,25 @@ def named_files(parts: Iterable[str]) -> list[Path]:
 
 def _read(path: Path, options: Options) -> Table:
     data = _content(path)
+    start = data[:1000]
     # PAR1 may also be the name of a first column.
-    if path.suffix.lower() == ".parquet" or re.match(rb"PAR1[\0\x15]", data):
-        return read_parquet(copied(data), options)
-    if data[:4].startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
-        return read_workbook(copied(data), options)
-    for start, (kind, hint) in _OTHER_KINDS.items():
-        if re.match(start, data[:1000]):
-            raise UserError(f"cannot read {str(path)!r} as a table: it is {kind}", hint)
+    if path.suffix.lower() == ".parquet" or re.match(rb"PAR1[\0\x15]", start):
+        return arrow.read_parquet(copied(data), options)
+    if start.startswith(arrow.FEATHER):
+        return arrow.read_feather(copied(data), options)
+    if kind := statistical.format_of(start):
+        return statistical.read_statistical(copied(data), kind, options)
+    if start.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
+        signatures.refuse_container(data := copied(data), path)
+        return read_workbook(data, options)
+    signatures.refuse_binary(start, path)
     data, encoding = decoded(data, options)
-    known = options.found(encoding=encoding)
-    arff = is_arff(data[: 1 << 20])
-    table = read_arff(copied(data), known) if arff else read_delimited(data, known)
+    known, start = options.found(encoding=encoding), data[: 1 << 20]
+    if arrow.is_json_lines(start):
+        table = arrow.read_json_lines(copied(data), known)
+    else:
+        signatures.refuse_text(start[:1000], path)
+        table = read_arff(copied(data), known) if is_arff(start) else read_delimited(data, known)
     if encoding == "cp1252" and not options.dialect.encoding:
         note = f"{path}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
         return replace(table, notes=(note, *table.notes))

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from peer.data.tables import delimited
+from peer.data.tables.formats import delimited
 from peer.data.tables.reading import from_frame
 from peer.errors import UserError
 from tests.peer.data.tables.helpers import cells, read

@@ -1,0 +1,1 @@
+"""The readers of table files, one for each family of formats, and what tells them apart."""

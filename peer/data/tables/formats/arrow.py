@@ -1,0 +1,124 @@
+"""The formats that pyarrow reads: Parquet, Feather and JSON lines."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Any
+
+import numpy as np
+
+from peer.data.tables.frames import read_frame
+from peer.data.tables.options import (
+    MAX_LINE,
+    MAX_OBJECT_CELLS,
+    Options,
+    check_bytes,
+    check_shape,
+    unreadable,
+)
+from peer.data.tables.table import Table
+from peer.errors import UserError
+
+_STREAM = b"\xff\xff\xff\xff"
+FEATHER = (b"ARROW1\0\0", b"FEA1\0\0\0\0", _STREAM)
+"""How Feather 2 (Arrow's file format), Feather 1 and an Arrow stream begin."""
+_AS_STREAM = """
+import sys, pyarrow as pa, pyarrow.feather
+table = pa.feather.read_table(pa.BufferReader(sys.stdin.buffer.read()))
+with pa.ipc.new_stream(sys.stdout.buffer, table.schema) as stream:
+    stream.write_table(table)
+"""
+"""Runs in a process of its own: pyarrow checks nothing of Feather 1, and crashes on damage."""
+_COMPRESSED = (0x184D2204, 0xFD2FB528)
+"""The first four bytes of LZ4 and of zstd, as numbers."""
+_JSON_LINES = re.compile(rb'\s*+\{ *(?=")(?:[^\n]*\}[ \t]*\n\s*\{|(?:"[^"]*+"|[^\n{\[])*+\s*$)')
+_KEY = re.compile(rb'"((?:[^"\\\n]|\\.)*+)"\s*+:|"(?:[^"\\\n]|\\.)*+"')
+
+
+def read_parquet(data: bytes, options: Options) -> Table:
+    """Return the table of a Parquet file. Raises UserError."""
+    import pyarrow as pa
+    from pyarrow.parquet import ParquetFile
+
+    try:
+        file = ParquetFile(pa.BufferReader(data))
+        about = file.metadata
+        check_shape(options.source, about.num_rows, about.num_columns)
+        groups = map(about.row_group, range(about.num_row_groups))
+        check_bytes(options.source, sum(group.total_byte_size for group in groups))
+        # A long text that many rows repeat is stored once, and must stay so.
+        texts = [field.name for field in file.schema_arrow if "string" in str(field.type)[-6:]]
+        file = ParquetFile(pa.BufferReader(data), read_dictionary=texts)
+        return read_frame(file.read(use_threads=False), options)
+    except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
+        raise unreadable(options.source, "Parquet", error) from None
+
+
+def read_feather(data: bytes, options: Options) -> Table:
+    """Return the table of a Feather file or an Arrow stream. Raises UserError."""
+    import pyarrow as pa
+
+    if data.startswith(b"FEA1"):
+        command = [sys.executable, "-P", "-c", _AS_STREAM]
+        done = subprocess.run(command, input=data, capture_output=True, check=False)
+        if done.returncode:
+            raise UserError(f"cannot read {options.source!r} as Feather 1", "save it as Feather 2")
+        data = done.stdout
+    # pyarrow allocates what a compressed buffer claims, in the eight bytes in front of it.
+    words = np.frombuffer(data, "<u8", len(data) // 8)
+    claims = words[:-1][np.isin(words.view("<u4")[2::2], _COMPRESSED)]
+    check_bytes(options.source, sum(claims[claims < 1 << 48].tolist()))
+    try:
+        opened = pa.ipc.open_stream if data.startswith(_STREAM) else pa.ipc.open_file
+        table = opened(pa.BufferReader(data)).read_all()
+        check_shape(options.source, table.num_rows, table.num_columns)
+        table.validate(full=True)  # damaged offsets would be followed unchecked
+        return read_frame(table, options)
+    except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
+        raise unreadable(options.source, "Feather", error) from None
+
+
+def is_json_lines(start: bytes) -> bool:
+    """Tell whether a text has a JSON object in each line. A single line must hold plain values:
+    otherwise it is a document."""
+    return bool(_JSON_LINES.match(start))
+
+
+def read_json_lines(data: bytes, options: Options) -> Table:
+    """Return the table of UTF-8 text with an object in each line. Raises UserError."""
+    import pyarrow as pa
+    from pyarrow import json as arrow
+
+    # Every row gets a cell for every key of the file.
+    lines, keys = data.count(b"\n") + 1, set[bytes]()
+    for at in range(0, len(data), MAX_LINE):
+        start = data.rfind(b"\n", 0, at) + 1
+        keys.update(_KEY.findall(data, start, at + MAX_LINE))
+        check_shape(options.source, lines, len(keys - {b""}), most=MAX_OBJECT_CELLS)
+    frame = None
+    # pyarrow refuses a word among numbers, names no line, and has no limit of nesting.
+    if b"[" not in data and data.count(b"{") <= lines:
+        with suppress(pa.ArrowException):
+            frame = arrow.read_json(pa.BufferReader(data), arrow.ReadOptions(use_threads=False))
+    return read_frame(_json_columns(data, options.source) if frame is None else frame, options)
+
+
+def _json_columns(data: bytes, source: str) -> dict[str, list[Any]]:
+    rows = []
+    for number, line in enumerate(io.BytesIO(data), 1):
+        row = None
+        with suppress(ValueError, RecursionError):
+            row = json.loads(line)
+        if isinstance(row, dict):
+            rows.append(row)
+        elif line.strip():
+            raise UserError(
+                f"{source}, line {number}: no JSON object", "each line holds one whole object"
+            )
+    names = dict.fromkeys(name for row in rows for name in row)
+    return {name: [row.get(name) for row in rows] for name in names}
