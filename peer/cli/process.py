@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import codecs
 import errno
+import io
+import json
 import logging
 import os
 import signal
@@ -11,6 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, NoReturn
 from unicodedata import category
 
@@ -32,6 +36,7 @@ CLEAN_UP = 12.0
 """[choice] Seconds from a signal in which a command cleans up; what is on the disk is whole at any
 moment."""
 
+_COMMANDS = ("peer", "bootstrap", "simulate", "simulations")
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 """What goes wrong with an output, whatever it is."""
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE)
@@ -45,6 +50,7 @@ def run_command(command: Callable[[], Any]) -> NoReturn:
     if sys.argv[1:] == ["--version"]:
         print(f"panmesh {panmesh_version()}")
         sys.exit(0)
+    _allow_any_text()
     try:
         for line in unread(os.environ):
             print(f"warning: {harmless(line)}", file=sys.stderr)
@@ -71,6 +77,28 @@ def run_command(command: Callable[[], Any]) -> NoReturn:
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)
     sys.exit(0)
+
+
+def _allow_any_text() -> None:
+    """Let names with accents pass under any locale.
+
+    Python fixes the encoding of arguments and of file names when it starts. Where that is ASCII,
+    one of our commands starts again in UTF-8 mode; a user's program that calls one does not.
+    """
+    package = getattr(sys.modules.get("__main__"), "__package__", None)
+    is_command = package in _COMMANDS or Path(sys.argv[0]).name in _COMMANDS
+    if is_command and sys.getfilesystemencoding() == "ascii" and os.getenv("PYTHONUTF8") != "1":
+        os.environ["PYTHONUTF8"] = "1"
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606
+    codecs.register_error("escape-as-json", _as_json)
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.encoding.lower() != "utf-8":
+        sys.stdout.reconfigure(errors="escape-as-json")
+
+
+def _as_json(error: UnicodeError) -> tuple[str, int]:
+    """Write what an output cannot encode as \\u00e9, so that JSON stays JSON."""
+    assert isinstance(error, UnicodeEncodeError)
+    return json.dumps(error.object[error.start : error.end])[1:-1], error.end
 
 
 def end_by_exception() -> None:

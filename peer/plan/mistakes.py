@@ -10,10 +10,13 @@ from peer.plan.tables.data import METRIC_NAME
 from peer.plan.tables.pretrained import REVISION
 
 NAME = r"^[a-z0-9][a-z0-9_-]{0,63}$"
+TITLE = r"^[\p{L}\p{N}]([\p{L}\p{M}\p{N} _-]*[\p{L}\p{M}\p{N}_-])?$"
+"""The name of a federation, in any script. It is also that of a folder and of a broker's topic."""
 DIGEST = r"^[0-9a-f]{32}$"
 MODEL = rf"{NAME}|^{HUB}{HUB_NAME}$"
 _IN_WORDS = {
     NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
+    TITLE: "letters, digits, blanks, - and _, with a letter or digit first (pumps-north)",
     MODEL: f"the name of a built-in model, custom, or {HUB}OWNER/NAME; a folder or a "
     "function goes into --model",
     REVISION: "a commit, a tag or a branch of at most 64 letters, digits, ., - and _",

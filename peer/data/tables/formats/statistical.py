@@ -139,9 +139,9 @@ def _in_time(values: npt.NDArray[Any], program: str, shown_as: str) -> npt.NDArr
     """Return numbers [m] as dates or as hours, where their display format says so."""
     for pattern, (seconds, is_date) in _TIMES[program].items():
         if re.fullmatch(pattern, shown_as):
-            spans: npt.NDArray[Any] = values.astype(np.float64).clip(-1e18, 1e18) * seconds
+            spans = values.astype(np.float64).clip(-1e18, 1e18) * seconds
             if not is_date:
-                return spans / 3600
+                return np.asarray(spans / 3600)
             spans = np.rint(np.where(np.abs(spans) < 1e12, spans, np.nan) * 1000)
             return np.asarray(np.datetime64(_ORIGINS[program]) + spans.astype("timedelta64[ms]"))
     return values
