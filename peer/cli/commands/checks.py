@@ -79,7 +79,7 @@ def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
 
 
 def inspect(
-    file: Annotated[Path, typer.Argument(help="A table: CSV, a workbook, ARFF or Parquet.")],
+    file: Annotated[Path, typer.Argument(help="A table: CSV, a workbook, Parquet, SPSS, ...")],
     *,
     label: Annotated[str, table.LABEL],
     task: table.TableTask = None,
