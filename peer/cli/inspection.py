@@ -18,6 +18,7 @@ from peer.data.loading.labels import infer_task
 from peer.data.loading.loading import read_data
 from peer.data.loading.table_data import TableData
 from peer.data.sources.tables import column_of
+from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
@@ -41,12 +42,16 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
     data = read_data(spec, plan, task_for(plan, task).targets)
     assert isinstance(data, TableData)
     (summary,), (site,) = data.summaries, data.sites
+    encoding = merge({0: summary}, plan)
+    try:
+        data.dataset(encoding)  # for its notes
+    except UserError:  # other sites may bring what this one lacks, such as a second class
+        if toml and not as_json:
+            raise
     if as_json:
         print(summary.model_dump_json(exclude_defaults=True))
         return
-    encoding = merge({0: summary}, plan)
     if toml:
-        data.dataset(encoding)
         print(tomli_w.dumps({"encoding": encoding.model_dump(exclude_defaults=True)}), end="")
         return
     written = ", ".join(

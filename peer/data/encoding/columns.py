@@ -74,6 +74,23 @@ def as_numbers(column: Column, rows: Rows) -> tuple[npt.NDArray[Any], Rows]:
     return numbers[places], rows[words[places]]
 
 
+def dates_of(numbers: npt.NDArray[Any]) -> npt.NDArray[Any]:
+    """Return the days since 1970 of numbers [m] that are dates, NaN for the others.
+
+    Their size tells how they are written: as 20220131, as a spreadsheet's days since 1899-12-30
+    (from 1927 to 2099), or as Unix time in seconds (from 1995 to 2096).
+    """
+    is_compact = (numbers > 19e6) & (numbers < 21e6) & (numbers % 1 == 0)
+    year, rest = np.divmod(np.where(is_compact, numbers, 0).astype(np.int64), 10_000)
+    month, day = np.divmod(rest, 100)
+    months = (12 * (year - 1970) + month - 1).astype("datetime64[M]")
+    days = months.astype("datetime64[D]") + (day - 1)
+    is_compact &= (month >= 1) & (month <= 12) & (days.astype("datetime64[M]") == months)
+    is_serial, is_unix = (numbers >= 1e4) & (numbers < 73_051), (numbers > 8e8) & (numbers < 4e9)
+    readings = [days.astype(np.float64), numbers - 25_569, numbers / 86_400]
+    return np.asarray(np.select([is_compact, is_serial, is_unix], readings, math.nan))
+
+
 def is_identifier(column: Column) -> bool:
     """Tell whether a file's column names or counts its rows, by its name and its cells.
 

@@ -15,7 +15,7 @@ import numpy.typing as npt
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct
+from peer.data.encoding.columns import Rows, as_numbers, category_name, dates_of, distinct
 from peer.data.encoding.summary import category_key
 from peer.data.tables.table import Column, Table, map_blocks
 from peer.errors import UserError
@@ -86,25 +86,27 @@ def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
     return x
 
 
+def category_places(cells: Sequence[str], categories: Sequence[str]) -> list[float]:
+    """Return each cell's place among the categories; `UNSEEN`, or NaN for a missing cell."""
+    listed = {category_key(name): place for place, name in enumerate(categories)}
+    folded = {name.casefold(): place for name, place in listed.items()}
+    return [
+        math.nan
+        if name is None
+        else listed.get(category_key(name), folded.get(name.casefold(), UNSEEN))
+        for name in map(category_name, cells)
+    ]
+
+
 def _numbers(table: Table, column: Column, rows: Rows, wanted: ColumnEncoding) -> npt.NDArray[Any]:
     if wanted.kind == "category":
-        listed = {category_key(name): place for place, name in enumerate(wanted.categories)}
-        folded = {name.casefold(): place for name, place in listed.items()}
         cells, places = distinct(column, rows)
-        codes = [
-            math.nan
-            if name is None
-            else listed.get(category_key(name), folded.get(name.casefold(), UNSEEN))
-            for name in map(category_name, cells)
-        ]
-        numbers = np.array(codes, dtype=np.float32)[places]
-        # Sites that share a file spell alike, and a small one often has rare categories only.
-        if 2 * len(rows) > len(table) and UNSEEN in codes and not (numbers >= 0).any():
-            name = printable(column.name)
-            warn_once(f"{table.source}: the encoding lists none of the categories in {name!r}")
-        return numbers
+        return np.array(category_places(cells, wanted.categories), dtype=np.float32)[places]
     values, strays = as_numbers(column, rows)
-    if (column.kind == "date") != (wanted.kind in PERIODS):
+    if column.kind == "number" and wanted.kind in PERIODS:
+        days = dates_of(values)
+        values, strays = days, rows[np.isnan(days) & ~np.isnan(values)]
+    elif (column.kind == "date") != (wanted.kind in PERIODS):
         strays = np.union1d(strays, rows[~np.isnan(values)])
         values = np.full(len(rows), math.nan)
     if len(strays):
@@ -113,7 +115,8 @@ def _numbers(table: Table, column: Column, rows: Rows, wanted: ColumnEncoding) -
         name = printable(column.name)
         found = f"{table.where(strays[0])}: {printable(cell)} in column {name!r} is not {what}"
         if wanted.kind != "yes-no" and np.isnan(as_numbers(column, np.arange(len(table)))[0]).all():
-            raise UserError(found, f"correct the column, or train with #categorical={name}")
+            hint = f"replace its words by #recode={name}:OLD:NEW, or train with #categorical={name}"
+            raise UserError(found, hint)
         warn_once(f"{found}; such cells count as missing")
     return values
 

@@ -142,7 +142,7 @@ def _lacking(columns: Sequence[ColumnSummary], sites: Sequence[Summary]) -> set[
 
 def _merged(found: Sequence[ColumnSummary]) -> ColumnSummary | None:
     """Return a column of the whole federation, None where it is no feature."""
-    if len(found) == 1 and found[0].kind == "number":
+    if len(found) == 1 and found[0].kind == "number" and not found[0].categories:
         return found[0]
     kind = _kind([column.kind for column in found if column.kind != "empty"])
     categories = _categories(found) if kind == "category" else ()

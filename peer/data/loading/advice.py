@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import logging
 import shlex
-from collections import Counter, defaultdict
 from collections.abc import Sequence
 
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import name_key, printable, shown
+from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array, Dataset, is_text
 from peer.data.dataset.lazy_rows import unread
-from peer.data.encoding.columns import MANY, is_yes_no
+from peer.data.encoding.columns import MANY
 from peer.data.encoding.summarising import LARGE, SMALL, summarise
-from peer.data.encoding.summary import LEAST_ROWS, Summary, category_key
-from peer.data.loading.labels import RowLabels
+from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.loading.sites import Site
+from peer.data.sources.mending import mending_option
 from peer.data.tables.cells import is_missing
 from peer.data.tables.spellings import is_value
 from peer.data.tables.table import Column, Table
@@ -30,6 +29,7 @@ log = logging.getLogger(__name__)
 
 IMBALANCED = 0.9
 """[choice] Share of the largest class from which accuracy says little."""
+UNSHARED = "the federation has no such column"
 SCALES_SEEN: set[str] = set()
 """Sources of data whose scale this process has looked at."""
 _SAMPLES, _VALUES = 2048, 1 << 23
@@ -102,12 +102,6 @@ def far_from_unit(dataset: Dataset) -> str | None:
     )
 
 
-_ROWS_A_CLASS = 5
-"""Of fewer rows, a column may have a value for each class by chance."""
-_GLANCE = 16
-"""Rows that rule out most columns as copies of the label."""
-
-
 def why_left_out(column: Column, site: Site) -> str:
     """Return why a column without a role is no feature."""
     if column.name in site.identifiers:
@@ -117,42 +111,7 @@ def why_left_out(column: Column, site: Site) -> str:
         return "an identifier or free text"
     if summary.kind == "category" and not summary.categories:
         return f"no value has {LEAST_ROWS} training rows at a site"
-    return "empty" if summary.kind == "empty" else "no feature at most of the sites"
-
-
-def warn_of_leaks(source: str, features: Sequence[Column], labels: RowLabels) -> None:
-    """Warn of features that repeat the label, as a renamed copy or in other words or numbers."""
-    rows = np.flatnonzero(labels.present)
-    y = labels.strata[rows] if labels.names else labels.values[rows, 0]
-    few = np.array([column.values[rows[:_GLANCE]] for column in features])
-    _, first, inverse = np.unique(y[:_GLANCE], return_index=True, return_inverse=True)
-    suspect = (few == (few[:, first][:, inverse] if labels.names else y[:_GLANCE])).all(axis=1)
-    if not suspect.any():
-        return
-    _, first, inverse = np.unique(y, return_index=True, return_inverse=True)
-    equal, coded = [], []
-    for column in (features[place] for place in np.flatnonzero(suspect).tolist() if len(first) > 1):
-        values = column.values[rows]
-        if column.kind == "number" and (values == y).all():
-            equal.append(column.name)
-        elif len(y) >= _ROWS_A_CLASS * len(first):
-            codes = values[first]
-            if len(np.unique(codes)) == len(first) and (values == codes[inverse]).all():
-                coded.append(column.name)
-    for names, what in ((equal, "equal to the label"), (coded, "one value for each label")):
-        if names:
-            warn_once(
-                f"{source}: {what} in every row: {shown(names)}; #omit=COLUMN leaves a column out"
-            )
-
-
-def warn_of_label(source: str, y: Array) -> None:
-    """Warn of standardised labels [m] that are far larger than the others', or vary far less."""
-    if np.median(np.abs(y)) > 10 or (y.std(dtype=np.float64) < 0.02 and abs(y.mean()) > 1):
-        warn_once(
-            f"{printable(source, 200)}: the labels are far from the other sites'; "
-            "are they in the same unit?"
-        )
+    return "empty" if summary.kind == "empty" else UNSHARED
 
 
 def warn_of_units(source: str, x: Array, encoding: Encoding) -> None:
@@ -188,26 +147,10 @@ def warn_of_lost_values(table: Table, features: Sequence[Column], keep: set[str]
             cells = [cell for cell in column.levels[:200] if not is_missing(cell)]
             words = [cell for cell in cells if not is_value(cell)]
             if 0 < 5 * len(words) <= len(cells):
+                codes = [code for code, cell in enumerate(column.levels[:200]) if cell in words]
+                option = mending_option("recode", (column.name, words[0], "NUMBER"))
                 warn_once(
                     f"{table.source}: the numbers of {printable(column.name)!r} count as text, "
-                    f"because many cells say {shown(words, 3)}; replace or empty these"
+                    f"because {np.isin(column.values, codes).sum():,} cells say {shown(words, 3)}; "
+                    f"replace these, as by {option}"
                 )
-
-
-def warn_of_spellings(sites: Sequence[Site], summaries: Sequence[Summary]) -> None:
-    """Warn of a file whose labels or categories no other file has, where most share theirs."""
-    if len({id(site.table) for site in sites}) < 2:
-        return
-    found: dict[str, list[tuple[str, Sequence[str]]]] = defaultdict(list)
-    for site, summary in zip(sites, summaries, strict=False):
-        found[""].append((f"{printable(site.name)}: the labels", site.labels.names))
-        for column in summary.columns:
-            if column.categories:
-                what = f"{printable(site.name)}: in {printable(column.name)!r}, the categories"
-                found[name_key(column.name)].append((what, column.categories))
-    for lists in found.values():
-        counts = Counter(key for _, names in lists for key in set(map(category_key, names)))
-        alone = [own for own in lists if all(counts[category_key(n)] == 1 for n in own[1])]
-        if (len(lists) == 2 or 2 * len(alone) <= len(lists)) and not is_yes_no(counts):
-            for what, names in (own for own in alone if len(own[1]) > 1):
-                warn_once(f"{what} {shown(names)} occur at no other site; another spelling?")

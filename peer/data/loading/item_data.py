@@ -66,9 +66,7 @@ class ItemData(TableData):
             warn_once(f"{table.where(lost[0])}: no text; left out {len(lost):,} such rows")
         return labels._replace(present=labels.present & ~empty)
 
-    def _features(
-        self, table: Table, labels: RowLabels  # noqa: ARG002
-    ) -> tuple[tuple[Column, ...], frozenset[str]]:  # fmt: skip
+    def _features(self, table: Table) -> tuple[tuple[Column, ...], frozenset[str]]:  # noqa: ARG002
         return (), frozenset()
 
     def row_names(self, site: Site, rows: Array) -> Sequence[object]:
@@ -92,7 +90,7 @@ class ItemData(TableData):
                 f"{self.name}: the federation's encoding is of a table's columns",
                 "give all peers the same pretrained model, and the plan no [encoding] of columns",
             )
-        return self._dataset(encoding, self._classes(encoding.classes))
+        return self._fitted(encoding)
 
     def _unencoded(self, hint: str) -> Dataset:  # noqa: ARG002 - items need no encoding
         labels = sorted({name for site in self.sites for name in self._labels(site, 1)})
@@ -109,21 +107,17 @@ class ItemData(TableData):
         self, encoding: Encoding, classes: Classes | None, *, complete: bool = False
     ) -> Dataset:
         data = super()._dataset(encoding, classes, complete=complete)
-        x = self._base.inputs(self._items, language_model=self._predicts_tokens)
         columns = () if self.read.images else self._columns
+        base = replace(self._base, card=replace(self._base.card, columns=columns))
+        x = base.inputs(self._items, language_model=self._predicts_tokens)
         data = replace(
             data, train_x=x[data.train_x[:, 0]], test_x=x[data.test_x[:, 0]], shape=x.shape[1:],
-            features=None, base=replace(self._base.card, columns=columns),
+            features=None, base=base.card,
             left_out=tuple(name for name in data.left_out if name not in columns),
         )  # fmt: skip
         if not self._predicts_tokens:
             return data
         train_y, test_y = map(predicted_tokens, (data.train_x, data.test_x))
-        if (train_y == x.shape[1] - 1).mean() > 0.5:
-            warn_once(
-                f"{self.name}: most texts are cut after {x.shape[1]} tokens, and the rest is not "
-                "learned; raise pretrained.max_tokens, or split them"
-            )
         return replace(data, train_y=train_y, test_y=test_y, classes=1)
 
 
@@ -135,14 +129,14 @@ def text_columns(table: Table, roles: TablePlan, known: Sequence[str] = ()) -> t
     """Return the columns that the roles name, else those `known` from before, else the only one
     with text, or with sentences. Raises UserError where that is ambiguous."""
     names = roles.text or (known if all(map(table.find, known)) else ())
-    if names:
-        return tuple(column_of(table, name).name for name in names)
-    others = (*roles.labels, roles.group, roles.split_column, *roles.omit)
-    used = {column.name for name in others if name and (column := table.find(name))}
+    others = (roles.group, roles.subject, roles.split_column, *roles.split_by_time, *roles.omit)
+    used = {own.name for name in (*roles.labels, *others) if name and (own := table.find(name))}
     free = [column for column in table.columns if column.name not in used | table.index]
     texts = [column for column in free if column.kind == "text"]
-    found = [c.name for c in (texts if len(texts) == 1 else filter(_has_sentences, texts))]
-    if len(found) != 1:
+    found = [c.name for c in texts if not names and (len(texts) == 1 or _has_sentences(c))]
+    if names:
+        found = [column_of(table, name).name for name in names]
+    elif len(found) != 1:
         choices = found or [column.name for column in texts]
         example = "|".join(encoded(printable(name)) for name in choices[:2]) or "COLUMN"
         raise UserError(
@@ -151,7 +145,12 @@ def text_columns(table: Table, roles: TablePlan, known: Sequence[str] = ()) -> t
             f"name one, or several to join: #text={example}",
         )
     if unused := [column.name for column in free if column.name not in found]:
-        warn_once(f"the model reads the column {printable(found[0])!r}, and not {shown(unused)}")
+        example = "|".join(encoded(printable(name)) for name in (*found, unused[0]))
+        warn_once(
+            f"the model reads the column {shown([repr(name) for name in found])}, and not "
+            f"{shown(unused)} ({len(unused)} of {len(free)} columns); #text={example} joins one to "
+            "the text, and #omit=COLUMN ends this note"
+        )
     return tuple(found)
 
 

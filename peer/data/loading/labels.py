@@ -4,22 +4,24 @@ from __future__ import annotations
 
 import operator
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 from itertools import compress
 from typing import NamedTuple
 
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import natural, printable, shown
-from peer.data.dataset.classes import MAX_CLASSES, REGRESSION, ClassPlan, is_sparse, numbered
+from peer.base.names import name_key, natural, printable, shown
+from peer.data.dataset.classes import MAX_CLASSES, ClassPlan, is_sparse, numbered
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.data.encoding.summary import category_key
+from peer.data.sources.mending import mending_option
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.tables import column_of, read_tables
-from peer.data.tables.cells import canonical, is_missing, is_numeric, whole
+from peer.data.tables.cells import canonical, first_padded, is_missing, is_numeric, whole
 from peer.data.tables.table import Table
 from peer.errors import UserError
 from peer.plan import Plan
@@ -28,6 +30,7 @@ from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
 MANY_CLASSES = 20
 """[choice] More different numbers than these are most likely a quantity."""
 _COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?[0-9]*\.?[0-9]+)")
+_BOUND = re.compile(r"[<>≤≥]=? *([+-]?[0-9]*\.?[0-9]+)|([0-9]+) *\+")
 _OPERATORS = {
     ">": operator.gt, ">=": operator.ge, "<": operator.lt, "<=": operator.le, "!=": operator.ne,
 }  # fmt: skip
@@ -37,13 +40,14 @@ class RowLabels(NamedTuple):
     """The labels of a table: `values` are places [m] in `names`, or numbers [m, labels].
 
     `present` [m] marks the rows that have a label. `strata` [m] are what a split keeps the shares
-    of.
+    of. `coded`: some names were numbers with a leading zero.
     """
 
     values: Array
     present: Array
     strata: Array
     names: tuple[str, ...] = ()
+    coded: bool = False
 
 
 def read_labels(
@@ -70,7 +74,8 @@ def _numbers(table: Table, roles: TablePlan) -> RowLabels:
             cell = printable(column.levels[column.values[words[0]]])
             raise UserError(
                 f"{table.where(words[0])}: the label {cell!r} is not a number",
-                "correct it; names are labels of the task classification",
+                bounds_hint(column.name, column.levels)
+                or "correct it; names are labels of the task classification",
             )
         parts.append(values)
     y = np.stack(parts, axis=1)
@@ -102,16 +107,22 @@ def _classes(table: Table, roles: TablePlan, plan: Plan, named: bool) -> RowLabe
     def where(place: int) -> str:
         return table.where(int(np.argmax(values == place)))
 
+    coded = bool(first_padded(cells))
     if roles.positive:
         order = positives(names, roles.positive)
     else:
         # A plan with [table] or [task] takes a few numbers of any kind as names of classes.
-        few = plan.describes_data and plan.classes is None and len(names) <= MANY_CLASSES
+        few = plan.describes_data and plan.classes is None
+        few &= coded or len(names) <= MANY_CLASSES
         own = names if few or any(map(is_missing, names)) else None
-        order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names or own))
+        try:
+            order, _ = numbered(names, where, ClassPlan(plan.classes, plan.class_names or own))
+        except UserError as error:
+            hint = error.hint or respelling_hint(roles.labels[0], names, plan.class_names or ())
+            raise UserError(error.message, hint) from None
         if plan.class_names is None and plan.classes is None:
             _check_names(table.source, names)
-    return RowLabels(values, values >= 0, np.append(order, 0)[values], names)
+    return RowLabels(values, values >= 0, np.append(order, 0)[values], names, coded)
 
 
 def one_spelling(
@@ -129,11 +140,62 @@ def one_spelling(
     return alike
 
 
+def near(name: str, others: Collection[str]) -> str | None:
+    """Return the only one of the `others` that a name seems to abbreviate, to spell out or to
+    misspell. [choice] Another first letter or digit makes another word: atypical, type 2."""
+
+    def marks(text: str) -> list[str]:
+        return [name_key(text)[:1], *re.findall(r"\d+", text)]
+
+    key, own = name_key(name), marks(name)
+    keys = {name_key(other): other for other in others if marks(other) == own}
+    found = [other for other in keys if other.startswith(key) or key.startswith(other)]
+    found = found or get_close_matches(key, keys, cutoff=0.8)
+    return keys[found[0]] if len(found) == 1 else None
+
+
+def shift_of(own: Collection[str], absent: Collection[str]) -> int:
+    """Return 1 or -1 if adding it to a site's numbers gives the one `absent` name and all but one
+    of its own, as from 1, 2 to 0, 1; else 0."""
+    numbers = sorted(value for name in own if (value := whole(name)) is not None)
+    if len(numbers) < max(2, len(own)) or len(absent) != 1 or np.ptp(numbers) >= len(numbers):
+        return 0
+    return {str(numbers[0] - 1): -1, str(numbers[-1] + 1): 1}.get(min(absent), 0)
+
+
+def recoding(
+    column: str, odd: Sequence[str], own: Collection[str], listed: Sequence[str], site: str = ""
+) -> str:
+    """Return the option that gives the `odd` ones of a site's `own` names a `listed` spelling. It
+    says NEW where nothing tells which."""
+    absent = [name for name in listed if name not in own]
+    if shift := shift_of(own, absent):
+        pairs = [(name, str(int(name) + shift)) for name in sorted(own, key=natural)]
+    else:
+        only = absent[0] if len(odd) == len(absent) == 1 else "NEW"
+        others = [name for name in listed if name not in odd]
+        pairs = [(name, near(name, others) or only) for name in odd[:6]]
+    return mending_option("recode", *((column, *pair) for pair in pairs), site=site)
+
+
+def respelling_hint(column: str, own: Sequence[str], listed: Sequence[str], site: str = "") -> str:
+    """Return what to do if those of a site's labels that are not `listed` are another spelling."""
+    odd = [name for name in own if name not in listed]
+    return f"for another spelling of a class, add {recoding(column, odd, own, listed, site)}"
+
+
+def bounds_hint(column: str, cells: Sequence[str]) -> str:
+    """Return what makes numbers of bounds such as <17 or 10+; "" where no cell is one."""
+    rules = [
+        (column, cell, found[1] or found[2]) for cell in cells if (found := _BOUND.fullmatch(cell))
+    ]
+    bounds = shown([rule[1] for rule in rules], 4)
+    return f"make a number of {bounds}: {mending_option('recode', *rules[:4])}" * bool(rules)
+
+
 def _check_names(source: str, names: Sequence[str]) -> None:
     if len(names) > MAX_CLASSES or max(map(len, names), default=0) > MAX_NAME:
         raise UserError(f"{source}: the labels are free text, not classes", "name another column")
-    if len(names) > MANY_CLASSES and all(map(is_numeric, names)):
-        warn_once(f"{source}: the {len(names)} different numbers become classes; {REGRESSION}")
 
 
 def _warn_of_case(names: Sequence[str]) -> None:
@@ -232,7 +294,8 @@ def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
     """Return classification or regression for the tables of a spec, and the reason in words.
 
     Commands without a plan file use it. [choice] Numbers are a quantity if some are fractions, or
-    if there are over `MANY_CLASSES` different ones, or if most occur once. Raises UserError.
+    if there are over `MANY_CLASSES` different ones, or if most occur once. Numbers with
+    leading zeros are codes, if they repeat. Raises UserError.
     """
     if spec.startswith("images:"):
         return "classification", "a folder a class"
@@ -249,6 +312,8 @@ def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
         return "classification", f"{name} holds names"
     values = values[~np.isnan(values)]
     different = np.unique(values)
+    if (code := max(c.padded for c in columns)) and 5 * len(different) <= len(values):
+        return "classification", f"{name} holds codes such as {code}"
     if len(different) > 2 and (different % 1).any():
         return "regression", f"{name} holds fractions"
     many = len(different) > min(MANY_CLASSES, max(2, len(values) // 2))

@@ -15,19 +15,14 @@ from peer.base.names import natural, printable, shown
 from peer.data.dataset.classes import one_class
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import plan_line
-from peer.data.encoding.columns import Rows, is_identifier
+from peer.data.encoding.columns import Rows, dates_of, is_identifier
 from peer.data.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import ColumnSummary, Summary
-from peer.data.loading.advice import (
-    warn_of_label,
-    warn_of_leaks,
-    warn_of_lost_values,
-    warn_of_spellings,
-    warn_of_units,
-    why_left_out,
-)
-from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels
+from peer.data.loading.advice import warn_of_lost_values
+from peer.data.loading.checks.check import check_fit, check_tables
+from peer.data.loading.checks.numbers import is_dated
+from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.own_inputs import with_own_encodings
 from peer.data.loading.sites import Site, file_names, groups_of
@@ -40,8 +35,6 @@ from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
 
 MAX_SITES = 1000
-_TELLING = 10
-"""Training rows from which a site is compared with the federation's scale."""
 
 
 class TableData(LocalData):
@@ -76,13 +69,14 @@ class TableData(LocalData):
                 )
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
+        check_tables(self.name, self.sites, self.roles)
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
         labels = self._row_labels(table)
         rows = np.flatnonzero(labels.present)
         if not len(rows):
             raise UserError(f"{table.source} has no samples with a label")
-        features, identifiers = self._features(table, labels)
+        features, identifiers = self._features(table)
         if len(rows) == 1 and self.reading.dealt and not self._apart:
             raise UserError(f"{table.source} has one sample only: none is left to test on")
         for own, groups in self._parts(table, name, rows).items():
@@ -94,9 +88,7 @@ class TableData(LocalData):
     def _row_labels(self, table: Table) -> RowLabels:
         return read_labels(table, self.roles, self.targets, self.plan)
 
-    def _features(
-        self, table: Table, labels: RowLabels
-    ) -> tuple[tuple[Column, ...], frozenset[str]]:
+    def _features(self, table: Table) -> tuple[tuple[Column, ...], frozenset[str]]:
         """Return the columns without another role, and the names of the identifiers among them."""
         roles = self.roles
         others = (roles.group, roles.subject, roles.split_column)
@@ -117,7 +109,10 @@ class TableData(LocalData):
             )
             identifiers = frozenset()
         warn_of_lost_values(table, features, keep)
-        warn_of_leaks(self.name, features, labels)
+        if self.reading.request.options.get("dates"):
+            features = tuple(
+                Column(c.name, "date", dates_of(c.values)) if is_dated(c) else c for c in features
+            )
         return features, identifiers
 
     def row_names(self, site: Site, rows: Array) -> Sequence[object]:
@@ -207,10 +202,7 @@ class TableData(LocalData):
                 f"{self.name}: no column is left as a feature",
                 "peer inspect says why; most peers must have a column of the same name",
             )
-        self._report_left_out(encoding)
-        if self._apart and self._open:
-            warn_of_spellings(self.sites, self.summaries)
-        dataset = self._dataset(encoding, self._classes(encoding.classes))
+        dataset = self._fitted(encoding)
         if encoding.clip is not None and all(column.is_plain for column in encoding.columns):
             if self._open and self.standardise is None and not self.plan.describes_data:
                 warn_once(
@@ -222,6 +214,12 @@ class TableData(LocalData):
                     return self._by_itself("")
             dataset = replace(dataset, statistics=statistics_of(encoding))
         return dataset
+
+    def _fitted(self, encoding: Encoding) -> Dataset:
+        """Return the data set by the federation's encoding, and warn of what does not fit it."""
+        classes = self._classes(encoding.classes)
+        check_fit(self.sites, self.roles, encoding, classes)
+        return self._dataset(encoding, classes)
 
     def _scales_exactly(self, encoding: Encoding) -> bool:
         """Tell whether #standardise takes exact moments, as of dealt arrays: every peer has this
@@ -275,10 +273,6 @@ class TableData(LocalData):
             else:
                 y = scaled_target(y, self.targets, encoding, self.name)
             x = self._inputs(site, rows, encoding, complete=complete)
-            if count >= _TELLING:
-                warn_of_units(site.name or self.name, x[:count], encoding)
-                if self.targets == "number":
-                    warn_of_label(site.name or self.name, y[:count])
             sides.append((rows[:count], rows[count:]))
             group = np.full(len(site.table), place)
             for number, own in enumerate(self._groups.values()):
@@ -353,22 +347,13 @@ class TableData(LocalData):
             hint = f"list all class names in the plan: {plan_line([*known, *names])}"
             if not self.plan.n:  # a newcomer finds the classes fixed long ago
                 hint = f"found a new federation, and {hint}"
+            column, at = self.roles.labels[0], site.name * self._apart
+            hint = f"{respelling_hint(column, labels.names, known, at)}; for a new class, {hint}"
             untrained = len(site.train) and (y[: len(site.train)] < 0).all()
             if len(lost) > max(1, len(rows) // 5) or untrained or self.plan.classes is not None:
                 raise UserError(found, hint)
-            warn_once(f"{found}; left out {len(lost)} of {len(rows)} rows; to keep them, {hint}")
+            warn_once(f"{found}; left out {len(lost)} of {len(rows)} rows; {hint}")
         return y
-
-    def _report_left_out(self, encoding: Encoding) -> None:
-        by_reason: dict[str, dict[str, None]] = defaultdict(dict)
-        wanted = [column.name for column in encoding.columns]
-        for site in {id(site.table): site for site in self.sites}.values():
-            used = _names(site.table, wanted)
-            for column in site.features:
-                if column.name not in used:
-                    by_reason[why_left_out(column, site)][column.name] = None
-        for reason, names in by_reason.items():
-            warn_once(f"left out {shown(list(names))}: {reason}")
 
 
 def _names(table: Table, names: Sequence[str | None]) -> set[str]:

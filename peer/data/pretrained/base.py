@@ -9,6 +9,8 @@ from pathlib import Path
 
 import numpy as np
 
+from peer.base.logs import warn_once
+from peer.base.names import shown
 from peer.base.progress import counted, mapped
 from peer.data.dataset.card import BaseCard, Reads
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, lazy
@@ -79,6 +81,8 @@ class Base:
     def inputs(self, items: Items, *, language_model: bool = False) -> Array:
         """Return the model's inputs [m, *shape] of texts or images, as `LazyRows`: features, or for
         an adapter tokens or pixels. Raises UserError."""
+        if self.card.reads == "text" and len(items):
+            self._warn_of_losses(items)
         source: RowSource
         if self.card.lora is None:
             source = Features(self._encoder, items)
@@ -87,6 +91,24 @@ class Base:
         else:
             source = Pixels(self.preprocessor, items)
         return lazy(source, len(items))
+
+    def _warn_of_losses(self, texts: Items) -> None:
+        """[choice] Warn if a tenth of up to 500 texts are cut, or unreadable for the tokeniser."""
+        some = texts[:: 1 + len(texts) // 500]
+        cut, unread = np.sum([self.tokeniser.losses(text) for text in some], axis=0)
+        length, columns = self.tokeniser.length, shown(self.card.columns)
+        checked = f"of {len(some)} checked texts{columns and ' in '}{columns}"
+        if 10 * cut >= len(some):
+            more = "raise pretrained.max_tokens" if length == self.card.options.max_tokens else ""
+            warn_once(
+                f"{cut} {checked} are cut after {length} tokens, and the model never sees the "
+                f"rest; {more or 'take a --model for longer texts'}, or shorten them"
+            )
+        if 10 * unread >= len(some):
+            warn_once(
+                f"{unread} {checked} have over 20 % of tokens that {self.card.title} does not "
+                "know, and which all look alike to it; take a --model of their language"
+            )
 
     @cached_property
     def tokeniser(self) -> Tokeniser:

@@ -121,6 +121,16 @@ class Tokeniser:
             ids = [i for i in (first, *ids, self.end) if i is not None][: self.length]
         return ids or [self.pad]
 
+    def losses(self, text: str) -> tuple[bool, bool]:
+        """Tell whether a text is cut, and whether over a fifth of its tokens are unknown."""
+        own = self._own
+        with self._lock:
+            ids = own(text, truncation=True, max_length=self.length + 1)["input_ids"]
+        words = len(ids) - own.num_special_tokens_to_add()
+        # GPT-2 reads any bytes, and calls its mark of the end unknown.
+        unknown = 0 if own.unk_token_id == self.end else ids.count(own.unk_token_id)
+        return len(ids) > self.length, 5 * unknown > words
+
     def text(self, ids: list[int]) -> str:
         """Return the text of token ids."""
         with self._lock:

@@ -172,14 +172,14 @@ def test_other_codes_and_another_unit_of_the_label_are_warned_of(caplog):
     assert "unit" not in caplog.text
     other = clinic(1).eval("cost = cost / 1000").assign(ward=[1, 2] * 40)
     local(other, "label=cost", targets="number").dataset(encoding)
-    assert "the labels are far from the other sites'" in caplog.text
-    assert "lists none of the categories in 'ward'" in caplog.text
+    assert "1,000 times too small, add #convert=cost:1000" in caplog.text
+    assert "80 of 80 cells of 'ward' hold categories that the federated model" in caplog.text
 
 
 def test_a_site_in_another_unit_is_warned(caplog):
     encoding = local(clinic(0)).dataset().encoding
     local(clinic(1).eval("age = age * 365")).dataset(encoding)
-    assert "most values of age are far from the federation's scale" in caplog.text
+    assert "80 of 80 values of 'age' do not fit the scale of the federated model" in caplog.text
 
 
 def test_under_privacy_only_the_plan_gives_the_encoding():

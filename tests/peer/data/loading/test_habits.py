@@ -64,10 +64,10 @@ def test_months_order_rows_in_time(months):
 @pytest.mark.parametrize(
     ("change", "warning"),
     [
-        ({"ward": lambda f: f.ward.str[0]}, "2: in 'ward', the categories"),
-        ({"state": lambda f: f.state.str[0]}, "2: the labels i, w occur at no other site"),
-        ({"age": lambda f: f.age / 100}, "2: the values of age are a hundredth"),
-        ({"age": lambda f: np.where(f.age < 48, "<48", f.age.astype(str))}, "many cells say <48"),
+        ({"ward": lambda f: f.ward.str[0]}, "2: 80 of 80 cells of 'ward' are S, e, w, and"),
+        ({"state": lambda f: f.state.str[0]}, "#recode=state:i:ill@2|state:w:well@2"),
+        ({"age": lambda f: f.age / 100}, "too small, add #convert=age:100@2"),
+        ({"age": lambda f: np.where(f.age < 48, "<48", f.age.astype(str))}, "cells say <48"),
         ({"Unnamed: 0": lambda f: f.seen}, "left out Unnamed: 0: the index"),
     ],
 )

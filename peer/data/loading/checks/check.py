@@ -1,0 +1,195 @@
+"""Runs the checks: on tables as they were read, against an encoding, and on rows to predict."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import shown
+from peer.data.dataset.dataset import Array
+from peer.data.encoding.columns import Rows, as_numbers, is_yes_no
+from peer.data.encoding.summary import LEAST_ROWS
+from peer.data.loading.advice import UNSHARED, why_left_out
+from peer.data.loading.checks import label, names, numbers
+from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted, sampled, tell
+from peer.data.loading.checks.units import unit_notes
+from peer.data.loading.labels import Classes, recoding, respelling_hint
+from peer.data.loading.sites import Site
+from peer.data.sources.mending import mending_option
+from peer.data.sources.tables import column_of
+from peer.data.tables.table import Column, Table
+from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
+
+_FEDERATED = "the federated model"
+_TELLING = 10
+"""Rows from which a site is compared with the federation's scale."""
+
+
+def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
+    """Warn of what the sites' tables show by themselves; `source` names all of them."""
+    notes: list[Note] = []
+    times = {}
+    for site in {id(site.labels): site for site in sites}.values():
+        table, where = site.table, site.table.source
+        features = [column for column in site.features if column.name not in site.identifiers]
+        kept = {own.name for name in roles.keep if (own := table.find(name))}
+        for column in (own for own in features[:MOST_COLUMNS] if own.kind == "number"):
+            order = table.dialect.dates or "ymd"
+            notes += numbers.number_notes(where, column, order, kept=column.name in kept)
+        if len(roles.labels) == 1 and not roles.positive:
+            notes += label.kind_notes(where, column_of(table, roles.labels[0]), site.labels)
+        if features:
+            notes += label.leak_notes(source, where, features, site.labels)
+        times[id(site.labels)] = list(filter(label.is_time, site.features[:MOST_COLUMNS]))
+    for site in sites if roles.split_column is None and not roles.split_by_time else ():
+        if found := times[id(site.labels)]:
+            notes += label.time_notes(_where(site), found, site.labels, _rows(site))
+    tell(notes)
+
+
+def check_fit(
+    sites: Sequence[Site], roles: TablePlan, encoding: Encoding, classes: Classes | None
+) -> None:
+    """Warn of the sites' columns and labels that do not fit the federation's encoding and classes.
+
+    Raises UserError for a column that a table seems to have under another name.
+    """
+    notes = list(_column_notes(sites, roles, encoding))
+    parts = [(site, _where(site), site.name * (len(sites) > 1), _rows(site)) for site in sites]
+    for wanted in encoding.columns[:MOST_COLUMNS]:
+        name, listed, spelled = wanted.name, wanted.categories, []
+        for site, where, at, rows in parts:
+            if (column := site.table.find(name)) is None or column.kind == "date":
+                continue
+            if not listed:
+                seen = as_numbers(column, sampled(rows))[0]
+                is_telling = encoding.clip and (~np.isnan(seen)).sum() >= _TELLING
+                if is_telling and _number_notes(where, at, seen, wanted):
+                    notes += _number_notes(where, at, as_numbers(column, rows)[0], wanted)
+                continue
+            known, unknown = names.counted(column, sampled(rows), listed)
+            spelled.append((where, at, known))
+            if unknown:
+                # A first site's category with `LEAST_ROWS` training rows would be listed.
+                least = 2 * LEAST_ROWS if known else LEAST_ROWS
+                notes += names.unknown_notes(
+                    where, at, column, rows, listed, least=least, model=_FEDERATED
+                )
+        notes += names.spelling_notes(spelled, name, listed, label=False)
+    if classes is not None:
+        notes += _class_notes(parts, roles.labels[0], encoding, classes)
+    elif encoding.target is not None and len(roles.labels) == 1:
+        for site, where, at, rows in (part for part in parts if len(part[3]) >= _TELLING):
+            y, scale = site.labels.values[rows, 0], encoding.target
+            notes += unit_notes(where, at, roles.labels[0], y, scale, model=_FEDERATED)
+    tell(notes)
+
+
+def _column_notes(sites: Sequence[Site], roles: TablePlan, encoding: Encoding) -> Iterator[Note]:
+    """Yield notes of columns that only some sites have, and warn of the others that are unused."""
+    left_out: dict[str, dict[str, None]] = defaultdict(dict)
+    for site in {id(site.labels): site for site in sites}.values():
+        table, at = site.table, site.name * (len(sites) > 1 and roles.group is None)
+        used = {own.name for wanted in encoding.columns if (own := table.find(wanted.name))}
+        spare = []
+        for column in (own for own in site.features if own.name not in used):
+            if (reason := why_left_out(column, site)) != UNSHARED:
+                left_out[reason][column.name] = None
+                continue
+            spare.append(name := column.name)
+            text = f"cells of {quoted(name)} are left out of the federated model: {reason}; if "
+            text += "the others call it differently, add "
+            text += mending_option("rename", (name, "NEW"), site=at)
+            yield Note("columns", table.source, name, len(table), len(table), text)
+        names.check_columns(table, encoding, spare, at)
+    for reason, columns in left_out.items():
+        warn_once(f"left out {shown(list(columns))}: {reason}")
+
+
+def _where(site: Site) -> str:
+    return site.name or site.table.source
+
+
+def _rows(site: Site) -> Rows:
+    return np.concatenate([site.train, site.test])
+
+
+def _number_notes(
+    where: str, site: str, values: Array, wanted: ColumnEncoding, model: str = _FEDERATED
+) -> list[Note]:
+    """Return the notes on a column's numbers [m]."""
+    if wanted.kind not in ("number", "yes-no"):
+        return []
+    name, there = wanted.name, values[~np.isnan(values)]
+    # Where the others write 0 and 1, the centre is about 1 at most, even if they are only half.
+    is_binary = wanted.kind == "yes-no" or (wanted.centre < 1.1 and 0.45 < wanted.scale < 0.75)
+    ones, twos = (there == 1).sum(), (there == 2).sum()
+    if is_binary and ones + twos == len(there) >= 30 and ones and 4 * twos > ones:
+        text = f"values of {quoted(name)} are 1 or 2, where other sites seem to have 0 or 1; if "
+        text += f"these are codes, add {recoding(name, (), ('1', '2'), ('0', '1'), site)}"
+        return [Note("spellings", where, name, len(there), len(values), text)]
+    return unit_notes(where, site, name, values, wanted, model=model)
+
+
+def _class_notes(
+    parts: Sequence[tuple[Site, str, str, Rows]], name: str, encoding: Encoding, classes: Classes
+) -> Iterator[Note]:
+    listed = encoding.classes or (() if classes.positive else classes.names or ())
+    spelled = []
+    for site, where, at, rows in parts if listed else ():
+        labels = Column(name, "text", site.labels.values, site.labels.names)
+        known, unknown = names.counted(labels, rows, listed)
+        spelled.append((where, at, known))
+        if (
+            classes.positive
+            and unknown.total() >= LEAST_ROWS
+            and not is_yes_no((*listed, *unknown))
+        ):
+            text = f"labels in {quoted(name)} are {shown(list(unknown))}, where the federation has "
+            text += f"{shown(listed)}; {respelling_hint(name, [*known, *unknown], listed, at)}"
+            yield Note("spellings", where, name, unknown.total(), len(rows), text)
+    yield from names.spelling_notes(spelled, name, listed, label=True)
+
+
+def check_names(table: Table, encoding: Encoding) -> None:
+    """Warn of the categories in rows to predict that a model's encoding lacks.
+
+    Raises UserError for a column that the table seems to have under another name.
+    """
+    used = {own.name for wanted in encoding.columns if (own := table.find(wanted.name))}
+    spare = [column.name for column in table.columns if column.name not in used | table.index]
+    names.check_columns(table, encoding, spare)
+    tell(
+        note
+        for wanted in encoding.columns[:MOST_COLUMNS]
+        if wanted.categories and (column := table.find(wanted.name)) is not None
+        for note in names.unknown_notes(
+            table.source,
+            "",
+            column,
+            np.arange(len(table)),
+            wanted.categories,
+            least=len(table) / 100,
+            model="the model",
+        )
+    )
+
+
+def check_cells(where: str, x: Array, cells: Encoding, own: Encoding | None = None) -> None:
+    """Warn of codes for missing and of other units in rows to predict, x [m, columns of `cells`].
+
+    The site's `own` scales count where it has some: it may have trained in its own unit.
+    """
+    notes: list[Note] = []
+    scales = {c.name: c for one in (cells, own) if one and one.clip for c in one.columns}
+    for column, values in zip(cells.columns[:MOST_COLUMNS], x.T, strict=False):
+        if (wanted := scales.get(column.name)) and wanted.kind == column.kind == "number":
+            # A few rows do not show what is ordinary.
+            usual = [wanted.centre + side * 2 * wanted.scale for side in (-1, 1) if len(x) < 30]
+            notes += (codes := numbers.code_notes(where, wanted.name, values, tuple(usual)))
+            if not codes or not usual:
+                notes += _number_notes(where, "", values, wanted, "the model")
+    tell(notes)

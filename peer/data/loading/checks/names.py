@@ -1,0 +1,136 @@
+"""Columns, categories and labels that an encoding lacks, or that sites spell differently."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import natural, shown
+from peer.data.encoding.columns import Rows, category_name, distinct, is_yes_no
+from peer.data.encoding.inputs import UNSEEN, category_places
+from peer.data.encoding.summary import LEAST_ROWS, MOST_CATEGORIES, category_key
+from peer.data.loading.checks.notes import Note, quoted
+from peer.data.loading.labels import near, recoding, shift_of
+from peer.data.sources.mending import mending_option
+from peer.data.tables.table import Column, Table
+from peer.errors import UserError
+from peer.plan.tables.data import Encoding
+
+
+def check_columns(table: Table, encoding: Encoding, spare: Sequence[str], site: str = "") -> None:
+    """Name the rule for a column that a table lacks, if it has `spare` ones that the encoding
+    lacks. Raises UserError unless that column is optional."""
+    for wanted in (own for own in encoding.columns if spare and table.find(own.name) is None):
+        guess = near(wanted.name, spare) or (spare[0] if len(spare) == 1 else "COLUMN")
+        found = f"{table.source}: no column {quoted(wanted.name)}"
+        hint = f"if that column is among {shown(spare)}, add "
+        hint += mending_option("rename", (guess, wanted.name), site=site)
+        if not wanted.optional:
+            taken = shown([own.name for own in encoding.columns])
+            has = f"{table.source} has {shown(table.header)}"
+            raise UserError(found, f"the model takes the columns {taken}; {has}; {hint}")
+        warn_once(f"{found} in {len(table):,} rows; {hint}")
+
+
+def counted(column: Column, rows: Rows, listed: Sequence[str]) -> tuple[Counter[str], Counter[str]]:
+    """Return how often some rows [m] hold each of the `listed` categories, and each other one."""
+    cells, places = distinct(column, rows)
+    known: Counter[str] = Counter()
+    unknown: Counter[str] = Counter()
+    counts = np.bincount(places, minlength=len(cells)).tolist()
+    for cell, place, count in zip(cells, category_places(cells, listed), counts, strict=True):
+        if place == UNSEEN:
+            unknown[category_name(cell) or ""] += count
+        elif place >= 0:
+            known[listed[int(place)]] += count
+    return known, unknown
+
+
+def unknown_notes(
+    where: str,
+    site: str,
+    column: Column,
+    rows: Rows,
+    listed: Sequence[str],
+    *,
+    least: float,
+    model: str,
+) -> list[Note]:
+    """Return a note of the categories of some rows [m] that are not `listed`.
+
+    [choice] Rare ones are expected. So there is a note only if one has `least` rows or is spelled
+    nearly as a listed one, or if all together fill a fifth of many rows.
+    """
+    known, unknown = counted(column, rows, listed)
+    names, name = [own for own, _ in unknown.most_common(20)], column.name
+    is_full = len(listed) >= MOST_CATEGORIES and len(unknown) > 5
+    common = unknown.total() >= max(20, len(rows) / (20 if is_full else 5))
+    told = [own for own in names if unknown[own] >= least or (not is_full and near(own, listed))]
+    if not told and not common:
+        return []
+    if is_full:
+        text = f"are beyond the {len(listed)} categories that {model} can tell apart; "
+        text += f"merge some by {mending_option('recode', (name, 'OLD', 'NEW'))}, or list up to "
+        text += "1,000 in the plan's [encoding]"
+    else:
+        examples = shown([f"{own} ({unknown[own]:,})" for own in names], 4)
+        option = recoding(name, told or names, [*known, *unknown], listed, site)
+        text = f"hold categories that {model} does not know: {examples}; it knows "
+        text += f"{shown(listed, 6)}; for another spelling, add {option}"
+    text = f"cells of {quoted(name)} {text}"
+    return [Note("unknown categories", where, name, unknown.total(), len(rows), text)]
+
+
+def spelling_notes(
+    sites: Sequence[tuple[str, str, Counter[str]]], name: str, listed: Sequence[str], *, label: bool
+) -> list[Note]:
+    """Return notes of sites whose labels or categories seem to be `listed` in two spellings.
+
+    Each site is where it is, its name in a rule, and how often it has each name. A site that is
+    read alone cannot know which spelling most sites have, so each of them gets the note.
+    """
+    notes = []
+    keys = [{category_key(n) for n, k in own.items() if k >= LEAST_ROWS} for *_, own in sites]
+    for (where, site, own), frequent in zip(sites, keys, strict=True):
+        there = set(map(category_key, own))
+        absent = [other for other in listed if category_key(other) not in there]
+        if len(frequent) < 2 or not absent or own.total() < 20 or is_yes_no(listed):
+            continue
+        names = sorted(own, key=natural)
+        alike = _seems_respelled(own, absent, label=label)
+        if len(sites) > 1:
+            others = [other for other in keys if other and other != frequent]
+            votes = Counter(key for other in others for key in other)
+            agree = 2 * max(votes.values(), default=0) > len(others) >= len(sites) / 2
+            alone = frequent - votes.keys()
+            alike = agree and bool(alone) and (alike or alone == frequent)
+            absent = [other for other in absent if category_key(other) in votes]
+            names = [other for other in names if category_key(other) not in votes]
+        if not alike or not absent:
+            continue
+        who, option = "this site adds", recoding(name, names, own, absent, site)
+        if len(sites) == 1 and (shift := shift_of(own, absent)) > 0:  # all count from the lowest
+            who, option = "those sites add", recoding(name, (), [*names[1:], *absent], names)
+        elif len(sites) == 1 and not shift:
+            who = "one side changes its spelling, as this site would by"
+        text = (
+            f"{'labels in' if label else 'cells of'} {quoted(name)} are "
+            f"{shown(sorted(own, key=natural), 6)}, and none is {shown(absent, 6)}, which other "
+            f"sites have; if these mean the same, {who} {option}"
+        )
+        notes.append(Note("spellings", where, name, own.total(), own.total(), text))
+    return notes
+
+
+def _seems_respelled(own: Counter[str], absent: Collection[str], *, label: bool) -> bool:
+    """[choice] Sites often lack categories, so each of theirs must be near an absent one. Labels
+    are also suspect as shifted numbers, as two of three, or as words that are half of all."""
+    if all(near(name, absent) for name in own):
+        return True
+    if not label or len(own) > 5 or min(own.values()) < own.total() / 50:
+        return False
+    is_half = len(absent) == len(own) and max(map(len, (*own, *absent))) > 2
+    return bool(shift_of(own, absent)) or is_half or len(own) + len(absent) == 3

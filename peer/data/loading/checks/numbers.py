@@ -1,0 +1,117 @@
+"""Numbers that are no quantities: codes for a missing value, codes of categories, and dates."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from itertools import takewhile
+
+import numpy as np
+
+from peer.base.names import printable, shown
+from peer.data.dataset.dataset import Array
+from peer.data.encoding.columns import dates_of
+from peer.data.loading.checks.notes import Note, quoted, sampled
+from peer.data.sources.mending import mending_option
+from peer.data.tables.table import Column
+
+_USUAL_CODE = re.compile(r"-[1-9]|9|-?(9+[6-9]|77+|88+|99+\.9+|999\.25)|-32768|32767|65535")
+_CODE_NAME = re.compile(
+    r"(?i)(^|[\W_])(zip|(zip|post|postal)?code|plz|icd\d*|fips|drg|id)$|(?-i:[a-z](Code|Id|ID))$"
+)
+_CLOCK_NAME = re.compile(r"(?i)month|week|day|hour|minute|second|time|year|^(mm|dd|hh)$")
+_DATE_NAME = re.compile(r"(?i)dat(e|um)|fecha|(day|time|stamp|_at|_on|_dt)$|dob|birth|admi|visit")
+
+
+def missing_codes(numbers: Array) -> list[float]:
+    """Return the values among numbers [m] that seem to stand for a missing one.
+
+    [choice] A usual code, such as -999 or 99, lies beyond all other values, and is either well
+    apart from them or far more frequent than its neighbours. Any other value must be the frequent
+    end of many, and twice as far from them as they are wide.
+    """
+    values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
+    if len(values) < 3:
+        return []
+    high = min(_usual_first(values[::-1]), len(values) - 2)
+    low = min(_usual_first(values), len(values) - 2 - high)
+    width, many = values[-1 - high] - values[low], len(values) - low - high > 10
+    codes = []
+    for sign, usual, own, times in (
+        (-1, low, values, counts),
+        (1, high, values[::-1], counts[::-1]),
+    ):
+        if not usual and many and times[0] >= 5 and 3 * abs(own[0] - own[1]) > 2 * width:
+            codes.append(float(own[0]))
+        for value, count in zip(own[:usual].tolist(), times, strict=False):
+            gap = abs(value - own[usual])
+            piled = many and count > 5 and count > 4 * times[usual : usual + 5].mean()
+            apart = gap >= 0.75 * width and (abs(value) > 1 or many)
+            apart |= value < 0 < own[usual] and len(values) > 4
+            if sign * value > 0 and (many or not value % 1):  # 99.99 may be one of a few prices
+                alone = abs(value) >= 99 and gap > 10 * width
+                codes += [value] * bool(piled or alone or (count >= 3 and apart))
+    return sorted(codes)
+
+
+def _usual_first(values: Array) -> int:
+    """Return how many of the first values are usual codes."""
+    return len(list(takewhile(_USUAL_CODE.fullmatch, (f"{value:.7g}" for value in values))))
+
+
+def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = ()) -> list[Note]:
+    """Return a note of the codes for missing among values [m]; `known` values are ordinary."""
+    if not (codes := missing_codes(np.append(values[sampled(np.arange(len(values)))], known))):
+        return []
+    written = [f"{code:.7g}" if code % 1 else f"{code:.15g}" for code in codes]
+    option = mending_option("missing", *((name, code) for code in written))
+    text = (
+        f"cells of {quoted(name)} are {shown(written)}, apart from all other values; if that "
+        f"stands for a missing value, add {option}"
+    )
+    count = int(np.isin(values, codes).sum())
+    return [Note("codes for missing values", where, name, count, len(values), text)] * bool(count)
+
+
+def is_dated(column: Column) -> bool:
+    """Tell whether a column's numbers seem to be dates. [choice] Unless they are written as
+    20220131, they need the name of a date, or must be a spreadsheet's days of 2010 to 2030."""
+    if column.kind != "number" or (column.values[:20] < 10_000).all():
+        return False
+    values = np.unique(column.values[sampled(np.arange(len(column.values)))])
+    values = values[~np.isnan(values)]
+    dated = values[~np.isnan(dates_of(values))]
+    if len(dated) < max(3, len(values) - 1):  # one may be a code for missing
+        return False
+    recent = len(dated) > 20 and 40_179 <= dated[0] <= dated[-1] < 47_848
+    return bool(1e7 < dated[0] < 1e8 or recent or _DATE_NAME.search(column.name))
+
+
+def _is_other_date(values: Array) -> bool:
+    """Tell whether distinct numbers [n] are all written as 202201, 31012022 or 01312022."""
+    (year, month), (both, last) = np.divmod(values, 100), np.divmod(values, 10_000)
+    low, high = np.sort(np.divmod(both, 100), axis=0)
+    monthly = (year >= 1900) & (year <= 2100) & (month >= 1) & (month <= 12)
+    daily = (last >= 1900) & (last <= 2100) & (low >= 1) & (low <= 12) & (high <= 31)
+    return len(values) > 5 and not (values % 1).any() and bool(monthly.all() or daily.all())
+
+
+def number_notes(where: str, column: Column, order: str, *, kept: bool) -> Iterator[Note]:
+    """Yield the notes on a feature of numbers. `order` is that of the table's dates, and `kept`
+    says that the user has asked for this column as it is."""
+    name, values = column.name, column.values
+    yield from code_notes(where, name, values)
+    seen = np.unique(values[sampled(np.arange(len(values)))])
+    seen = seen[~np.isnan(seen)]
+    if kept or len(seen) < 3:
+        return
+    if is_dated(column):
+        what = f"dates; #dates={order} reads them as dates, with season and weekday"
+    elif seen[0] > 1e5 and _is_other_date(seen):
+        what = "dates; write them as 2022-01-31, or leave them out: #omit=" + printable(name)
+    elif (column.padded and not _CLOCK_NAME.search(name)) or _CODE_NAME.search(name):
+        what = f"codes; #categorical={printable(name)} makes them categories"
+    else:
+        return
+    text = f"cells of {quoted(name)} are read as quantities, but look like {what}"
+    yield Note("codes and dates", where, name, int((~np.isnan(values)).sum()), len(values), text)

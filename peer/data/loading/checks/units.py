@@ -1,0 +1,142 @@
+"""Numbers that do not fit the scale of an encoding, and the unit that would explain them."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.data.dataset.dataset import Array
+from peer.data.encoding.summary import CLIP, Moments
+from peer.data.loading.checks.notes import Note, quoted, sampled
+from peer.data.loading.checks.numbers import missing_codes
+from peer.data.sources.mending import mending_option
+from peer.plan.tables.data import ColumnEncoding, Scale
+
+
+class _Units(NamedTuple):
+    """A number in the unit `old`, times `factor` and plus `offset`, is in the unit `new`. The
+    column has one of the `names`, or says nothing by its name and has a `usual` mean in `old`."""
+
+    old: str
+    new: str
+    factor: float
+    offset: float = 0.0
+    names: str = ""
+    usual: tuple[float, float] = (0, 0)
+
+
+_UNITS = (
+    _Units("Fahrenheit", "Celsius", 5 / 9, -160 / 9, "temp|fever|dew", (95, 105)),
+    _Units("pounds", "kilograms", 0.45359237, 0, "weight|wt|mass|gewicht|poids|peso", (130, 220)),
+    _Units("inches", "centimetres", 2.54, 0, "height|ht|length|width|waist|size", (60, 72)),
+    _Units("inches", "metres", 0.0254, 0, "height"),
+    _Units("mg/dL", "mmol/L", 1 / 38.67, 0, "chol|[hl]dl", (150, 300)),
+    _Units("mg/dL", "mmol/L", 1 / 18.016, 0, "glu[ck]|sugar", (80, 150)),
+    _Units("mg/dL", "mmol/L", 1 / 88.57, 0, "trig"),
+    _Units("mg/dL", "µmol/L", 88.42, 0, "[ck]reat"),
+    _Units("months", "years", 1 / 12, 0, r"(\b|_)age"),
+    _Units("days", "years", 1 / 365.25, 0, r"(\b|_)age"),
+    *(_Units("", "", 10.0**power) for power in (1, 2, 3, 6)),
+)
+_SHARES = (0, 1 / 8, 1 / 6, 1 / 5, 1 / 4, 1 / 3, 2 / 5, 1 / 2, 2 / 3, 3 / 4)
+"""Shares of a scale's sites that may have had this site's unit."""
+_FEW = 10
+"""Of fewer values, the deviation says nothing."""
+
+
+def unit_notes(
+    where: str, site: str, name: str, values: Array, scale: Scale, *, model: str
+) -> list[Note]:
+    """Return a note if values [m] seem to be in another unit than the `scale`, or lie far from it.
+
+    `site` is for the rule, and `model` names the model that has this scale.
+    """
+    seen = values[sampled(np.arange(len(values)))].astype(np.float64)
+    seen = seen[np.isfinite(seen)]
+    if np.isin(seen, (0, 1)).all():
+        return []
+    z = (seen - scale.centre) / scale.scale
+    if len(seen) >= _FEW and abs(z.mean()) < 0.5 < z.std() < 1.5:
+        return []
+    seen = seen[~np.isin(seen, missing_codes(seen))]
+    far = np.abs(seen - scale.centre) > CLIP * scale.scale
+    own = Moments(float(seen.mean()), float(seen.std()))
+    tiny = own.deviation < scale.scale / 50 and 0 < abs(own.mean) < abs(scale.centre) / 20
+    means = f"(mean {own.mean:.3g} against {scale.centre:.3g})"
+    count = int(np.isfinite(values).sum())
+    if guess := _guess(name, own, scale, len(seen), len(np.unique(seen))):
+        units, factor, offset, share = guess
+        rule = (name, f"{factor:.6g}", *[f"{offset:.6g}"] * bool(offset))
+        text = f"do not fit the scale of {model} {means}; is it another unit? "
+        text += f"If they are {units}, add {mending_option('convert', rule, site=site)}"
+        text += ", unless the other half of the sites converts" * (share == 1 / 2)
+    elif far.mean() > 0.3 or (tiny and len(seen) >= _FEW and own.deviation):
+        if not tiny:
+            count = int((np.abs(values - scale.centre) > CLIP * scale.scale).sum())
+        text = f"are far from the scale of {model} {means}"
+        text += ", which clips them" * bool(isinstance(scale, ColumnEncoding) and far.any())
+        option = mending_option("convert", (name, "FACTOR", "OFFSET"), site=site)
+        text += f"; are they in the same unit? If not, add {option}"
+    else:
+        return []
+    return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} {text}")]
+
+
+def _guess(
+    name: str, own: Moments, scale: Scale, count: int, different: int
+) -> tuple[str, float, float, float] | None:
+    """Return the conversion that explains a site's numbers: its units in words, its factor and
+    offset, and the share of the sites that need it. None if the site needs none, or most do."""
+    few, found = count < _FEW, []
+    if few and own.mean * scale.centre > 0:
+        distance = abs(own.mean - scale.centre) / scale.scale
+        unfit = max(distance, abs(math.log(own.mean / scale.centre)))
+    elif not few and different > 5:
+        unfit = _misfit(own, own, 0, scale)
+    else:
+        return None
+    for units in _UNITS:
+        inverse = (1 / units.factor, -units.offset / units.factor)
+        for back, (factor, offset) in enumerate(((units.factor, units.offset), inverse)):
+            other = Moments(own.mean * factor + offset, own.deviation * factor)
+            if units.old:
+                old, new = (units.old, units.new)[:: -1 if back else 1]
+                words, mean = f"in {old} and the others in {new}", (own, other)[back].mean
+                nameless = units.offset or not re.search(r"[^\W\d]{3}", name)
+                usual = nameless and units.usual[0] < mean < units.usual[1]
+                plausible = bool(usual or re.search(units.names, name.lower()))
+                plausible &= bool(units.offset or own.deviation < own.mean)
+            else:
+                words = f"{units.factor:,.0f} times too {'large' if back else 'small'}"
+                # Skewed quantities differ tenfold between sites, and far more between rows.
+                spread = scale.scale / abs(scale.centre) if few else own.deviation / (own.mean or 1)
+                plausible = abs(spread) < 0.4 or (not few and units.factor > 10)
+            if plausible and few:
+                misfit = abs(other.mean - scale.centre) / scale.scale
+                found.append((misfit / 2.5, words, factor, offset, 0.0))
+            elif plausible:
+                for share in _SHARES:
+                    # Of two equal halves, that with the customary unit converts.
+                    stays = share > 1 / 2 or (share == 1 / 2 and back and units.old)
+                    misfit = _misfit(own, other, share, scale) * (
+                        2 if share and not units.old else 1
+                    )
+                    found.append((misfit, "" if stays else words, factor, offset, share))
+    misfit, words, factor, offset, share = min(found, default=(1.0, "", 1.0, 0.0, 0.0))
+    if words and misfit < 1 and unfit > max(3 if few else 0.8, 2 * misfit):
+        return words, factor, offset, share
+    return None
+
+
+def _misfit(own: Moments, other: Moments, share: float, scale: Scale) -> float:
+    """Return how far a scale is from that of sites of which a `share` is like `own`, and the rest
+    like `other`; up to 1 is a fit. [choice] Mixtures fit by chance, so they must fit better."""
+    centre = share * own.mean + (1 - share) * other.mean
+    variance = share * (own.deviation**2 + (1 - share) * (own.mean - other.mean) ** 2)
+    spread = math.log((variance + (1 - share) * other.deviation**2) / scale.scale**2) / 2
+    if not share:
+        return math.hypot((centre - scale.centre) / scale.scale, spread)
+    return math.hypot((centre - scale.centre) / (0.7 * (1 - share) * other.deviation), 5 * spread)
