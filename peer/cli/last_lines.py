@@ -7,47 +7,45 @@ import math
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from peer.base.logs import LogFormat
 from peer.metrics import verdict_text
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow
-from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in
+from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in, with_partners
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, read_plan, read_topology
-from peer.views.terminal import LINE_SECONDS
+from peer.views.terminal import Throttle
 
 if TYPE_CHECKING:
     from peer.rounds.result import Result
 
 log = logging.getLogger(__name__)
 
+_ELSEWHERE = "The verdict over all sites can tell more: see bootstrap status, or peer status."
 
-class Renewals:
-    """Logs the verdicts before a peer's last round, one in `LINE_SECONDS` at most.
 
-    The newest of those that came too soon is told with a later round.
-    """
+class Renewals(Throttle):
+    """Logs the verdicts before a peer's last round. Of those that come fast, only some are logged,
+    and always the newest before a pause."""
 
     def __init__(self, form: LogFormat, clock: Callable[[], float] = time.monotonic) -> None:
-        self._form, self._clock = form, clock
-        self._untold: dict[int, tuple[int, PeerVerdict]] = {}
-        self._told: dict[int, float] = {}
+        super().__init__(clock, -math.inf)
+        self._form = form
 
     def update(self, plan: Plan, row: MetricRow) -> None:
         """Take a finished round."""
-        index, now = row.index, self._clock()
         if row.t >= plan.last:
+            self.flush()
             return
-        if (told := verdict_in(plan, row, None)) is not None:
-            self._untold[index] = row.t, told
-        if index in self._untold and now - self._told.get(index, -math.inf) >= LINE_SECONDS:
-            self._told[index] = now
-            t, told = self._untold.pop(index)
-            facts = _facts(plan, told) | {"t": t} if self._form == "json" else {}
-            said = verdict_text.gain_line(plan, told)
-            log.info("round %d, verdict of %s", t, said, extra=facts)
+        told = verdict_in(plan, row, None)
+        self.after_round(row.index, partial(self._log, plan, row.t, told) if told else None)
+
+    def _log(self, plan: Plan, t: int, told: PeerVerdict) -> None:
+        facts = _facts(plan, told) | {"t": t} if self._form == "json" else {}
+        log.info("round %d, verdict of %s", t, verdict_text.gain_line(plan, told), extra=facts)
 
 
 def _facts(plan: Plan, told: PeerVerdict) -> dict[str, object]:
@@ -65,12 +63,15 @@ def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
     for result, verdict in sorted(judged, key=lambda pair: pair[0].index):
         last = final_rows(read_topology(result.state))
         partners = partners_in(plan, last[0]) if last else tuple(sorted(result.bag))
-        verdicts.append(PeerVerdict(result.index, verdict, partners))
+        verdicts.append(PeerVerdict(result.index, with_partners(verdict, partners), partners))
+    lines = verdict_text.lines(plan, verdicts)
+    if len(verdicts) == 1 and verdicts[0].verdict.error is not None:
+        lines.append(_ELSEWHERE)
     if form == "json":
         for told in verdicts:
             log.info("verdict of %s", verdict_text.line(plan, told), extra=_facts(plan, told))
     elif sys.stdout.isatty():
-        print("\n".join(verdict_text.lines(plan, verdicts)), flush=True)
+        print("\n".join(lines), flush=True)
     else:
-        for line in verdict_text.lines(plan, verdicts):
+        for line in lines:
             log.info(line)

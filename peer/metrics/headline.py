@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Protocol
 
+from peer.base.names import printable
 from peer.metrics.formatting import human_bytes, percent, ratio, significant
 from peer.metrics.verdict import MAX_SCORE
 
@@ -67,6 +68,12 @@ class Headline:
     def unitless(self) -> bool:
         """Whether 1 is the perfect score, whatever the label's unit."""
         return self.share or self.decimals is not None
+
+    def for_class(self, positive: str | None) -> Headline:
+        """Return the metric with the `positive` class in its title, if it depends on that."""
+        if positive is None or self.name not in ("f1", "sensitivity", "specificity"):
+            return self
+        return replace(self, title=f"{self.title} for {printable(positive, 40)}")
 
     def of(self, row: MetricRow) -> float | None:
         """Return the score of a row; None if it has none, or one that is not finite."""
@@ -151,6 +158,8 @@ _BUILT_IN = {
         BALANCED_ACCURACY,
         Headline("auc", "AUC", decimals=3),
         Headline("f1", "F1", decimals=3),
+        Headline("sensitivity", "sensitivity", share=True),
+        Headline("specificity", "specificity", share=True),
         Headline("r2", "R2", decimals=3),
         Headline("rmse", "RMSE", maximise=False),
         Headline("mae", "MAE", maximise=False),
@@ -176,6 +185,14 @@ def headline_named(name: str, direction: str | None = None) -> Headline:
 def headline_of(plan: Plan) -> Headline:
     """Return the metric that a plan names, else the usual one of its task."""
     return headline_named(plan.task.metric or _DEFAULTS[plan.task.kind], plan.task.direction)
+
+
+def positive_of(plan: Plan, names: Sequence[str] | None = None) -> str | None:
+    """Return the positive one of two classes, of their `names` in the model's order, or else by the
+    plan. None for other tasks, and where it is not known."""
+    names = names or plan.class_names or ()
+    named = ", ".join(plan.table.positive) or (names[1] if len(names) == 2 else None)
+    return None if named is None else printable(named, 40)
 
 
 def headline_in(summary: Mapping[str, Any]) -> Headline:

@@ -5,18 +5,22 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+import math
+from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field, SerializerFunctionWrapHandler, model_serializer
 
-MAX_SCORE = 1e100
-"""Largest size of a score: sums and squares of many stay finite."""
+from peer.metrics.difference import LEAST_UNITS, Errors, of_site
+from peer.metrics.difference import MAX_SCORE as MAX_SCORE  # noqa: PLC0414
+from peer.metrics.difference import Outcome as Outcome  # noqa: PLC0414
+
 OMITTED_IF_NONE = Field(exclude_if=lambda value: value is None)
 """For a key that an earlier release does not know, and may refuse even with a null."""
 Score = Annotated[float, Field(ge=-MAX_SCORE, le=MAX_SCORE)]
 PartName = Annotated[str, Field(pattern=r"^[a-z-]{1,32}$")]
-Outcome = Literal["gain", "loss", "unclear", "too few rows"]
-"""unclear: the interval includes 0."""
+_Sentence = Annotated[str, Field(max_length=300)]
+MOST_NEEDED = 1_000_000
+"""`rows_needed` at most."""
 _OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
 """The own parts of release 4d309dc, whose verdicts do not list them."""
 
@@ -25,7 +29,8 @@ class Verdict(BaseModel):
     """Two scores of the plan's headline metric on a peer's test rows, which no choice has seen.
 
     Scores are None where these rows do not define them. `interval` is the 95 % confidence interval
-    of `difference`, None where the rows are too few for one.
+    of `difference`, None where the rows are too few for one. The `outcome` goes by `error`, and by
+    that interval only in the verdicts of releases up to 4d309dc, which have no `error`.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -42,6 +47,15 @@ class Verdict(BaseModel):
     own_parts: frozenset[PartName] = Field(
         default=_OWN_BY_DEFAULT, max_length=32, description="the parts that are trained alone"
     )
+    error: Annotated[Errors | None, OMITTED_IF_NONE] = None
+    isolated: bool = Field(default=False, description="whether the peer learned with nobody")
+    positive: _Sentence | None = Field(default=None, description="the positive one of two classes")
+    metrics: dict[PartName, Score | None] = Field(
+        default_factory=dict, max_length=16, description="more scores of the exported model"
+    )
+    warnings: dict[PartName, _Sentence] = Field(
+        default_factory=dict, max_length=4, description="faults of the exported model, by kind"
+    )
 
     @model_serializer(mode="wrap")
     def _without_default_parts(self, serialise: SerializerFunctionWrapHandler) -> dict[str, Any]:
@@ -56,11 +70,39 @@ class Verdict(BaseModel):
         return None if self.federated is None or self.alone is None else self.federated - self.alone
 
     @property
+    def is_own_only(self) -> bool:
+        """Whether the exported model is a blend of models that were all trained alone."""
+        used = {name for name, weight in self.parts.items() if weight > 0}
+        return bool(used) and used <= self.own_parts
+
+    @property
+    def is_apart(self) -> bool:
+        """Whether the federation has no merit in the exported model, however good it is."""
+        return self.is_own_only or self.isolated
+
+    @property
     def outcome(self) -> Outcome:
-        """What the interval allows to say."""
+        """What the test rows allow to say of the federation."""
+        found = self._headline_outcome() if self.error is None else of_site(self.error).outcome
+        return "unclear" if found == "gain" and self.is_apart else found
+
+    def _headline_outcome(self) -> Outcome:
         if self.interval is None or self.difference is None:
             return "too few rows"
         low, high = self.interval
         if low <= 0 <= high:
             return "unclear"
         return "gain" if (low > 0) == self.maximise else "loss"
+
+    @property
+    def rows_needed(self) -> int | None:
+        """About how many test rows would tell a difference of the measured size, four times in
+        five. None if the verdict tells already, or if there is nothing to tell."""
+        error = self.error
+        if error is None or self.is_apart or self.outcome in ("gain", "loss"):
+            return None
+        # 2.8 standard errors are 1.96 for the interval, and 0.84 for a power of 80 %.
+        ratio = 2.8 * error.standard_error / max(abs(error.federated - error.alone), 1 / MAX_SCORE)
+        times = max(min(ratio, MOST_NEEDED) ** 2, 2, 2 * LEAST_UNITS / error.units)
+        rows = min(max(self.rows, 1) * times, MOST_NEEDED)
+        return int(round(rows, 1 - int(math.log10(rows))))

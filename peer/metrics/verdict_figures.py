@@ -1,4 +1,4 @@
-"""Verdicts as programs get them: of one peer with its partners, and counted over many.
+"""Verdicts as programs get them: of one peer with its partners, and of the whole federation.
 
 `peer.metrics.verdict_text` puts them into words. Imports neither torch nor numpy.
 """
@@ -6,11 +6,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, get_args
 
+from peer.metrics.difference import of_federation, of_site
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict import Outcome, Verdict
 from peer.plan import Plan
@@ -29,21 +30,30 @@ class PeerVerdict:
     partners: tuple[int, ...] | None
     bag_size: int | None = None
 
+    def gain(self, sign: int) -> float:
+        """Return a figure to sort by, from loss to gain. `sign` is the headline metric's."""
+        if self.verdict.error is None:
+            return sign * (self.verdict.difference or 0.0)
+        return -(of_site(self.verdict.error).to_json()["change"] or 0.0)
+
     def to_json(self) -> dict[str, Any]:
         """Return the `verdict` of a JSON log line and of `peer status --json`."""
+        verdict = self.verdict
         return {
-            "outcome": self.verdict.outcome,
-            "difference": self.verdict.difference,
-            **self.verdict.model_dump(mode="json"),
-            "own_only": is_own_only(self.verdict),
+            "outcome": verdict.outcome,
+            "difference": verdict.difference,
+            **verdict.model_dump(mode="json"),
+            "error": verdict.error
+            and verdict.error.model_dump() | of_site(verdict.error).to_json(),
+            "rows_needed": verdict.rows_needed,
+            "own_only": verdict.is_own_only,
             "learned_with": None if self.partners is None else list(self.partners),
         }
 
 
-def is_own_only(verdict: Verdict) -> bool:
-    """Return whether the exported model is a blend of models that were all trained alone."""
-    used = {name for name, weight in verdict.parts.items() if weight > 0}
-    return bool(used) and used <= verdict.own_parts
+def with_partners(verdict: Verdict, partners: tuple[int, ...] | None) -> Verdict:
+    """Return the verdict, marked if its peer is known to have learned with nobody."""
+    return verdict.model_copy(update={"isolated": True}) if partners == () else verdict
 
 
 def partners_in(plan: Plan, choice: TopologyRow) -> tuple[int, ...]:
@@ -59,7 +69,21 @@ def verdict_in(plan: Plan, row: MetricRow, choice: TopologyRow | None) -> PeerVe
         return None
     unnamed = choice is None or (row.bag_size and not choice.bag)
     partners = None if choice is None or unnamed else partners_in(plan, choice)
-    return PeerVerdict(row.index, row.verdict, partners, row.bag_size)
+    return PeerVerdict(row.index, with_partners(row.verdict, partners), partners, row.bag_size)
+
+
+def federation_verdict(verdicts: Sequence[Verdict]) -> dict[str, Any] | None:
+    """Return the verdict over all sites, of those whose verdicts have errors; None of fewer than
+    two. A site that the federation had no part in can count against it, but not for it."""
+    sites = []
+    for verdict in verdicts:
+        if (error := verdict.error) is not None:
+            counted = max(error.federated, error.alone) if verdict.is_apart else error.federated
+            sites.append(error.model_copy(update={"federated": counted}))
+    if len(sites) < 2:
+        return None
+    found = of_federation(sites)
+    return {"outcome": found.outcome, "sites": len(sites), **found.to_json()}
 
 
 def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
@@ -75,9 +99,12 @@ def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
         (v.federated, v.alone) for v in found if v.federated is not None and v.alone is not None
     ]
     counts = {
+        "federation": federation_verdict(found),
         "peers": len(found),
         **{name.replace(" ", "_"): outcomes[name] for name in get_args(Outcome)},
-        "own_only": sum(map(is_own_only, found)),
+        "no_gain": sum(own.is_apart and own.outcome != "loss" for own in found),
+        "own_only": sum(verdict.is_own_only for verdict in found),
+        "warned": sum(bool(verdict.warnings) for verdict in found),
         "federated_mean": fmean(pair[0] for pair in pairs) if pairs else None,
         "alone_mean": fmean(pair[1] for pair in pairs) if pairs else None,
     }

@@ -1,7 +1,7 @@
 """Verdicts in words, the same for terminals, the page and the report. Callers escape markup.
 
 Differences have no sign, which would mean a gain of accuracy and a loss of RMSE: they are "better"
-or "worse". Imports neither torch nor numpy.
+or "worse", and errors are "lower" or "higher". Imports neither torch nor numpy.
 """
 
 from __future__ import annotations
@@ -9,10 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from peer.base.names import printable
+from peer.metrics.difference import of_site
 from peer.metrics.formatting import peer_names, peer_title, site_name
-from peer.metrics.headline import Headline, headline_of
-from peer.metrics.verdict import Outcome, Verdict
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, is_own_only
+from peer.metrics.headline import Headline, headline_named, headline_of
+from peer.metrics.verdict import MOST_NEEDED, Outcome, Verdict
+from peer.metrics.verdict_figures import PeerVerdict, count_verdicts
 from peer.plan import Plan
 
 NAMED = 4
@@ -24,6 +26,8 @@ OUTCOMES: Mapping[Outcome, str] = {
     "too few rows": "cannot tell (too few test rows)",
 }
 OWN_ONLY = "the exported model uses nothing of the federation"
+_ISOLATED = "it learned with nobody"
+_UNSKILLED = "cannot tell (a constant answer may do as well)"
 HEADINGS = {
     "peer": "peer",
     "outcome": "verdict",
@@ -32,44 +36,78 @@ HEADINGS = {
     "difference": "difference",
     "interval": "95 % interval",
     "rows": "test rows",
+    "needed": "test rows needed",
     "partners": "learned with",
 }
 """The columns of a table of verdicts, by the keys of `cells`."""
 
 
-def short_outcome(outcome: Outcome) -> str:
-    """Return an outcome without its reason, for a narrow table."""
-    return OUTCOMES[outcome].partition(" (")[0]
+def outcome_text(verdict: Verdict) -> str:
+    """Return a site's outcome, and in brackets why it is no gain."""
+    if verdict.is_apart and verdict.outcome != "loss":
+        return f"no gain ({OWN_ONLY if verdict.is_own_only else _ISOLATED})"
+    return _outcome(verdict.outcome, _figures(verdict))
 
 
 def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
-    """Return a peer's line of a table, by the keys of `HEADINGS`; a dash where there is nothing."""
+    """Return a peer's line of a table, by the keys of `HEADINGS`; a dash where there is nothing.
+    The difference is that by which the outcome goes."""
     headline, verdict = headline_of(plan), told.verdict
     kind = "" if verdict.alone is None else f" ({verdict.alone_model})"
+    needed, figures = verdict.rows_needed, _figures(verdict)
+    about = "over" if needed == MOST_NEEDED else "about"
     return {
         "peer": site_name(plan, told.index),
-        "outcome": OUTCOMES[verdict.outcome] + (f"; {OWN_ONLY}" if is_own_only(verdict) else ""),
-        "federated": headline.format(verdict.federated),
+        "outcome": outcome_text(verdict),
+        "federated": "not used" if verdict.is_own_only else headline.format(verdict.federated),
         "alone": headline.format(verdict.alone) + kind,
-        "difference": _difference(headline, verdict),
-        "interval": _interval(headline, verdict),
+        "difference": _change(figures) if figures else _difference(headline, verdict),
+        "interval": _range(figures) if figures else _interval(headline, verdict),
         "rows": f"{verdict.rows:,}",
+        "needed": "-" if needed is None else f"{about} {needed:,}",
         "partners": _partners(plan, told),
     }
 
 
+def table_headings(plan: Plan, verdicts: Sequence[PeerVerdict]) -> dict[str, str]:
+    """Return the columns of a wide table, by the keys of `table_cells`."""
+    binary = next((told.verdict for told in verdicts if told.verdict.metrics), None)
+    title = headline_of(plan).for_class(binary.positive if binary else None).title
+    first = {key: HEADINGS[key] for key in ("peer", "outcome", "difference", "interval")}
+    scores = {"federated": f"{title} with the federation", "alone": f"{title} alone"}
+    more = {name: name for name in (class_scores(binary) if binary else ()) if name != title}
+    return first | scores | more | {key: HEADINGS[key] for key in ("rows", "needed", "partners")}
+
+
+def table_cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
+    """Return a peer's line of a wide table, where the interval explains an unclear outcome."""
+    said = class_scores(told.verdict) | cells(plan, told)
+    return said | {"outcome": said["outcome"].removesuffix(" (the interval includes 0)")}
+
+
+def class_scores(verdict: Verdict) -> dict[str, str]:
+    """Return sensitivity, specificity and AUC by their titles; nothing unless of two classes."""
+    metrics = {name: headline_named(name).for_class(verdict.positive) for name in verdict.metrics}
+    return {own.title: own.format(verdict.metrics[name]) for name, own in metrics.items()}
+
+
 def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
     """Return all of one peer's verdict as (heading, text), the outcome first."""
-    said, title = cells(plan, told), headline_of(plan).title
-    said["federated"] = f"{title} {said['federated']}"
-    said["alone"] = f"{title} {said['alone']}"
-    found = [(name, said[key]) for key, name in HEADINGS.items() if key != "peer"]
-    found.append(("exported blend", _blend(told.verdict)))
-    return [(name, text) for name, text in found if text != "-"]
+    verdict = told.verdict
+    said, headline = cells(plan, told), headline_of(plan).for_class(verdict.positive)
+    said["federated"] = headline.text(verdict.federated)
+    said["alone"] = f"{headline.title} {said['alone']}"
+    names = HEADINGS | ({"federated": "exported model"} if verdict.is_own_only else {})
+    found = [(name, said[key]) for key, name in names.items() if key != "peer"]
+    found.append(("exported blend", _blend(verdict)))
+    found.append(("its other scores", ", ".join(map(" ".join, class_scores(verdict).items()))))
+    found.append(("warning", _warning(verdict)))
+    return [(name, text) for name, text in found if text not in ("", "-")]
 
 
 def lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
-    """Return a terminal's lines: all of a single verdict; of several, one each and their counts."""
+    """Return a terminal's lines: all of a single verdict; of several, the federation's, one each,
+    and their counts."""
     if len(verdicts) == 1:
         (_, outcome), *rest = details(plan, verdicts[0])
         width = max(len(name) for name, _ in rest)
@@ -77,9 +115,8 @@ def lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
         return [first, *(f"  {name:<{width}}  {text}" for name, text in rest)]
     if not verdicts:
         return []
-    counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
-    total = f"Verdict: {counts_line(headline_of(plan), counts)}"
-    return [*(line(plan, told) for told in verdicts), total]
+    *federation, total = overall_lines(plan, verdicts)
+    return [*federation, *(line(plan, told) for told in verdicts), total]
 
 
 def line(plan: Plan, told: PeerVerdict) -> str:
@@ -89,34 +126,110 @@ def line(plan: Plan, told: PeerVerdict) -> str:
 
 def gain_line(plan: Plan, told: PeerVerdict) -> str:
     """Return a peer's verdict on one line, without its partners."""
-    said = cells(plan, told)
-    figures = (
-        f"{headline_of(plan).title} {said['federated']} with the federation, {said['alone']} alone"
-    )
-    if said["difference"] != "-":
-        figures += f": {said['difference']}"
-    if said["interval"] != "-":
-        figures += f" ({said['interval']})"
-    return f"{peer_title(plan, told.index)}: {said['outcome']}; {figures}"
+    said, verdict = cells(plan, told), told.verdict
+    scores = headline_of(plan).for_class(verdict.positive).text(verdict.federated)
+    if not verdict.is_own_only:
+        scores += f" with the federation, {said['alone']} alone"
+        scores += f": {said['difference']}" * (said["difference"] != "-")
+        scores += f" ({said['interval']})" * (said["interval"] != "-")
+    parts = [said["outcome"], scores]
+    if verdict.rows_needed is not None:
+        parts.append(f"{said['needed']} test rows would tell")
+    if verdict.warnings:
+        parts.append(f"warning: {_warning(verdict)}")
+    return f"{peer_title(plan, told.index)}: {'; '.join(parts)}"
+
+
+def warning_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
+    """Return the warnings of the first `NAMED` peers that have some, and name the others."""
+    warned = [told for told in verdicts if told.verdict.warnings]
+    found = [f"{peer_title(plan, own.index)}: {_warning(own.verdict)}" for own in warned[:NAMED]]
+    if others := [told.index for told in warned[NAMED:]]:
+        found.append(f"{peer_names(plan, others)}: a constant answer does as well there, too")
+    return [f"Warning for {text}" for text in found]
+
+
+def overall_lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
+    """Return the `summary_lines` of at least one verdict."""
+    counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
+    return summary_lines(headline_of(plan).for_class(verdicts[0].verdict.positive), counts)
+
+
+def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
+    """Return the `verdicts` of a summary: the federation's, if there is one, and the counts."""
+    if (figures := counts.get("federation")) is None:
+        return [f"Verdict: {counts_line(headline, counts)}"]
+    text = f"{_outcome(figures['outcome'], figures)}; {_change(figures)}"
+    if figures["difference"]:
+        text += " than alone"
+    if (interval := _range(figures)) != "-":
+        text += f" (95 % interval: {interval})"
+    if counts["own_only"] == counts["peers"]:
+        text = "no gain (no exported model uses anything of the federation)"
+    elif figures["sites"] < counts["peers"]:
+        text += f", by the verdicts of {figures['sites']} of {counts['peers']} peers"
+    return [f"Verdict of the federation: {text}", f"Site by site: {counts_line(headline, counts)}"]
 
 
 def counts_line(headline: Headline, counts: Mapping[str, Any]) -> str:
-    """Return the `verdicts` of a summary on one line."""
-    few, total = counts["too_few_rows"], counts["peers"]
-    text = (
-        f"gain at {counts['gain']} of {total} peer{'s' * (total != 1)}, loss at {counts['loss']}, "
-        f"cannot tell at {counts['unclear'] + few}"
-    )
-    if few:
+    """Return the counts in the `verdicts` of a summary on one line."""
+    total, apart = counts["peers"], counts.get("no_gain", 0)
+    untold = counts["unclear"] + counts["too_few_rows"] - apart
+    text = f"gain at {counts['gain']} of {total} peer{'s' * (total != 1)}, loss at {counts['loss']}"
+    text += f", no gain at {apart}" * bool(apart) + f", cannot tell at {untold}"
+    if few := min(counts["too_few_rows"], untold):
         text += f" ({few} with too few test rows)"
     if counts["federated_mean"] is not None:
-        text += (
-            f"; mean {headline.text(counts['federated_mean'])} with the federation, "
-            f"{headline.format(counts['alone_mean'])} alone"
-        )
+        text += f"; mean {headline.text(counts['federated_mean'])}"
+        if counts["own_only"] < total:
+            text += f" with the federation, {headline.format(counts['alone_mean'])} alone"
     if counts["own_only"]:
         text += f"; at {counts['own_only']} {OWN_ONLY}"
+    if counts.get("warned"):
+        text += f"; at {counts['warned']} a constant answer does as well"
     return text
+
+
+def _figures(verdict: Verdict) -> dict[str, Any]:
+    return {} if verdict.error is None else of_site(verdict.error).to_json()
+
+
+def _outcome(outcome: Outcome, figures: Mapping[str, Any]) -> str:
+    is_lower = figures.get("interval") and figures["interval"][1] < 0
+    return _UNSKILLED if outcome == "unclear" and is_lower else OUTCOMES[outcome]
+
+
+def _warning(verdict: Verdict) -> str:
+    told = [printable(text, 200) for text in verdict.warnings.values()]
+    return f"the model {', and '.join(told)}" if told else ""
+
+
+def _percent(share: float) -> str:
+    """Return a share's size in percent, with a decimal only where that matters."""
+    return f"{100 * abs(share):,.{1 if abs(share) < 0.0095 else 0}f}"
+
+
+def _side(share: float) -> str:
+    return f"{_percent(share)} % {'lower' if share < 0 else 'higher'}"
+
+
+def _change(figures: Mapping[str, Any]) -> str:
+    """Return "squared error 6 % lower"; without a figure where the error alone is 0."""
+    if not figures["difference"]:
+        return "no difference"
+    change = figures["change"]
+    return f"{figures['measure']} {'higher' if change is None else _side(change)}"
+
+
+def _range(figures: Mapping[str, Any]) -> str:
+    """Return "3 to 9 % lower", or "3 % lower to 9 % higher"."""
+    low, high = figures["change_interval"] or (0, 0)
+    if low == high:
+        return "-"
+    if low <= 0 <= high:
+        return f"{_side(low)} to {_side(high)}"
+    near, far = sorted((low, high), key=abs)
+    return f"{_percent(near)} to {_side(far)}"
 
 
 def _gain(verdict: Verdict, difference: float) -> float:

@@ -11,7 +11,13 @@ from typing import Any, NamedTuple
 from peer.metrics.formatting import clock_time, peer_names
 from peer.metrics.headline import balanced_beside, headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, partners_in, verdict_in
+from peer.metrics.verdict_figures import (
+    PeerVerdict,
+    count_verdicts,
+    partners_in,
+    verdict_in,
+    with_partners,
+)
 from peer.network.wire.devices import DeviceReport
 from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text
 from peer.plan import Plan
@@ -173,7 +179,8 @@ class FederationLog:
         seen.path = report.path
         if report.verdict is not None and report.verdict_round > seen.verdict_round:
             partners = tuple(j for j in report.partners if j < self.plan.places)
-            self._see_verdict(report.verdict_round, PeerVerdict(index, report.verdict, partners))
+            told = PeerVerdict(index, with_partners(report.verdict, partners), partners)
+            self._see_verdict(report.verdict_round, told)
 
     def _see_verdict(self, t: int, told: PeerVerdict | None) -> None:
         if told is not None and t >= (seen := self._seen[told.index]).verdict_round:

@@ -16,8 +16,7 @@ from peer.metrics.formatting import (
     round_of,
     site_name,
 )
-from peer.metrics.headline import row_cells
-from peer.metrics.verdict_figures import count_verdicts
+from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import GONE, Presence
 
@@ -81,17 +80,19 @@ def event_line(log: FederationLog, event: Event) -> str:
 def titles(log: FederationLog) -> dict[str, str]:
     """Return the headings of the columns `peer` and `score`."""
     peer = "device" if log.plan.devices else "site" if log.plan.has_names else "peer"
-    return {"peer": peer, "score": log.headline.title}
+    told = (own.verdict.positive for own in log.verdicts())
+    positive = next(told, None) or positive_of(log.plan)
+    return {"peer": peer, "score": log.headline.for_class(positive).title}
 
 
-def gain_line(log: FederationLog) -> str:
-    """Return the counts of the verdicts, or when the first are due; empty if none will come."""
-    if counts := count_verdicts(told.verdict for told in log.verdicts()):
-        return verdict_text.counts_line(log.headline, counts["verdicts"])
+def gain_lines(log: FederationLog) -> list[str]:
+    """Return the federation's verdict and the counts of the peers', or when the first are due."""
+    if verdicts := log.verdicts():
+        return verdict_text.overall_lines(log.plan, verdicts)
     plan = log.plan
     if not plan.has_verdict or plan.privacy.enabled or log.round >= plan.last:
-        return ""
-    return f"the first verdicts come after round {plan.periods.end_of(log.round + 1)}"
+        return []
+    return [f"The first verdicts come after round {plan.periods.end_of(log.round + 1)}"]
 
 
 def partner_lines(log: FederationLog) -> list[str]:

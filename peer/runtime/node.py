@@ -307,6 +307,8 @@ class Peer:
         if recorder.last and (found := verdict_in(plan, *recorder.last)) is not None:
             partners = (found.partners or ())[:MAX_UPDATES]
             self._conclusions.add(Conclusion(round=row.t, verdict=found.verdict, partners=partners))
+            # Whoever gets the row alone must know whether the peer has learned with nobody.
+            row = row.model_copy(update={"verdict": found.verdict})
         if self._on_round is not None:
             self._on_round(plan, row)
         joining.report(plan, row)

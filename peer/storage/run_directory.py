@@ -32,7 +32,7 @@ from peer.base.files.formats import RUN, Format
 from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow, clusters_found, is_untrained
-from peer.metrics.verdict_figures import count_verdicts
+from peer.metrics.verdict_figures import count_verdicts, verdict_in
 from peer.plan import Plan
 from peer.plan.catalog import model_of
 from peer.plan.mistakes import describe
@@ -297,6 +297,7 @@ class RunTally:
         self._plan = plan
         self._last: dict[int, MetricRow] = {}
         self._judged: dict[int, MetricRow] = {}
+        self._judged_choices: dict[int, TopologyRow] = {}
         self._bags: dict[int, tuple[int, frozenset[int]]] = {}
         self._late = self._missing = 0
         self._diverged: Counter[int] = Counter()
@@ -316,7 +317,9 @@ class RunTally:
             self._untrained[row.index] = untrained and self._untrained.get(row.index, True)
 
     def add_topology(self, row: TopologyRow) -> None:
-        """Take in a row of topology."""
+        """Take in a row of topology, after the metrics of its round."""
+        if row.index in self._judged and self._judged[row.index].t == row.t:
+            self._judged_choices[row.index] = row
         if row.index not in self._bags or row.t >= self._bags[row.index][0]:
             self._bags[row.index] = row.t, frozenset(row.bag)
 
@@ -337,6 +340,8 @@ class RunTally:
         honest = [row for row in last if not row.attacker]
         accuracies = _present(row.accuracy for row in honest)
         loss = _mean(_present(row.loss for row in honest))
+        judged = (self._judged.get(row.index, row) for row in honest)
+        verdicts = [verdict_in(plan, row, self._judged_choices.get(row.index)) for row in judged]
         return {
             "method": plan.method,
             "dataset": plan.data,
@@ -358,7 +363,7 @@ class RunTally:
             "loss_mean": loss,
             "perplexity": perplexity(plan, loss),
             **_own_metrics(honest),
-            **count_verdicts(self._judged.get(row.index, row).verdict for row in honest),
+            **count_verdicts(told.verdict for told in verdicts if told),
             "epsilon_most": max(_present(row.epsilon for row in honest), default=None),
             "peers": len(last),
             "finished": sum(row.t >= plan.last for row in last),

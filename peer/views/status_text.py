@@ -13,19 +13,17 @@ from rich.text import Text
 
 from peer.metrics import verdict_text
 from peer.metrics.formatting import columns_of, human_bytes, rounds_of, site_name
+from peer.metrics.headline import headline_of
+from peer.metrics.verdict_figures import PeerVerdict
 from peer.observing import overview
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import Presence
+from peer.plan import Plan
 from peer.views.terminal import LiveView, cluster_mark, table
 
 NAME_WIDTH = 19
 _HEALTH = ("peer", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "path")
-_GAIN = {
-    "outcome": "verdict",
-    "federated": "federated",
-    "alone": "alone",
-    "difference": "difference",
-}
+_GAIN = ("peer", "outcome", "difference", "federated", "alone", "needed")
 _WORDY = ("peer", "cluster", "state", "path", "address", "outcome", "difference")
 """The columns that are aligned to the left."""
 _LIVE_WORDS = {Presence.ALIVE: "running", Presence.DEAD: "gone"}
@@ -91,19 +89,41 @@ def _gain(log: FederationLog) -> list[RenderableType]:
     verdicts = log.verdicts()
     if len(verdicts) == 1:
         return [Text(), *map(Text, verdict_text.lines(log.plan, verdicts))]
-    if not (line := overview.gain_line(log)):
+    if not (overall := overview.gain_lines(log)):
         return []
-    rows = []
+    titles, rounds = overview.titles(log), {}
+    if log.plan.until is not None:
+        rounds = {told.index: log.sighting(told.index).verdict_round for told in verdicts}
+    return [Text(), *map(Text, overall), *verdict_parts(log.plan, verdicts, titles, rounds)]
+
+
+def verdict_parts(
+    plan: Plan,
+    verdicts: Sequence[PeerVerdict],
+    titles: Mapping[str, str],
+    rounds: Mapping[int, int],
+) -> list[RenderableType]:
+    """Return a table of verdicts, one of two classes' scores, and the warnings. `titles` head the
+    columns `peer` and `score`; `rounds` are those of the verdicts, where they are renewed."""
+    rows, by_class = [], []
+    measures = [told.verdict.error.measure for told in verdicts if told.verdict.error]
+    headings = {"outcome": "verdict", "difference": measures[0] if measures else "difference"}
+    headings |= {"federated": f"{titles['score']},\nfederated", "needed": "test rows\nneeded"}
     for told in verdicts:
-        cells, outcome = verdict_text.cells(log.plan, told), told.verdict.outcome
-        row: dict[str, str | Text] = {key: cells[key] for key in ("peer", *_GAIN)}
-        row["peer"] = site_name(log.plan, told.index, NAME_WIDTH)
-        row["outcome"] = Text(verdict_text.short_outcome(outcome), STYLES.get(outcome, ""))
-        row["alone"] = log.headline.format(told.verdict.alone)
-        row["round"] = "" if log.plan.until is None else str(log.sighting(told.index).verdict_round)
-        rows.append(row)
-    listed = peer_table(rows, _GAIN | overview.titles(log), ("round",))
-    return [Text(), Text(f"Verdict: {line}" if rows else line.capitalize()), *listed]
+        cells, verdict = verdict_text.cells(plan, told), told.verdict
+        row: dict[str, str | Text] = {key: cells[key] for key in _GAIN}
+        row["peer"] = site_name(plan, told.index, NAME_WIDTH)
+        row["outcome"] = Text(cells["outcome"].partition(" (")[0], STYLES.get(verdict.outcome, ""))
+        row["difference"] = cells["difference"].removeprefix(f"{headings['difference']} ")
+        row["alone"] = headline_of(plan).format(verdict.alone)
+        row["needed"] = cells["needed"].removeprefix("about ")
+        rows.append(row | {"round": str(rounds.get(told.index, ""))})
+        if scores := verdict_text.class_scores(verdict):
+            by_class.append({"peer": row["peer"], **scores})
+    parts: list[RenderableType] = [*peer_table(rows, {**headings, **titles}, ("needed", "round"))]
+    if alike := [row for row in by_class if row.keys() == by_class[0].keys()]:
+        parts += [Text(), *peer_table(alike, titles, ())]
+    return [*parts, *(Text(line, "yellow") for line in verdict_text.warning_lines(plan, verdicts))]
 
 
 def peer_table(

@@ -6,11 +6,12 @@ service or a test stays readable. Rich is imported when a live view or a table i
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import sys
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Self, TextIO
 
 from peer.base.progress import bars, drawn_by_view
@@ -25,7 +26,13 @@ from peer.metrics.formatting import (
     rounds_of,
     site_cell,
 )
-from peer.metrics.headline import BALANCED_ACCURACY, balanced_beside, headline_of, row_cells
+from peer.metrics.headline import (
+    BALANCED_ACCURACY,
+    balanced_beside,
+    headline_of,
+    positive_of,
+    row_cells,
+)
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 
@@ -39,6 +46,8 @@ log = logging.getLogger(__name__)
 
 LINE_SECONDS = 10.0
 """Seconds after which a peer without a live view has something to tell of its rounds again."""
+PAUSE_SECONDS = 3.0
+"""[choice] Seconds without a finished round that count as a pause."""
 LINES = 10
 """Lines about its rounds that a peer tells at least, if it runs as many."""
 _FIGURES = ("cluster", "round", "score", "balanced", "bag", "precision", "sent", "received")
@@ -134,7 +143,7 @@ def round_line(plan: Plan, row: MetricRow) -> str:
     """Return a line about a finished round of one peer."""
     parts = [f"{plan.name} ({plan.method}, {plan.data})", peer_title(plan, row.index)]
     parts.append(f"round {round_of(plan, row.t, '/')}")
-    headline = headline_of(plan)
+    headline = headline_of(plan).for_class(positive_of(plan))
     parts.append(headline.text(headline.of(row)))
     if row.t >= plan.last and (balanced := balanced_beside(plan, row)) is not None:
         parts.append(BALANCED_ACCURACY.text(balanced))
@@ -149,26 +158,56 @@ def round_line(plan: Plan, row: MetricRow) -> str:
     return "  ".join(parts)
 
 
+class Throttle:
+    """Tells a line of a peer once in `LINE_SECONDS`, and the newest untold one before a pause."""
+
+    def __init__(self, clock: Callable[[], float], began: float) -> None:
+        self._clock, self._began = clock, began
+        self._told: dict[int, float] = {}
+        self._untold: dict[int, Callable[[], None]] = {}
+        self._timers: dict[int, asyncio.TimerHandle] = {}
+
+    def after_round(
+        self, index: int, tell: Callable[[], None] | None, *, due: bool = False
+    ) -> None:
+        """Take in that a peer has finished a round, and how to `tell` its news, if it has any."""
+        if tell is not None:
+            self._untold[index] = tell
+        if timer := self._timers.pop(index, None):
+            timer.cancel()
+        if due or self._clock() - self._told.get(index, self._began) >= LINE_SECONDS:
+            self._tell(index)
+        elif index in self._untold:
+            with suppress(RuntimeError):  # without an event loop, nobody pauses
+                loop = asyncio.get_running_loop()
+                self._timers[index] = loop.call_later(PAUSE_SECONDS, self._tell, index)
+
+    def flush(self) -> None:
+        """Tell all that is untold."""
+        for index in list(self._untold):
+            self._tell(index)
+
+    def _tell(self, index: int) -> None:
+        if tell := self._untold.pop(index, None):
+            self._told[index] = self._clock()
+            tell()
+
+
 class RoundLog:
     """Logs some of the finished rounds of a process's peers, so that one sees that they train.
 
-    A peer's last round, every tenth of the plan's rounds (of the first T, where they are open), and
-    any that ends `LINE_SECONDS` or more after what was told of the peer before.
+    A peer's last round, every tenth of the plan's rounds (of the first T, where they are open), any
+    that ends `LINE_SECONDS` or more after the peer's previous line, and the last before a pause.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._began = clock()
-        self._told: dict[int, float] = {}
+        self._lines = Throttle(clock, clock())
 
     def update(self, plan: Plan, row: MetricRow) -> None:
         """Log a finished round, or keep still."""
-        now, told = self._clock(), self._told.get(row.index, self._began)
         planned = plan.rounds if plan.until == "open" else plan.last
         due = row.t == planned or (row.t < planned and row.t % max(1, planned // LINES) == 0)
-        if due or now - told >= LINE_SECONDS:
-            self._told[row.index] = now
-            log.info(round_line(plan, row))
+        self._lines.after_round(row.index, lambda: log.info(round_line(plan, row)), due=due)
 
 
 class PeerView(LiveView):

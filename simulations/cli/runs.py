@@ -19,7 +19,7 @@ from peer.errors import UserError
 from peer.metrics.formatting import human_bytes
 from peer.metrics.headline import Headline, headline_in, headline_of
 from peer.metrics.rows import MetricRow
-from peer.metrics.verdict_text import counts_line
+from peer.metrics.verdict_text import summary_lines
 from peer.plan import Plan
 from peer.storage.run_directory import SUMMARY
 from peer.views.tracking.targets import Target
@@ -177,7 +177,7 @@ def _conclude(
 ) -> None:
     """Print a run's verdict and its files, and write its report."""
     if "verdicts" in summary:
-        print(f"Verdict:  {counts_line(headline, summary['verdicts'])}")
+        print(*summary_lines(headline, summary["verdicts"]), sep="\n")
     print(f"Summary:  {out / SUMMARY}")
     print(f"Report:   {write_report(out, animate=animate)[0]}")
     tell_divergence([summary])

@@ -12,7 +12,14 @@ from statistics import fmean, stdev
 from typing import Literal, NamedTuple
 
 from peer.metrics.formatting import human_bytes, site_name
-from peer.metrics.headline import BALANCED_ACCURACY, MIXED, Headline, headline_named, headline_of
+from peer.metrics.headline import (
+    BALANCED_ACCURACY,
+    MIXED,
+    Headline,
+    headline_named,
+    headline_of,
+    positive_of,
+)
 from peer.metrics.rows import MetricRow
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows, perplexity
@@ -198,9 +205,11 @@ def _sites_sheet(plan: Plan, last: Sequence[MetricRow]) -> Sheet:
     headline = headline_of(plan)
     names = dict.fromkeys(["accuracy", *(name for row in last for name in row.metrics)])
     metrics = [headline, *(headline_named(name) for name in names if name != headline.name)]
+    told = (row.verdict.positive for row in last if row.verdict)
+    positive = next(told, None) or positive_of(plan)
     groups = [*([row] for row in last), last]
     columns = [Column("peer", [*(Value(row.index) for row in last), Value(None)], str)]
-    columns += [_scores(metric, groups) for metric in metrics]
+    columns += [_scores(metric.for_class(positive), groups) for metric in metrics]
     received = [_over(group, "payload_received") for group in groups]
     columns.append(Column("received", received, human_bytes))
     sites = [*(site_name(plan, row.index, 60) for row in last), "all"]

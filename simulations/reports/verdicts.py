@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from peer.metrics import verdict_text
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
-from peer.metrics.verdict_figures import PeerVerdict, count_verdicts, verdict_in
+from peer.metrics.verdict_figures import PeerVerdict, verdict_in
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows
 from simulations.reports.devices import as_run
@@ -19,9 +19,11 @@ LISTED = 200
 
 @dataclass(frozen=True)
 class VerdictTable:
-    """Plain text; a line has its outcome, and its cells by the keys of `headings`."""
+    """All `verdicts`, and plain text. A line has its outcome, and its cells by `headings`."""
 
-    counts: str
+    verdicts: Sequence[PeerVerdict]
+    overall: Sequence[str]
+    warnings: Sequence[str]
     headings: Mapping[str, str]
     lines: Sequence[tuple[str, Mapping[str, str]]]
     caption: str
@@ -38,15 +40,20 @@ def verdict_table(
     then = final_rows(row for row in topology if row.t <= rounds.get(row.index, 0))
     choices = {row.index: row for row in then}
     found = (verdict_in(plan, row, choices.get(row.index)) for row in newest)
-    verdicts = [told for told in found if told is not None]
+    everybody = verdicts = [told for told in found if told is not None]
     if not verdicts:
         return None
     headline = headline_of(plan)
-    counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
     caption = (
-        f"{headline.capitalised} on each peer's own test rows: of the model that it exports, and "
-        "of the best one that it trained alone. "
+        "On each peer's own test rows, the model that it exports is compared with the best one "
+        "that it trained alone. "
     )
+    if any(told.verdict.error for told in verdicts):
+        caption += (
+            "The verdict goes by the error that the difference names; the Brier score is the "
+            "squared error of the probabilities. The federation's verdict pools all test rows, "
+            "each site on its own scale, so it can tell where a single site cannot. "
+        )
     if goes_on:
         caption += "Each peer has its newest verdict here, and its partners of that round."
     else:
@@ -56,17 +63,17 @@ def verdict_table(
             f" These are {LISTED} of {len(verdicts):,} peers, evenly spaced from the worst "
             "difference to the best; metrics.jsonl has all."
         )
-        ranked = sorted(verdicts, key=lambda told: headline.sign * _difference(told))
+        ranked = sorted(verdicts, key=lambda told: told.gain(headline.sign))
         verdicts = [ranked[k * (len(ranked) - 1) // (LISTED - 1)] for k in range(LISTED)]
     named = as_run(plan, rows, topology)
-    lines = [(told.verdict.outcome, verdict_text.cells(named, told)) for told in verdicts]
-    headings = verdict_text.HEADINGS | ({"peer": "site"} if named.partition.names else {})
-    if goes_on:
-        headings["round"] = "round"
-        for told, (_, cells) in zip(verdicts, lines, strict=True):
-            cells["round"] = f"{rounds[told.index]:,}"
-    return VerdictTable(verdict_text.counts_line(headline, counts), headings, lines, caption)
-
-
-def _difference(told: PeerVerdict) -> float:
-    return told.verdict.difference or 0.0
+    headings = verdict_text.table_headings(named, verdicts)
+    headings |= {"peer": "site"} if named.partition.names else {}
+    headings |= {"round": "round"} if goes_on else {}
+    lines = []
+    for told in verdicts:
+        cells = dict.fromkeys(headings, "-") | verdict_text.table_cells(named, told)
+        cells["round"] = f"{rounds[told.index]:,}"
+        lines.append((told.verdict.outcome, cells))
+    overall = verdict_text.overall_lines(named, everybody)
+    warnings = verdict_text.warning_lines(named, everybody)
+    return VerdictTable(everybody, overall, warnings, headings, lines, caption)

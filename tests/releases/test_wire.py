@@ -319,5 +319,5 @@ def test_a_peer_of_4d309dc_and_a_new_one_learn_what_two_of_4d309dc_learn(
         }
     # The weights of a blend depend on the other peer's summary, unless it has one part only.
     ours, theirs = (verdicts_of(map(str, own)) for own in (states, expected))
-    assert ours == theirs
+    assert {name: {key: ours[name][key] for key in own} for name, own in theirs.items()} == theirs
     assert any(len(verdict["parts"]) > 1 for verdict in ours.values())

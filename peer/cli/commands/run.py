@@ -98,6 +98,7 @@ async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:
         tell_verdicts(results, settings.log)
         check_trained(results)
     finally:
+        renewals.flush()
         await asyncio.to_thread(trackers.close, sys.exception())
     if settings.stay:
         logger.info("finished; waits for SIGTERM")

@@ -1,33 +1,51 @@
-"""Compares two models on the same test rows: both scores, and an interval of their difference."""
+"""Compares two models on the same test rows: their errors and scores, intervals, and warnings."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
 
 import numpy as np
+from pydantic import ValidationError
 
+from peer.base.names import printable
 from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
+from peer.learning.blend.blend import LEAST_PROBABLE
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.learner import UNTESTED, Scores, columns_of
-from peer.learning.training.scoring import Scorer
-from peer.learning.training.tasks import CLASSIFICATION, HUBER, REGRESSION, loss_units
-from peer.metrics.headline import headline_of
+from peer.learning.training.scoring import Scorer, class_weights
+from peer.learning.training.tasks import (
+    CLASSIFICATION,
+    HUBER,
+    NEXT_TOKEN,
+    REGRESSION,
+    loss_units,
+    unscaled,
+)
+from peer.metrics.difference import LEAST_UNITS, Errors
+from peer.metrics.formatting import significant
+from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict import MAX_SCORE, Verdict
 from peer.plan import Plan
+from peer.plan.methods import ALONE
 
-LEAST_ROWS = 10
-"""[choice] Test rows from which on there is an interval."""
 LEAST_POSITIVE = 5
-"""[choice] The same of the second most frequent class, for the metrics that weigh classes alike."""
+"""[choice] Test rows of the second most frequent class from which on there is an interval of the
+metrics that weigh classes alike."""
 _BY_CLASS = ("auc", "f1", "balanced_accuracy")
 _GROUPS = 30
 """Groups of the jackknife at most: each costs two evaluations of the task's metrics."""
+_LEAST_BLOCKS = 5
+"""[choice] Blocks of time at least. There are few, so that they outlast a run of like errors."""
+_UNEXPECTED = 3
+"""[choice] What an unexpected number does to a difference of errors, in usual differences."""
 
 
 def sample_losses(scorer: Scorer, outputs: Array, labels: Array) -> Array:
@@ -59,30 +77,43 @@ def compare(
 ) -> Verdict:
     """Return the verdict of peer `index` by two models' outputs [m, k] on the test rows of its
     `data`. `kind` is that of the model alone."""
-    plan, headline, labels = scorer.plan, headline_of(scorer.plan), data.test_y
-
-    def score(outputs: Array, rows: Array) -> float | None:
-        if headline.is_accuracy and scorer.task is CLASSIFICATION and len(rows):
-            return float((outputs[rows].argmax(axis=1) == labels[rows]).mean())
-        try:
-            scores = evaluate(scorer, outputs[rows], labels[rows])
-        except UserError:  # a user's metric may need rows that a part of the test set lacks
-            return None
-        return headline.of(MetricRow(t=0, index=index, **columns_of(scores)))
+    plan, labels = scorer.plan, data.test_y
+    score = partial(_score, scorer, labels)
 
     def difference(rows: Array) -> float:
         ours, theirs = score(federated, rows), score(alone, rows)
         return math.nan if ours is None or theirs is None else ours - theirs
 
-    everything = np.arange(len(labels))
+    positive, metrics = None, {}
+    if scorer.task is CLASSIFICATION and data.classes == 2:
+        positive = positive_of(plan, data.class_names or ("0", "1"))
+        found = CLASSIFICATION.metrics(labels, CLASSIFICATION.scores(federated))
+        metrics = {name: found.get(name) for name in ("sensitivity", "specificity", "auc")}
     return Verdict(
         rows=len(labels),
-        federated=score(federated, everything),
-        alone=score(alone, everything),
+        federated=score(federated),
+        alone=score(alone),
         alone_model=kind,
-        interval=_interval(plan, index, labels, difference),
-        maximise=headline.maximise,
+        interval=_interval(plan, index, data, difference),
+        maximise=headline_of(plan).maximise,
+        error=errors_of(scorer, data, federated, alone),
+        isolated=plan.method == ALONE,
+        positive=positive,
+        metrics=metrics,
+        warnings=_warnings(scorer, data, federated),
     )
+
+
+def _score(scorer: Scorer, labels: Array, outputs: Array, rows: Any = slice(None)) -> float | None:
+    """Return the headline metric of some `rows` of labels [m] and outputs [m, k]."""
+    headline, labels, outputs = headline_of(scorer.plan), labels[rows], outputs[rows]
+    if headline.is_accuracy and scorer.task is CLASSIFICATION and len(labels):
+        return float((outputs.argmax(axis=1) == labels).mean())
+    try:
+        scores = evaluate(scorer, outputs, labels)
+    except UserError:  # a user's metric may need rows that a part of the test set lacks
+        return None
+    return headline.of(MetricRow(t=0, index=0, **columns_of(scores)))
 
 
 def with_parts(verdict: Verdict, shares: Mapping[str, float]) -> Verdict:
@@ -91,28 +122,153 @@ def with_parts(verdict: Verdict, shares: Mapping[str, float]) -> Verdict:
     return verdict.model_copy(update={"parts": shares, "own_parts": own})
 
 
+def _units(data: PeerData) -> Array:
+    """Return the unit [m] of each test row, numbered from 0 in the order of their first rows."""
+    if data.test_unit is None:
+        return np.arange(len(data.test_y))
+    _, first, units = np.unique(data.test_unit, return_index=True, return_inverse=True)
+    return np.asarray(first.argsort().argsort()[units])
+
+
+def _observations(data: PeerData) -> Array:
+    """Return the number [m] of the independent observation that each test row is a part of: of its
+    unit, or of its block of time, since neighbours in time have like errors."""
+    units = _units(data)
+    count = int(units.max(initial=0)) + 1
+    blocks = max(_LEAST_BLOCKS, math.isqrt(count) // 2)
+    return units * blocks // count if data.in_time and blocks < count else units
+
+
+def _row_errors(scorer: Scorer, data: PeerData, outputs: Array) -> Array:
+    """Return each test row's error [m]: the squared error in the label's unit, the Brier score with
+    the weight of the row's class, or the loss of another task."""
+    labels = data.test_y
+    if scorer.task is REGRESSION:
+        unit = 1.0 if data.target is None else data.target.scale
+        return np.asarray(np.square((outputs[:, 0].astype(np.float64) - labels) * unit))
+    if scorer.task is CLASSIFICATION:
+        return np.asarray(_briers(scorer, data, outputs)[np.arange(len(labels)), labels])
+    return sample_losses(scorer, outputs, labels).astype(np.float64)
+
+
+def _briers(scorer: Scorer, data: PeerData, outputs: Array) -> Array:
+    """Return the Brier score [m, classes] that logits [m, classes] would have with each label."""
+    shares, weights = CLASSIFICATION.scores(outputs), class_weights(scorer.plan, data)
+    scores: Array = (np.square(shares).sum(axis=1, keepdims=True) - 2 * shares + 1).clip(0)
+    return scores if weights is None else scores * weights
+
+
+@np.errstate(all="ignore")
+def errors_of(scorer: Scorer, data: PeerData, federated: Array, alone: Array) -> Errors | None:
+    """Return the errors of two models' outputs [m, k] on the test rows; None without such rows, and
+    of a model that diverged. The standard error is the jackknife's, over the observations."""
+    labels, task = data.test_y, scorer.task
+    if not len(labels):
+        return None
+    ours, theirs = (_row_errors(scorer, data, outputs) for outputs in (federated, alone))
+    if np.allclose(ours, theirs, rtol=1e-4, atol=1e-6 * theirs.mean()):
+        ours = theirs  # the same model, computed in two ways
+    units, observations = int(_units(data).max()) + 1, _observations(data)
+    sums = np.bincount(observations, ours - theirs)
+    sizes = np.bincount(observations, labels.ravel() if task is NEXT_TOKEN else None)
+    count, total = len(sizes), sizes.sum()
+    without = (sums.sum() - sums) / (total - sizes)
+    measure, scale, correlation = "loss", 1.0, None
+    unexpected = _UNEXPECTED * (ours - theirs) * len(labels) / total
+    if task is CLASSIFICATION:
+        measure, truth = "Brier score", labels[:, None] == np.arange(federated.shape[1])
+        correlation = _correlation(CLASSIFICATION.scores(federated), truth)
+        unexpected = np.abs(_briers(scorer, data, federated) - _briers(scorer, data, alone)).max(1)
+    elif task is REGRESSION:
+        measure, correlation = "squared error", _correlation(federated[:, 0], labels)
+        scale = float(np.var(unscaled(np.append(data.train_y, labels), data.target), dtype=float))
+    try:
+        return Errors(
+            measure=measure,
+            federated=ours.sum() / total,
+            alone=theirs.sum() / total,
+            scale=scale,
+            units=units,
+            standard_error=np.sqrt((count - 1) * without.var())
+            if count > 1
+            else abs(sums[0] / total),
+            freedom=max(total**2 / np.square(sizes).sum() - 1, 1),
+            surprise=np.sqrt(np.square(unexpected).mean()) / units,
+            correlation=correlation,
+        )
+    except ValidationError:
+        return None
+
+
+def _correlation(predicted: Array, truth: Array) -> float:
+    """Return the correlation of arrays [m] or [m, k], centred by columns; 0 if constant."""
+    x, y = (own - own.mean(axis=0, dtype=np.float64) for own in (predicted, truth))
+    size = math.sqrt(np.square(x).sum() * np.square(y).sum())
+    return float(np.clip((x * y).sum() / size, -1, 1)) if size else 0.0
+
+
+@np.errstate(all="ignore")
+def _warnings(scorer: Scorer, data: PeerData, outputs: Array) -> dict[str, str]:
+    """Return by kind how a model of these outputs [m, k] is no better than a constant answer."""
+    labels, headline, found = data.test_y, headline_of(scorer.plan), {}
+    if len(labels) < LEAST_UNITS or scorer.task not in (CLASSIFICATION, REGRESSION):
+        return {}
+    if scorer.task is CLASSIFICATION:
+        counts = np.bincount(data.train_y, minlength=outputs.shape[1])
+        weights = class_weights(scorer.plan, data)
+        answers, names = outputs.argmax(axis=1), data.class_names or range(len(counts))
+        first, usual = (f"'{printable(str(names[c]), 40)}'" for c in (answers[0], counts.argmax()))
+        plain, best = (
+            np.log((own / own.sum()).clip(LEAST_PROBABLE))
+            for own in (counts, counts if weights is None else counts * weights)
+        )
+        measure = "Brier score"
+    else:
+        answers, first, usual, measure = outputs[:, 0], "the same", "the mean", "squared error"
+        plain = best = data.train_y.mean(keepdims=True)
+    if not np.ptp(answers) and np.ptp(labels):
+        found["constant"] = f"answers {first} for every test row"
+    plain, best = (np.broadcast_to(own, outputs.shape) for own in (plain, best))
+    ours, theirs = (_score(scorer, labels, own) for own in (outputs, plain))
+    error, rival = (float(_row_errors(scorer, data, own).mean()) for own in (outputs, best))
+    beaten = f"is no better than always answering {usual}"
+    if ours is not None and theirs is not None and headline.sign * (ours - theirs) <= 0:
+        found["baseline"] = f"{beaten} ({headline.text(ours)} against {headline.format(theirs)})"
+    elif error >= rival * (1 - 1e-6):
+        beaten = beaten if scorer.task is REGRESSION else "is no better than the shares of classes"
+        found["baseline"] = (
+            f"{beaten} ({measure} {significant(error)} against {significant(rival)})"
+        )
+    elif scorer.task is REGRESSION and np.ptp(labels):
+        r2 = 1 - np.square(answers - labels).mean() / labels.var()
+        if r2 < 0:
+            found["baseline"] = f"is worse than the mean of the test rows (R2 {r2:.3g})"
+    return found
+
+
 def _interval(
-    plan: Plan, index: int, labels: Array, difference: Callable[[Array], float]
+    plan: Plan, index: int, data: PeerData, difference: Callable[[Array], float]
 ) -> tuple[float, float] | None:
     """Return the 95 % interval of the `difference` of all rows, by the delete-a-group jackknife
     (P. S. Kott, 2001) and Student's t. It serves any metric, and is paired."""
     from scipy.special import stdtrit
 
-    m, name = len(labels), headline_of(plan).name
-    counts = np.sort(np.unique(labels, return_counts=True)[1]) if name in _BY_CLASS else [m, m]
-    if m < LEAST_ROWS or len(counts) < 2 or counts[-2] < LEAST_POSITIVE:
+    labels, name, units = data.test_y, headline_of(plan).name, _units(data)
+    m = len(np.unique(units))
+    counts = [m, m]
+    if name in _BY_CLASS:
+        counts = sorted(len(np.unique(units[labels == c])) for c in np.unique(labels))
+    if m < LEAST_UNITS or len(counts) < 2 or counts[-2] < LEAST_POSITIVE:
         return None
-    order = np.arange(m)
-    # Neighbours in time have like errors, so they stay in one group.
-    if not plan.table.split_by_time:
-        order = generator(plan.seed, Purpose.VERDICT, index=index).permutation(m)
-    groups = np.array_split(order, min(m, _GROUPS))
-    without = [difference(np.setdiff1d(order, group)) for group in groups]
+    observations = _observations(data)
+    order = generator(plan.seed, Purpose.VERDICT, index=index).permutation(observations.max() + 1)
+    groups = np.array_split(order, min(len(order), _GROUPS))
+    without = [difference(np.flatnonzero(~np.isin(observations, group))) for group in groups]
     variance = (len(groups) - 1) * float(np.var(without))
     # Two models that agree on few rows need not be equal. So a share gets one disagreement each
     # way, as in D. G. Bonett, R. M. Price, "Adjusted Wald confidence interval ...", 2012.
     if name in ("accuracy", "balanced_accuracy", "f1"):
         variance += 2 / float(counts[-2]) ** 2 / (1 if name == "accuracy" else 4)
     half = float(stdtrit(min(len(groups), counts[-2]) - 1, 0.975)) * math.sqrt(variance)
-    centre = difference(np.arange(m))
+    centre = difference(np.arange(len(labels)))
     return (centre - half, centre + half) if abs(centre) + half <= MAX_SCORE else None

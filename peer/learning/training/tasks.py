@@ -92,7 +92,8 @@ class Classification(Task):
         return classes
 
     def metrics(self, labels: Array, scores: Array) -> Metrics:
-        """Return accuracy, balanced_accuracy, auc and f1.
+        """Return accuracy, balanced_accuracy, auc and f1; of two classes also sensitivity and
+        specificity.
 
         With more than two classes, auc is the mean of one against the rest over the classes among
         the labels, and f1 the mean over those among labels or predictions.
@@ -122,12 +123,16 @@ def class_metrics(labels: Array, predicted: Array, classes: int) -> Metrics:
         _, recall, f1, support = precision_recall_fscore_support(
             labels, predicted, labels=seen, zero_division=0
         )
+    binary: Metrics = {}
     if classes == 2:
         f1 = f1[seen == 1]
+        recalls = dict(zip(seen[support > 0].tolist(), recall[support > 0].tolist(), strict=True))
+        binary = {"sensitivity": recalls.get(1), "specificity": recalls.get(0)}
     return {
         "accuracy": float((labels == predicted).mean()),
         "balanced_accuracy": float(recall[support > 0].mean()),
         "f1": float(f1.mean()) if len(f1) else None,
+        **binary,
     }
 
 

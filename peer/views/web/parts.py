@@ -95,5 +95,5 @@ class PeerTable:
             "sortable": True,
             ":sort": _SORT.replace("KEY", key),
             "classes": classes,
-            "headerClasses": f"{classes} whitespace-nowrap",
+            "headerClasses": classes,
         }

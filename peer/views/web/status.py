@@ -26,6 +26,7 @@ class Health:
             "w-full rounded p-3 mb-2 text-base font-medium bg-red-800 text-white"
         )
         self._problems.box.props("role=alert")
+        self._warnings = Lines("w-full rounded p-3 mb-2 text-base bg-amber-200 text-black")
         self._well = ui.label("Nothing is wrong.")
         self._well.classes("w-full rounded p-3 mb-2 text-base bg-green-800 text-white")
         self._facts = ui.label().classes("text-base").props("role=status")
@@ -35,7 +36,9 @@ class Health:
         """Show what the log has now."""
         log, summary = self._log, self._log.summary()
         self._problems.show(overview.problems(log))
-        self._well.visible = log.is_healthy and log.is_settled
+        warnings = verdict_text.warning_lines(log.plan, log.verdicts())
+        self._warnings.show(warnings)
+        self._well.visible = log.is_healthy and log.is_settled and not warnings
         facts = f"{log.plan.method} on {log.plan.data} data: {overview.state_line(log)}"
         if summary["score_mean"] is not None:
             facts += (
@@ -71,37 +74,39 @@ def _numbers(log: FederationLog, index: int) -> dict[str, float | None]:
 
 
 class VerdictTable:
-    """The counts of a federation's verdicts, and a line a peer."""
+    """The federation's verdict, the counts of the peers', and a line a peer."""
 
     def __init__(self, log: FederationLog, number: int) -> None:
         self._log = log
         with ui.element("div").classes("w-full min-w-0") as self._box:
             heading("gain over learning alone")
-            self._counts = ui.label()
+            self._overall = Lines("[&>:first-child]:font-medium")
             self._table = PeerTable(number, on_phones=("peer", "outcome", "difference"))
 
     def draw(self) -> None:
         """Show what the log has now."""
         log = self._log
-        self._counts.text = overview.gain_line(log)
-        self._box.visible = bool(self._counts.text)
-        headings = verdict_text.HEADINGS | {"peer": overview.titles(log)["peer"]}
+        overall = overview.gain_lines(log)
+        self._overall.show(overall)
+        self._box.visible = bool(overall)
+        headings = verdict_text.table_headings(log.plan, log.verdicts())
+        headings["peer"] = overview.titles(log)["peer"]
         if log.plan.until is not None:
             headings["round"] = "after round"
         self._table.show(headings, [*map(self._row, log.verdicts())])
 
     def _row(self, told: PeerVerdict) -> dict[str, object]:
         verdict, log = told.verdict, self._log
-        gain = log.headline.sign * (verdict.difference or 0)
         return {
-            **verdict_text.cells(log.plan, told),
+            **verdict_text.table_cells(log.plan, told),
             "round": log.sighting(told.index).verdict_round,
             "index": told.index,
             "tone": _TONES.get(verdict.outcome, ""),
             "numbers": {
                 "federated": verdict.federated,
                 "alone": verdict.alone,
-                "difference": gain,
+                "difference": told.gain(log.headline.sign),
                 "rows": verdict.rows,
+                "needed": verdict.rows_needed,
             },
         }

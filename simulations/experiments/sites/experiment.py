@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import itertools
 import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import tomli_w
 from rich.console import Console
@@ -16,10 +17,12 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.names import shown
 from peer.errors import UserError
-from peer.metrics.headline import headline_of
+from peer.metrics.headline import headline_of, positive_of
+from peer.metrics.verdict_figures import count_verdicts
 from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
+from peer.views.status_text import verdict_parts
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
 from simulations.experiments.sites.planning import Planned, read_sites
 from simulations.experiments.sites.results import Results, verdicts_of
@@ -39,8 +42,8 @@ from simulations.running.run import changed
 from simulations.running.study import CELLS
 
 SITES, PREDICTIONS, SCORES, REPORT = "sites.json", "predictions.csv", "scores.csv", "report.html"
+VERDICTS = "verdicts.json"
 _PRINTED_SITES = 40
-_RECOMMENDED = f"For devices, {AUTO} is recommended: it also uses each site's own models."
 
 
 def check_out(out: Path, *, overwrite: bool) -> None:
@@ -99,18 +102,59 @@ def run_sites(
     if plan.n <= _PRINTED_SITES:
         _print(results.by_site([BEST, *methods[:-1]]), console)
     _print(results.by_method(), console)
-    verdicts = verdicts_of(results.first)
-    _report(planned, results, notes, verdicts)
-    if verdicts is not None:
-        print(f"\nVerdict of {plan.method}, seed {seeds[0]}: {verdicts.counts}")
-    print(_RECOMMENDED if plan.method == AUTO else f"{_RECOMMENDED} Name it first in --methods.")
-    print(f"\nwrote {out / REPORT}, {PREDICTIONS}, {SCORES}, {MODELS}/, and {PLAN} for live peers")
+    found = {name: verdicts_of(results.first, name) for name in methods[:-1] or methods}
+    tables = {name: table for name, table in found.items() if table is not None}
+    _report(planned, results, notes, tables.get(plan.method))
+    if tables:
+        _conclude(results, tables, console)
+    files = [PREDICTIONS, SCORES, *([VERDICTS] if tables else []), f"{MODELS}/"]
+    print(f"\nwrote {out / REPORT}, {', '.join(files)}, and {PLAN} for live peers")
     tell_divergence([read_json(path) for path in sorted((out / CELLS).glob(f"*/{SUMMARY}"))])
+
+
+def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Console) -> None:
+    """Print the verdicts of the plan's method and a recommendation, and write those of all."""
+    plan, figures = results.first.plan, dict[str, Any]()
+    for method, table in tables.items():
+        sites = [{"site": plan.name_of(own.index), **own.to_json()} for own in table.verdicts]
+        figures[method] = count_verdicts(own.verdict for own in table.verdicts) | {"sites": sites}
+    best = recommended({method: own["verdicts"] for method, own in figures.items()})
+    facts = {"version": 1, "seed": plan.seed, "metric": results.headline.name, "recommended": best}
+    write_json(results.first.out / VERDICTS, facts | {"methods": figures})
+    table, titles = tables[plan.method], {"peer": "site", "score": results.headline.title}
+    print(f"\n{plan.method} against each site alone, seed {plan.seed}", *table.overall, sep="\n")
+    if plan.n <= _PRINTED_SITES:
+        console.print("", *verdict_parts(plan, table.verdicts, titles, {}), sep="\n")
+    else:
+        print(*table.warnings, sep="\n")
+    if best is None:
+        untried = "" if AUTO in tables else f" Try --methods {AUTO}, which also uses their models."
+        print(f"\nNo method has shown a gain over the sites alone.{untried}")
+    else:
+        first = "" if best == plan.method else f" Name it first in --methods to get its {PLAN}."
+        print(f"\nFor devices, {best} is recommended: it beat the sites alone.{first}")
+
+
+def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:
+    """Return the method with the largest gain of the federation, by the `verdicts` of each. One
+    that loses at half of the sites has not won."""
+    won = {
+        method: own["federation"]["change"]
+        for method, own in counts.items()
+        if own["federation"]
+        and own["federation"]["outcome"] == "gain"
+        and 2 * own["loss"] < own["peers"]
+    }
+    return min(won, key=won.__getitem__, default=None)
 
 
 def _introduction(planned: Planned, trial: Trial) -> list[str]:
     plan, data = trial.plan, trial.dataset
     classes = f"; classes: {shown(data.class_names)}" if data.class_names else ""
+    if (positive := positive_of(plan, data.class_names)) is not None:
+        classes += f"; positive: {positive}" + " (--positive names another)" * (
+            not plan.table.positive
+        )
     inputs = f"{len(data.features or ()):,} columns become {data.shape[0]:,} inputs"
     if data.base is not None:
         inputs = f"{data.base.title} makes {data.shape[0]:,} features of the {data.base.reads}"
@@ -125,7 +169,7 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     """Remove an earlier experiment's files, and no others; write the plan."""
     out, plan = trial.out, trial.plan
     out.mkdir(parents=True, exist_ok=True)
-    for name in (REPORT, PREDICTIONS, SCORES):
+    for name in (REPORT, PREDICTIONS, SCORES, VERDICTS):
         (out / name).unlink(missing_ok=True)
     for name in (CELLS, MODELS, PLOTS):
         shutil.rmtree(out / name, ignore_errors=True)

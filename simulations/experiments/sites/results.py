@@ -18,7 +18,7 @@ from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
 from peer.learning.blend.comparison import compare, with_parts
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import Metrics, task_for, unscaled
-from peer.metrics.headline import headline_named, headline_of
+from peer.metrics.headline import headline_named, headline_of, positive_of
 from peer.metrics.rows import MetricRow
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import read_topology
@@ -33,7 +33,8 @@ class Results:
 
     def __init__(self, first: Trial, methods: Sequence[str]) -> None:
         self.first, self.methods = first, methods
-        self.headline = headline_of(first.plan)
+        self.positive = positive_of(first.plan, first.dataset.class_names)
+        self.headline = headline_of(first.plan).for_class(self.positive)
         self.metrics: dict[str, dict[int, list[Metrics]]] = {}
         self.chosen: dict[int, list[str]] = {}
         self.predictions: list[tuple[object, ...]] = [
@@ -73,7 +74,9 @@ class Results:
         """Return a line for each method: means over sites, with their deviation over seeds."""
         columns, headline = [], self.headline
         for name in self._names:
-            own = headline if name == headline.name else headline_named(name)
+            own = (
+                headline if name == headline.name else headline_named(name).for_class(self.positive)
+            )
             values = [
                 _value(_value(site.get(name) for site in sites).mean for sites in seeds.values())
                 for seeds in self.metrics.values()
@@ -141,15 +144,15 @@ def _value(values: Iterable[float | None]) -> Value:
     return Value(fmean(known) if known else None, stdev(known) if len(known) > 1 else None)
 
 
-def verdicts_of(trial: Trial) -> VerdictTable | None:
-    """Return the table of the plan's method; None where there is no best model alone."""
-    plan, data = trial.plan, trial.dataset
+def verdicts_of(trial: Trial, method: str) -> VerdictTable | None:
+    """Return the table of a method; None where there is no best model alone."""
+    plan, data = trial.plan_of(method), trial.dataset
     if BEST not in trial.scores:
         return None
     scorer, target = Scorer(plan, task_for(plan), data.classes, data.target), data.target
 
-    def outputs(method: str, rows: Array) -> Array:
-        scores = trial.scores[method][rows]
+    def outputs(name: str, rows: Array) -> Array:
+        scores = trial.scores[name][rows]
         if target is None:
             return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
         return np.asarray((scores[:, None] - target.centre) / target.scale)

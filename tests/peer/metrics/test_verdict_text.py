@@ -55,8 +55,8 @@ def test_several_verdicts_have_a_line_each_and_one_of_counts() -> None:
     assert "loss; RMSE 29,000 with the federation, 27,000 (trees) alone: 2,000 worse" in told[1]
     assert [OWN_ONLY in line for line in told] == [False, False, True, False, False, True]
     assert told[5].startswith(
-        "Verdict: gain at 1 of 5 peers, loss at 1, cannot tell at 3 (2 with too few test rows); "
-        "mean RMSE 26,000 with the federation, 27,000 alone"
+        "Verdict: gain at 1 of 5 peers, loss at 1, no gain at 1, cannot tell at 2 (2 with too few "
+        "test rows); mean RMSE 26,000 with the federation, 27,000 alone"
     )
     assert lines(site_plan(), []) == []
 
@@ -87,6 +87,7 @@ def test_a_summary_counts_honest_peers_if_there_are_verdicts(tmp_path: Path) -> 
     summary = read_json(verdict_run(tmp_path / "a", site_plan(), attackers=[1]) / SUMMARY)
     assert summary["verdicts"] == {
         "peers": 4, "gain": 1, "loss": 0, "unclear": 1, "too_few_rows": 2, "own_only": 1,
-        "federated_mean": 25_000, "alone_mean": 27_000,
+        "federated_mean": 25_000, "alone_mean": 27_000, "federation": None, "warned": 0,
+        "no_gain": 1,
     }  # fmt: skip
     assert "verdicts" not in read_json(site_run(tmp_path / "b", site_plan()) / SUMMARY)

@@ -153,7 +153,9 @@ def test_a_node_that_is_not_running_says_so_first(tmp_path: Path) -> None:
 def test_the_results_have_names_states_and_verdicts(capsys: pytest.CaptureFixture[str]) -> None:
     print_results(Results(OPEN, patience=1, now=0), reports())
     text = capsys.readouterr().out
-    assert all(part in text for part in ("south", "revoked", "dead", "gain at 3 of 3"))
+    assert all(
+        part in text for part in ("south", "revoked", "dead", "gain at 2 of 3", "no gain at 1")
+    )
 
 
 async def test_a_node_with_tickets_is_observed_by_its_key_alone(tmp_path: Path) -> None:

@@ -53,10 +53,16 @@ def study(tmp_path_factory):
     return frame, folder / "out", text
 
 
-def test_it_gives_verdicts_and_recommends_auto(study):
+def test_it_gives_verdicts_and_recommends_what_won(study):
     _, out, text = study
-    assert "Verdict of panm-loss, seed 0: gain at " in text
-    assert "auto is recommended" in text
+    assert "panm-loss against each site alone, seed 0\nVerdict of the federation: " in text
+    figures = json.loads((out / "verdicts.json").read_text())
+    outcomes = {
+        name: own["verdicts"]["federation"]["outcome"] for name, own in figures["methods"].items()
+    }
+    won = [name for name, outcome in outcomes.items() if outcome == "gain"]
+    assert figures["recommended"] in (won or [None])
+    assert (f"{figures['recommended']} is recommended" in text) == bool(won)
     assert "cannot tell (too few test rows)" in (out / "report.html").read_text()
 
 

@@ -25,7 +25,7 @@ def test_the_table_comes_first_without_attackers_and_with_names_as_text(tmp_path
     run = verdict_run(tmp_path, site_plan(), attackers=[3])
     page = report.write_report(run)[0].read_text("utf-8")
     table = page[page.index('<section id="verdict">') : page.index("What it came to")]
-    assert "Gain at 1 of 4 peers, loss at 1, cannot tell at 2" in table
+    assert "Verdict: gain at 1 of 4 peers, loss at 1, no gain at 1, cannot tell at 1" in table
     assert '<tr class="loss"><th scope="row">&lt;b&gt;R&amp;D&lt;/b&gt; {a}</th>' in table
     assert "23,000" not in table
 
@@ -40,7 +40,7 @@ def test_of_many_peers_all_count_and_some_are_listed(tmp_path: Path) -> None:
     run = verdict_run(tmp_path, plan)
     table = verdict_table(plan, read_metrics(run), read_topology(run))
     assert table is not None
-    assert table.counts.startswith("gain at 100 of 500 peers")
+    assert table.overall[0].startswith("Verdict: gain at 100 of 500 peers")
     assert len(table.lines) == LISTED
     ends = [table.lines[place][1]["difference"] for place in (0, -1)]
     assert ends == ["2,000 worse", "4,000 better"]
@@ -54,4 +54,4 @@ def test_simulate_run_counts_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     )
     arguments = ["run", str(site_plan_file), "--out", str(tmp_path / "run")]
     said = CliRunner().invoke(app, arguments, catch_exceptions=False).stdout
-    assert "Verdict:  gain at 1 of 5 peers, loss at 1, cannot tell at 3" in said
+    assert "Verdict: gain at 1 of 5 peers, loss at 1, no gain at 1, cannot tell at 2" in said

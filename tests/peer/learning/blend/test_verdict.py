@@ -54,11 +54,8 @@ def split(scorer, index, labels, ours, theirs, *, rows):
     verdict = compare(
         scorer, index, site_of(labels[:rows]), ours[:rows], theirs[:rows], kind="network"
     )
-    with mock.patch.object(comparison, "_interval", return_value=None):
-        rest = compare(
-            scorer, index, site_of(labels[rows:]), ours[rows:], theirs[rows:], kind="network"
-        )
-    return verdict, rest.difference
+    rest = [comparison._score(scorer, labels[rows:], own[rows:]) for own in (ours, theirs)]
+    return verdict, rest[0] - rest[1]
 
 
 @pytest.mark.parametrize(
@@ -115,7 +112,9 @@ def test_it_does_so_in_small_federations():
 def test_with_too_few_rows_it_cannot_tell(metric, rows):
     labels, ours, theirs = two_models(np.random.default_rng(0), metric, rows)
     verdict = compare(scorer_of(metric), 0, site_of(labels), ours, theirs, kind="trees")
-    assert (verdict.outcome, verdict.rows, verdict.interval) == ("too few rows", rows, None)
+    assert (verdict.rows, verdict.interval) == (rows, None)
+    # The outcome goes by the Brier score, which needs no rows of the second class.
+    assert (verdict.outcome == "too few rows") == (rows < 10)
 
 
 @pytest.mark.parametrize("metric", ["accuracy", "rmse"])

@@ -64,6 +64,7 @@ def test_class_metrics_are_scikit_learns(classes: int) -> None:
     rng = np.random.default_rng(classes)
     y, p = rng.integers(classes, size=80), CLASSIFICATION.scores(rng.normal(size=(80, classes)))
     two, predicted = classes == 2, p.argmax(axis=1)
+    recalls = metrics.recall_score(y, predicted, average=None)
     assert CLASSIFICATION.metrics(y, p) == pytest.approx(
         {
             "accuracy": metrics.accuracy_score(y, predicted),
@@ -71,6 +72,7 @@ def test_class_metrics_are_scikit_learns(classes: int) -> None:
             "auc": metrics.roc_auc_score(y, p[:, 1] if two else p, multi_class="ovr"),
             "f1": metrics.f1_score(y, predicted, average="binary" if two else "macro"),
         }
+        | (dict(zip(("specificity", "sensitivity"), recalls, strict=True)) if two else {})
     )
 
 
@@ -78,7 +80,8 @@ def test_class_metrics_are_scikit_learns(classes: int) -> None:
 @pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
 def test_undefined_metrics_are_none_without_a_warning() -> None:
     found = CLASSIFICATION.metrics(np.array([0]), np.array([[0.9, 0.1]]))
-    assert found == {"accuracy": 1, "balanced_accuracy": 1, "auc": None, "f1": None}
+    undefined = dict.fromkeys(("auc", "f1", "sensitivity"))
+    assert found == {"accuracy": 1, "balanced_accuracy": 1, "specificity": 1, **undefined}
     found = CLASSIFICATION.metrics(np.array([0, 2]), np.array([[0.3, 0.6, 0.1], [0.1, 0.1, 0.8]]))
     assert (found["auc"], found["balanced_accuracy"]) == (1, 0.5)
     assert CLASSIFICATION.metrics(np.arange(30), np.eye(30))["f1"] == 1
@@ -95,7 +98,13 @@ def test_scores_have_three_fields_and_a_registered_metric_wins(
     accuracy, loss, own = scores = copy.deepcopy(learner.evaluate(w))
     assert scores == Scores(accuracy, loss, own)
     assert (own, scores.metrics["f1"], scores.metrics["accuracy"]) == ((7,), 7, accuracy)
-    assert columns_of(scores)["metrics"].keys() == {"balanced_accuracy", "auc", "f1"}
+    assert columns_of(scores)["metrics"].keys() == {
+        "balanced_accuracy",
+        "auc",
+        "f1",
+        "sensitivity",
+        "specificity",
+    }
 
 
 def test_a_plan_without_a_task_computes_few_metrics() -> None:

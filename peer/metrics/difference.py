@@ -1,0 +1,141 @@
+"""The difference between two models' errors, with its interval: at one site, and over all sites.
+
+Imports neither torch nor numpy.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Annotated, Any, Literal
+
+from pydantic import BaseModel, ConfigDict, Field
+
+MAX_SCORE = 1e100
+"""Largest size of a score: sums and squares of many stay finite."""
+LEAST_UNITS = 10
+"""[choice] Test rows, or subjects, from which on there is an interval."""
+FULL_UNITS = 30
+"""[choice] The same from which on a site counts fully in the federation's verdict."""
+_WORST = 4
+"""[choice] The most that a site's two errors add up to in the federation's verdict, in scales."""
+_Size = Annotated[float, Field(ge=0, le=MAX_SCORE)]
+Measure = Literal["squared error", "Brier score", "loss"]
+Outcome = Literal["gain", "loss", "unclear", "too few rows"]
+"""unclear: the interval includes 0, or a lower error is not the federation's merit."""
+
+
+class Errors(BaseModel):
+    """The mean errors of the exported model and of the model alone on a site's test rows."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    measure: Measure
+    federated: _Size
+    alone: _Size
+    scale: _Size = Field(description="variance of the site's labels if they are numbers, else 1")
+    units: int = Field(ge=1, le=2**40, description="test rows; subjects and copies count once")
+    standard_error: _Size = Field(description="of the difference")
+    freedom: float = Field(ge=1, le=2**40, description="degrees of freedom of the standard error")
+    surprise: _Size = Field(description="how far one unexpected label would move the difference")
+    correlation: float | None = Field(ge=-1, le=1, description="of predictions and labels")
+    shared: bool = Field(default=False, description="whether other peers have the same test rows")
+
+
+@dataclass(frozen=True)
+class Difference:
+    """Two errors, and the `margin` of the 95 % interval of their difference; None of too few rows.
+
+    `has_skill`: the predictions follow the labels. Without that, a lower error only shows that a
+    model is nearer to a constant.
+    """
+
+    measure: Measure
+    federated: float
+    alone: float
+    margin: float | None
+    has_skill: bool
+
+    @property
+    def outcome(self) -> Outcome:
+        """What the interval allows to say."""
+        if self.margin is None:
+            return "too few rows"
+        if self.federated - self.alone > self.margin:
+            return "loss"
+        return "gain" if self.alone - self.federated > self.margin and self.has_skill else "unclear"
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the figures. `change` is the difference as a share of the error alone."""
+        difference, margin = self.federated - self.alone, self.margin
+        interval = None if margin is None else [difference - margin, difference + margin]
+        is_relative = self.alone > 1e-9 * self.federated + 1 / MAX_SCORE
+        shares = [max(end / self.alone, -1) for end in interval or ()] if is_relative else None
+        return {
+            "measure": self.measure,
+            "federated": self.federated,
+            "alone": self.alone,
+            "difference": difference,
+            "interval": interval,
+            "change": difference / self.alone if is_relative else None,
+            "change_interval": shares or None,
+        }
+
+
+def of_site(errors: Errors) -> Difference:
+    """Return the difference at one site, in the unit of its errors."""
+    return _weighted([errors], [1.0])
+
+
+def of_federation(sites: Sequence[Errors]) -> Difference:
+    """Return the difference between the means of at least one site's errors, each over its scale.
+
+    A site's own error is no divisor: on few rows such ratios are biased, and it may be near 0. The
+    interval is about these sites and these models, so differences between sites do not widen it.
+    """
+    scaled = []
+    for site in sites:
+        scale = max(site.scale, (site.federated + site.alone) / _WORST, 1 / MAX_SCORE)
+        sizes = ("federated", "alone", "standard_error", "surprise")
+        bounded = {name: min(getattr(site, name) / scale, _WORST) for name in sizes}
+        scaled.append(site.model_copy(update=bounded))
+    counts = [min(site.units, FULL_UNITS) for site in sites]
+    total = sum(counts)
+    return _weighted(scaled, [count / total for count in counts])
+
+
+def _weighted(sites: Sequence[Errors], weights: Sequence[float]) -> Difference:
+    """Return the weighted sum of sites' errors, with Student's interval for a stratified sample
+    (F. E. Satterthwaite, "An approximate distribution of estimates of variance components", 1946).
+    """
+    pairs, shared = list(zip(weights, sites, strict=True)), all(site.shared for site in sites)
+
+    def added(deviations: Sequence[float]) -> float:
+        # Chance on the same test rows does not average out.
+        return sum(deviations) if shared else math.hypot(*deviations)
+
+    # Errors are skewed: few rows may lack the rare label that costs most. So the interval allows
+    # for one such label, among all sites.
+    surprise = max(weight * site.surprise for weight, site in pairs)
+    parts = [(weight * site.standard_error, site.freedom) for weight, site in pairs]
+    sampling = added([deviation for deviation, _ in parts])
+    inverse = sum((part / sampling) ** 4 / freedom for part, freedom in parts) if sampling else 0
+    margin = _student(min(inverse, 1 / 3)) * math.hypot(sampling, surprise)
+    # Where labels are chance, each of these is about standard normal.
+    skills = [w * s.correlation * math.sqrt(s.units - 1) for w, s in pairs if s.correlation]
+    is_measured = any(site.correlation is not None for site in sites)
+    units = [site.units for site in sites]
+    return Difference(
+        sites[0].measure,
+        federated=sum(weight * site.federated for weight, site in pairs),
+        alone=sum(weight * site.alone for weight, site in pairs),
+        margin=margin if (max(units) if shared else sum(units)) >= LEAST_UNITS else None,
+        has_skill=not is_measured or sum(skills) > _student(0) * added(weights),
+    )
+
+
+def _student(inverse: float) -> float:
+    """Return the 97.5 % quantile of Student's t with 1 / `inverse` degrees of freedom, by its
+    Cornish-Fisher series. From three degrees on it is within 1 %."""
+    return 1.96 + 2.372 * inverse + 2.823 * inverse**2 + 2.556 * inverse**3
