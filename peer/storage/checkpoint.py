@@ -88,14 +88,16 @@ class Checkpoint(PeerState, _Owner):
     """The state of peer `index` of the plan of a digest, with its traffic so far, and what inputs
     and classes mean to the model, None of a learner that does not say.
 
-    `is_version_1`: release f270cb2 wrote it. `frozen` is the digest
-    of the model's frozen tensors, which its factory makes again.
+    `is_version_1`: release f270cb2 wrote it. `has_former_split`: 4d309dc or an earlier one did,
+    which split the data as `#version=3` does. `frozen` is the digest of the model's frozen tensors,
+    which its factory makes again.
     """
 
     counters: dict[str, int]
     schema: Schema | None = None
     is_version_1: bool = False
     frozen: str = ""
+    has_former_split: bool = False
 
     def check_frozen(self, manifest: Manifest, path: Path) -> None:
         """Raise StateError when the model in `path` was trained on other frozen tensors."""
@@ -211,6 +213,7 @@ def _read(path: Path) -> Checkpoint | None:
         personal=tensors.get(_PERSONAL),
         is_version_1=version_1,
         frozen=meta.frozen,
+        has_former_split=metadata.get(STATE.key, "1") in map(str, range(8)),
     )
 
 

@@ -113,7 +113,8 @@ def deal(
         dataset.class_names,
         dataset.target,
         dataset.is_coded,
-        None if dataset.train_unit is None else dataset.train_unit[train],
+        # Earlier releases drew validation samples without units, and their states go on so.
+        None if dataset.train_unit is None or dataset.data_version else dataset.train_unit[train],
         None if dataset.test_unit is None else dataset.test_unit[test],
         dataset.is_in_time(index),
         None if dataset.train_cells is None else dataset.train_cells[train],
@@ -199,7 +200,11 @@ class Dealer:
         if not len(y):
             return lambda _index: np.empty(0, dtype=np.int64)
         # Earlier releases balanced every test pool, and their studies go on with it.
-        if self._balanced or self._dataset.data_version or plan.partition.skew == "dirichlet":
+        if (
+            self._balanced
+            or self._dataset.data_version in (1, 2)
+            or plan.partition.skew == "dirichlet"
+        ):
             return _deal_tests(y, plan, n)
         # Where the balanced pool has the right shares, it stays: stored studies were tested on it.
         pool, counts = pool_indices(y, plan), np.bincount(y)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.base.rng import Purpose, generator
+from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset, Labels
 from peer.data.dataset.lazy_rows import concatenated, unread
 from peer.errors import UserError
@@ -21,6 +21,7 @@ from peer.errors import UserError
 log = logging.getLogger(__name__)
 
 DEFAULT_TEST = 0.2
+Keys = npt.NDArray[np.uint64]
 
 
 def take(samples: tuple[Array, Labels], chosen: Labels) -> tuple[Array, Labels]:
@@ -48,6 +49,53 @@ def split_items(
     return train, test
 
 
+def held_by_place(
+    unit: Keys | None, y: Labels, group: Labels, fraction: float, seed: int, *, name: str
+) -> Array:
+    """Return which samples [m] are for testing: those of the units that `split` draws."""
+    first, number = _in_order(unit, len(y))
+    held = np.zeros(len(first), dtype=bool)
+    held[split(y[first], group[first], fraction, seed, name)[1]] = True
+    trained = np.isin(y[first], y[first][~held])
+    if len(first) < len(y) and (held & trained).any():  # a class may be a single subject's
+        held &= trained
+    return held[number]
+
+
+def held_by_key(unit: Keys, y: Labels, fraction: float, seed: int) -> Array:
+    """Return which samples [m] are for testing, by a hash of their unit and the seed: so a unit
+    has the same side at every site, and each site has about the `fraction`.
+
+    Only where a class would have no training sample, or the site no test sample, does the nearest
+    unit change its side.
+    """
+    drawn = mixed(unit, integer_seed(seed, Purpose.TEST_SPLIT))
+    highest = np.zeros(int(y.max()) + 1, dtype=np.uint64)
+    np.maximum.at(highest, y, drawn)
+    free = ~np.isin(drawn, highest)
+    held: Array = free & (drawn < np.uint64(int(fraction * 2**64)))
+    if held.any() or drawn.min() == drawn.max():
+        return held
+    return np.asarray(drawn == (drawn[free] if free.any() else drawn).min())
+
+
+def _in_order(unit: Array | None, m: int) -> tuple[Labels, Labels]:
+    """Return the first sample of each unit, ascending, and the place [m] of each sample's unit
+    among these. Without units, or with a single one, every sample stands for itself."""
+    if unit is None or (unit == unit[:1]).all():
+        return np.arange(m), np.arange(m)
+    _, first, number = np.unique(unit, return_index=True, return_inverse=True)
+    return np.sort(first), np.argsort(np.argsort(first))[number]
+
+
+def some_units(unit: Array | None, m: int, most: int, seed: int) -> Labels:
+    """Return at most `most` of m samples, in whole units unless the first drawn has more."""
+    first, number = _in_order(unit, m)
+    rank = np.argsort(generator(seed, Purpose.PARTITION).permutation(len(first)))[number]
+    order = np.argsort(rank, kind="stable")
+    return order[: np.count_nonzero(rank < rank[order[most]]) or most] if most < m else order
+
+
 def stratified(
     y: Labels, count: int, rng: np.random.Generator
 ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
@@ -64,16 +112,16 @@ def stratified(
     return np.flatnonzero(~chosen), np.flatnonzero(chosen)
 
 
-def shard_indices(m: int, shard: tuple[int, int], seed: int, name: str) -> Labels:
-    """Return contiguous share i of n of m shuffled training samples; shares do not overlap."""
-    i, n = shard
-    if n > m:
-        raise UserError(f"{name} has {m} training samples: too few for {n} shards")
-    order = generator(seed, Purpose.PARTITION).permutation(m)
-    return np.sort(order[i * m // n : (i + 1) * m // n])
-
-
-Keys = npt.NDArray[np.uint64]
+def shard_indices(
+    m: int, shard: tuple[int, int], seed: int, name: str, unit: Array | None = None
+) -> Labels:
+    """Return share i of n of m training samples, in whole units; shares do not overlap."""
+    (i, n), (first, number) = shard, _in_order(unit, m)
+    if n > (count := len(first)):
+        what = "training samples" if count == m else "subjects or different training samples"
+        raise UserError(f"{name} has {count} {what}: too few for {n} shards")
+    order = generator(seed, Purpose.PARTITION).permutation(count)
+    return np.flatnonzero(np.isin(number, order[i * count // n : (i + 1) * count // n]))
 
 
 def mixed(keys: Array, salt: int = 0) -> Keys:
@@ -96,10 +144,10 @@ class Sides(NamedTuple):
 def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides | None]:
     """Return the data set with known samples on their `stored` side, and the sides to store.
 
-    New samples stay where the draw put them. A split that the user made stays as it is. Warns when
-    the data have changed.
+    New samples join the side of their unit, or stay where the draw put them. A split that the user
+    made stays as it is. Warns when the data have changed.
     """
-    fresh = Sides(_hashes(dataset.train_x), _hashes(dataset.test_x))
+    fresh = Sides(hashes(dataset.train_x), hashes(dataset.test_x))
     if stored is None or all(map(np.array_equal, fresh, stored)):
         return dataset, fresh
     keys, before = np.concatenate(fresh), np.concatenate(stored)
@@ -116,6 +164,10 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     held &= ~np.isin(keys, stored.train)  # a new copy of a training sample is no test
     held |= np.isin(keys, stored.test) & ~np.isin(keys, stored.train)
     held[known] = np.isin(copies[known], earlier[len(stored.train) :])
+    if dataset.train_unit is not None and dataset.test_unit is not None:
+        unit = np.concatenate([dataset.train_unit, dataset.test_unit])
+        for side in (True, False):  # training comes last: a unit on both sides is no test
+            held[~known & np.isin(unit, unit[known & (held == side)])] = side
     if not dataset.drawn or held.all():
         return dataset, fresh
     parts: dict[str, Any] = {}
@@ -134,7 +186,8 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     return replace(dataset, **parts), Sides(trained, tested)
 
 
-def _hashes(x: Array) -> Keys:
+def hashes(x: Array) -> Keys:
+    """Return a key [m] of each input [m, *shape]. Raises UserError."""
     keys = rows.keys() if (rows := unread(x)) else (row.tobytes() for row in x)
     digests = b"".join(hashlib.blake2b(key, digest_size=8).digest() for key in keys)
     return np.frombuffer(digests, dtype="<u8").astype(np.uint64)

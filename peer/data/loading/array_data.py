@@ -13,7 +13,8 @@ from peer.data.dataset.classes import MAX_CLASSES, one_class
 from peer.data.dataset.dataset import Array, Dataset, Labels, Samples, is_text
 from peer.data.dataset.lazy_rows import as_rows, unread
 from peer.data.dataset.schema import Statistics
-from peer.data.dataset.splits import DEFAULT_TEST, shard_indices, split, split_items, take
+from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices, split_items, take
+from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
 from peer.data.encoding.summarising import moments_of
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.local_data import (
@@ -23,11 +24,18 @@ from peer.data.loading.local_data import (
     standardised,
     statistics_of,
 )
+from peer.data.loading.split_notes import warn_of_copies
+from peer.data.loading.splitting import drawn
 from peer.data.sources.spec import fraction, shard
+from peer.data.tables.table import Column
 from peer.errors import UserError
 from peer.metrics.formatting import human_bytes
 from peer.plan import Plan
+from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
+
+_NARROW = 63
+"""Values of an input up to which it is compared as the row of a table is."""
 
 
 class ArrayData(LocalData):
@@ -51,9 +59,10 @@ class ArrayData(LocalData):
         if self.standardise and (samples.base or samples.fields):
             raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
         share = fraction(request.options.get("test"))
-        data = _parted(samples, name, seed, share, request.classes.count, targets=self.targets)
+        data = _parted(samples, reading, share)
         if (part := shard(request.options.get("shard"))) is not None:
-            data = _sharded(data, shard_indices(len(data.train_y), part, seed, name))
+            unit = None if "version" in request.options else data.train_unit
+            data = _sharded(data, shard_indices(len(data.train_y), part, seed, name, unit))
         if self.standardise or all(map(_is_small, (data.train_x, data.test_x))):
             data = data.in_memory()
         elif not reading.dealt and data.base is None:  # its pixels identify an image
@@ -119,17 +128,36 @@ def _spooled(x: Array) -> Array:
     return as_rows(rows.spooled()) if (rows := unread(x)) else x
 
 
-def _parted(
-    samples: Samples,
-    name: str,
-    seed: int,
-    share: float | None,
-    classes: int | None,
-    *,
-    targets: Targets,
-) -> Dataset:
+def _compared(
+    parts: list[tuple[Array, Array]], reading: Reading
+) -> tuple[list[tuple[Array, Array]], Content]:
+    """Return the parts (inputs, labels), with inputs that need not be made again, and the content
+    of all their samples. Built-in data are not compared, nor large data of which a peer reads only
+    its share."""
+    request = reading.request
+    is_dealt = reading.dealt or "shard" in request.options
+    is_large = any((rows := unread(x)) and rows.is_streamed for x, _ in parts)
+    is_known = request.text.partition(":")[0] in DATA_SETS
+    if is_known or (is_dealt and (is_large or "version" in request.options)):
+        return parts, Content()
+    if not request.pretrained:  # a base identifies its images itself
+        parts = [(np.asanyarray(x) if _is_small(x) else _spooled(x), y) for x, y in parts]
+    label = np.concatenate([y.reshape(len(y), -1)[:, 0] for _, y in parts])
+    label = mixed(label.astype(np.float64).view(np.uint64))
+    is_random = any((rows := unread(x)) and rows.source.draws for x, _ in parts)
+    if is_random or request.pretrained or math.prod(parts[0][0].shape[1:]) > _NARROW:
+        return parts, by_keys(np.concatenate([hashes(x) for x, _ in parts]), label)
+    flat = np.concatenate([np.asarray(x).reshape(len(x), -1) for x, _ in parts]).T
+    columns = [Column(str(at), "number", values) for at, values in enumerate(flat, 1)]
+    return parts, content_of(columns, label, np.arange(len(label)))
+
+
+def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
     """Return the samples with a test set: their own, or `share` of them that are held out."""
+    request, seed = reading.request, reading.plan.seed
+    name, targets, classes = request.text, request.targets, request.classes.count
     train = _checked(*samples.train, f"{name}, training data", targets, text=samples.text)
+    content = Content()
     groups: tuple[str, ...] = ()
     train_group = test_group = None
     if samples.test is None:
@@ -137,7 +165,9 @@ def _parted(
         share = share or DEFAULT_TEST
         if samples.item is None:
             strata = train[1] if targets == "classes" else np.zeros_like(group)
-            kept, held = split(strata, group, share, seed, name)
+            (train,), content = _compared([train], reading)
+            tested = drawn(content.key, strata, group, share, reading)
+            kept, held = np.flatnonzero(~tested), np.flatnonzero(tested)
         else:
             kept, held = split_items(samples.item, group, share, seed, name)
         train, test = take(train, kept), take(train, held)
@@ -150,6 +180,13 @@ def _parted(
     shape = train[0].shape[1:]
     if test[0].shape[1:] != shape:
         raise UserError(f"{name}: training inputs are {shape}, test inputs {test[0].shape[1:]}")
+    if samples.test is not None and not samples.text:
+        (train, test), content = _compared([train, test], reading)
+        kept, held = np.split(np.arange(len(train[1]) + len(test[1])), [len(train[1])])
+    units: list[Labels | None] = [None, None]
+    if content.key is not None and count_of(content.key) < len(content.key):
+        units = [content.key.view(np.int64)[side] for side in (kept, held)]
+        warn_of_copies(name, [Evidence(np.isin(np.arange(len(content.key)), held), content.whole)])
     if targets == "classes":
         largest = max(int(train[1].max()), int(test[1].max()))
         count = _class_count(largest, samples.class_names, classes or samples.classes, name)
@@ -173,13 +210,16 @@ def _parted(
         drawn=samples.test is None,
         base=samples.base,
         fields=samples.fields,
+        train_unit=units[0],
+        test_unit=units[1],
     )
 
 
 def _sharded(dataset: Dataset, chosen: Labels) -> Dataset:
     x, y = take((dataset.train_x, dataset.train_y), chosen)
     group = None if dataset.train_group is None else dataset.train_group[chosen]
-    return replace(dataset, train_x=x, train_y=y, train_group=group)
+    unit = None if dataset.train_unit is None else dataset.train_unit[chosen]
+    return replace(dataset, train_x=x, train_y=y, train_group=group, train_unit=unit)
 
 
 def _among(x: Array, count: int) -> bool:

@@ -11,6 +11,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import natural, printable
+from peer.data.dataset.units import Evidence
 from peer.data.encoding.columns import Rows, distinct
 from peer.data.loading.labels import RowLabels, one_spelling
 from peer.data.sources.tables import column_of
@@ -26,6 +27,7 @@ class Site(NamedTuple):
     `features` are the columns without another role, `identifiers` names some of them. Rows with
     an equal `unit` [rows of the table] belong together, as those of one subject; None if no rows
     do. `in_time`: `train` and `test` are in the order of time, and the test rows come last.
+    `evidence` is what the notes on the split are made of.
     """
 
     name: str
@@ -37,6 +39,7 @@ class Site(NamedTuple):
     test: Rows
     unit: Rows | None = None
     in_time: bool = False
+    evidence: Evidence | None = None
 
 
 def file_names(paths: Sequence[str]) -> list[str]:

@@ -2,20 +2,40 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 import numpy as np
 
-from peer.base.names import printable
-from peer.base.rng import Purpose, generator
+from peer.base.names import name_key, printable
 from peer.data.dataset.dataset import Array
-from peer.data.dataset.splits import DEFAULT_TEST, shard_indices, split
+from peer.data.dataset.splits import (
+    DEFAULT_TEST,
+    Keys,
+    held_by_key,
+    held_by_place,
+    mixed,
+    shard_indices,
+    some_units,
+)
+from peer.data.dataset.units import (
+    Content,
+    Evidence,
+    Subjects,
+    by_keys,
+    cell_keys,
+    content_of,
+    count_of,
+    known,
+    subject_among,
+    tied,
+    words_of,
+)
 from peer.data.encoding.columns import Rows, distinct
-from peer.data.loading.labels import RowLabels
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.sources.spec import shard
-from peer.data.sources.tables import column_of
+from peer.data.sources.tables import JoinedTable, column_of
 from peer.data.tables.cells import is_missing
 from peer.data.tables.spellings import month_number
 from peer.data.tables.table import Column, Table
@@ -23,44 +43,157 @@ from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
 
 _SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
+_CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
+_TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
 
 
 def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: Reading) -> Site:
-    """Return the site with the rows of its `groups` as training and test rows. Raises UserError."""
-    seed, request = reading.plan.seed, reading.request
-    train, test = split_rows(site.table, site.labels, groups, roles, seed)
-    if (part := shard(request.options.get("shard"))) is not None:
-        train = train[shard_indices(len(train), part, seed, request.text)]
-    return site._replace(train=train, test=test, in_time=bool(roles.split_by_time))
+    """Return the site with the rows of its `groups` as training and test rows, its units, and its
+    order in time. `site.unit`, if given, is filled in: the sites of a table can share it.
 
-
-def split_rows(
-    table: Table, labels: RowLabels, groups: dict[str, Rows], roles: TablePlan, seed: int
-) -> tuple[Rows, Rows]:
-    """Return the (training, test) rows of the groups together: by a column, by time, or drawn with
-    the share of every group and class. A single row is for training. Raises UserError."""
-    number = np.full(len(table), -1)
+    With `#version`, rows are drawn as by earlier releases. Raises UserError.
+    """
+    table, is_former = site.table, "version" in reading.request.options
+    group = np.full(len(table), -1)
     for place, name in enumerate(sorted(groups)):
-        number[groups[name]] = place
-    rows, share = np.flatnonzero(number >= 0), roles.test or DEFAULT_TEST
-    held = np.zeros(len(table), dtype=bool)
+        group[groups[name]] = place
+    rows = np.flatnonzero(group >= 0)
+    group, content = group[rows], _content(site, rows, roles)
+    column, subjects = _subjects(site, rows, roles, content)
+    unit, share = tied(content, subjects), roles.test or DEFAULT_TEST
+    has_ties = unit is not None and count_of(unit) < len(unit)
     if roles.split_column is not None:
-        held[rows] = _marked(table, roles.split_column, rows)
+        held = _marked(table, roles.split_column, rows).astype(bool)
     elif roles.split_by_time:
-        for own in groups.values():
-            held[_latest(table, roles.split_by_time, own, share)] = True
-    elif len(rows) > 1:
-        held[rows[split(labels.strata[rows], number[rows], share, seed, table.source)[1]]] = True
-        held[[own[0] for own in groups.values() if len(own) == 1]] = False
-    train = rows[~held[rows]]
-    if roles.train_rows is not None:
+        latest = [_latest(table, roles.split_by_time, own, share) for own in groups.values()]
+        held = np.isin(rows, np.concatenate(latest))
+    elif len(rows) == 1:
+        held = np.zeros(1, dtype=bool)
+    else:
+        held = drawn(unit, site.labels.strata[rows], group, share, reading)
+        held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
+        if column is not None and column.kind == "text" and not is_former:
+            site = site._replace(identifiers=site.identifiers | {column.name})
+    train = _thinned(unit if has_ties and not is_former else None, held, group, roles, reading)
+    test = np.flatnonzero(held)
+    if (times := None if is_former else _times(site, rows, held, roles)) is not None:
+        train, test = (own[np.lexsort(times[::-1, own])] for own in (train, test))
+        if unit is not None and subjects is not None and known(held, subjects):
+            # The test rows ask for the future of known subjects, and so must the validation rows.
+            unit = np.where(held, unit, mixed(rows) if content.key is None else content.key)
+    units = None
+    if unit is not None and has_ties and not (is_former and reading.dealt):
+        units = np.zeros(len(table), dtype=np.int64) if site.unit is None else site.unit
+        units[rows] = unit.view(np.int64)
+    evidence = Evidence(held, content.whole, subjects, "" if column is None else column.name)
+    return site._replace(
+        train=rows[train], test=rows[test], unit=units, in_time=times is not None, evidence=evidence
+    )
+
+
+def drawn(unit: Keys | None, y: Rows, group: Rows, share: float, reading: Reading) -> Array:
+    """Return which samples [m] of these units, classes and groups are for testing.
+
+    Where all peers read the very same data, a draw by place is the same for all, and it gives every
+    class its exact share. Raises UserError for a single sample.
+    """
+    plan, request = reading.plan, reading.request
+    kind, is_dealt = plan.partition.kind, reading.dealt or "shard" in request.options
+    is_shared = kind == "natural" or (kind != "sites" and is_dealt)
+    unit = None if "version" in request.options else unit
+    if unit is None or is_shared or len(y) == 1:
+        return held_by_place(unit, y, group, share, plan.seed, name=request.text)
+    return held_by_key(unit, y, share, plan.seed)
+
+
+def _thinned(
+    unit: Keys | None, held: Array, group: Rows, roles: TablePlan, reading: Reading
+) -> Rows:
+    """Return the places of the training rows that `train_rows` and a shard leave."""
+    train, seed, request = np.flatnonzero(~held), reading.plan.seed, reading.request
+    if (most := roles.train_rows) is not None:
         # A generator for each group: a site draws the same rows alone and among others.
-        drawn = (
-            generator(seed, Purpose.PARTITION).permutation(own[~held[own]])[: roles.train_rows]
-            for own in groups.values()
+        parts = (train[group[train] == place] for place in range(group.max() + 1))
+        kept = [own[some_units(_of(unit, own), len(own), most, seed)] for own in parts]
+        train = np.sort(np.concatenate(kept))
+    if (part := shard(request.options.get("shard"))) is not None:
+        train = train[shard_indices(len(train), part, seed, request.text, _of(unit, train))]
+    return train
+
+
+def _of(unit: Keys | None, chosen: Rows) -> Keys | None:
+    return None if unit is None else unit[chosen]
+
+
+def _content(site: Site, rows: Rows, roles: TablePlan) -> Content:
+    """Return the content of some rows [m]: their features, or what a pretrained model reads."""
+    table, label = site.table, np.zeros(len(rows), dtype=np.uint64)
+    for name in roles.labels:
+        label = mixed(label + cell_keys(column_of(table, name), rows))
+    if site.features:
+        features = [column for column in site.features if column.name not in site.identifiers]
+        return content_of(features, label, rows)
+    texts = [column_of(table, name) for name in roles.text]
+    if table.unit == "image":
+        from peer.data.sources.images import picture_keys
+
+        return by_keys(picture_keys([texts[0].levels[at] for at in texts[0].values[rows]]), label)
+    others = [c for c in table.columns if c.name not in (*roles.labels, roles.subject)]
+    texts = texts or [max(others, key=lambda c: max(map(len, c.levels), default=0))]
+    return by_keys(np.sum([cell_keys(column, rows) for column in texts], axis=0), label)
+
+
+def _subjects(site: Site, rows: Rows, roles: TablePlan, content: Content) -> Subjects:
+    """Return the subjects by the column that the roles name, else by one that looks so."""
+    if roles.subject is not None:
+        named = column_of(site.table, roles.subject)
+        return named, cell_keys(named, rows)
+    taken = {
+        name_key(name) for name in (*roles.labels, *roles.keep, *roles.text, roles.group or "")
+    }
+    free = [column for column in site.table.columns if name_key(column.name) not in taken]
+    return subject_among(free, site.identifiers, rows, content)
+
+
+def _times(site: Site, rows: Rows, held: Array, roles: TablePlan) -> Array | None:
+    """Return what orders the rows in time [columns, m], if the `held` [m] ones are the last.
+
+    [choice] A split column marks the last rows if a date or the columns of a calendar say so of
+    all but 2 % of them. In a table without either, the order of the file may say so.
+    """
+    table = site.table
+    if roles.split_by_time:
+        return _moments(table, roles.split_by_time, rows)
+    if roles.split_column is None or not 2 <= held.sum() <= len(held) - 8:
+        return None
+    named = {words_of(c.name): c for c in table.columns if c.name not in roles.labels}
+    timed = {n: c for n, c in named.items() if c.kind == "date" or _TIME.search(n)}
+    timed = {name: c for name, c in timed.items() if _numbered_months(c).kind != "text"}
+    dates = [[c.name] for c in timed.values() if c.kind == "date"]
+    calendar = [timed[name].name for name in _CALENDAR if name in timed]
+    sides = [np.flatnonzero(side) for side in (~held, held)]
+    train, test = (side[:: 1 + len(side) // 5000] for side in sides)
+    for names in filter(None, (*dates, calendar, *([c.name] for c in timed.values()))):
+        moments = _moments(table, names, rows[np.concatenate([train, test])])
+        past, future = np.split(
+            np.unique(moments, axis=1, return_inverse=True)[1].ravel(), [len(train)]
         )
-        train = np.sort(np.concatenate([*drawn]))
-    return train, rows[held[rows]]
+        begin = np.quantile(future, 0.02, method="higher")
+        if np.mean(past > begin) <= 0.02 and np.mean(past < begin) > 0.5:
+            return _moments(table, names, rows)
+    is_last = sides[0][-1] < sides[1][0] and not dates and "year" not in timed
+    return rows[None] if is_last and _has_own_order(site, rows, sides[0]) else None
+
+
+def _has_own_order(site: Site, rows: Rows, train: Rows) -> bool:
+    """Tell whether the order of a site's rows [m] may be that of time: it is not that of several
+    files or folders, or that of the labels of the places `train`."""
+    table, labels = site.table, site.labels
+    if table.unit == "image" or (isinstance(table, JoinedTable) and np.ptp(table.owners[rows])):
+        return False
+    y = labels.values[rows[train]].reshape(len(train), -1)[:, 0]
+    steps = np.diff(y)
+    return bool(np.count_nonzero(steps) >= count_of(y) if labels.names else (steps < 0).any())
 
 
 def _marked(table: Table, name: str, rows: Rows) -> Rows:
@@ -93,9 +226,8 @@ def _numbered_months(column: Column) -> Column:
     return Column(column.name, "number", months[column.values])
 
 
-def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Rows:
-    """Return the last share of the rows in time. Rows of one moment stay together, and rows
-    without a time are for training."""
+def _moments(table: Table, names: Sequence[str], rows: Rows) -> Array:
+    """Return what orders rows in time [names, m]; those without a time come first."""
     columns = [_numbered_months(column_of(table, name)) for name in names]
     for column in columns:
         if column.kind == "text":
@@ -105,6 +237,13 @@ def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Row
             )
     times = np.stack([_in_time(column.values[rows]) for column in columns])
     times[:, np.isnan(times).any(axis=0)] = -np.inf
+    return times
+
+
+def _latest(table: Table, names: Sequence[str], rows: Rows, share: float) -> Rows:
+    """Return the last share of the rows in time. Rows of one moment stay together, and rows
+    without a time are for training."""
+    times = _moments(table, names, rows)
     order = np.lexsort(times[::-1])
     times = times[:, order]
     cuts = 1 + np.flatnonzero((times[:, 1:] != times[:, :-1]).any(axis=0))

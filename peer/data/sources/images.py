@@ -6,6 +6,7 @@ brought to one size and one colour mode. Hidden files and folders are skipped.
 
 from __future__ import annotations
 
+import hashlib
 import logging
 import warnings
 from collections.abc import Iterator
@@ -142,6 +143,23 @@ def list_images(request: Request) -> Tables:
     side = "side" if True in tested else None
     roles = own_roles(request, text=("file",), label="class", split_column=side)
     return Tables(tuple(tables), roles, images=True)
+
+
+def picture_keys(paths: list[str]) -> npt.NDArray[np.uint64]:
+    """Return a key [m] of each image that its copies share. Raises UserError.
+
+    [choice] That of its pixels, whatever the format; of a large image that of its file, which is
+    far quicker.
+    """
+
+    def key(path: Path) -> bytes:
+        with opened(path) as image:
+            is_large = image.width * image.height > 1 << 20
+            data = path.read_bytes() if is_large else as_shown(image, path).convert("RGB").tobytes()
+        return hashlib.blake2b(data, digest_size=8).digest()
+
+    keys = mapped(key, [*map(Path, paths)], "comparing images")
+    return np.frombuffer(b"".join(keys), dtype="<u8").astype(np.uint64)
 
 
 def _column(name: str, cells: list[str]) -> Column:

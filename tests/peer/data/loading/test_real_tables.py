@@ -142,7 +142,7 @@ def test_one_class_needs_the_plans_names():
 def test_a_split_by_time_tests_on_the_latest_moments():
     frame = numbered([0, 1] * 10, year=[2024] * 10 + [2023] * 10, month=[5, 1, 2, 3, 4] * 4)
     data = read_data(f"{saved(frame)}#label=y&split_by_time=year|month&omit=year", Plan(n=2))
-    assert data.sites[0].test.tolist() == [0, 4, 5, 9]
+    assert data.sites[0].test.tolist() == [4, 9, 0, 5]
     assert data.dataset().features == ("month", "x")
 
 
@@ -174,8 +174,11 @@ def test_sites_keep_their_order_sizes_and_class_shares(partition):
     data = read_data(f"{saved(frame)}#label=y&group=site", plan, dealt=True).dataset()
     small, large, single = (deal(data, plan, index, own=False) for index in range(3))
     assert data.groups == ("2", "10", "33")
-    assert [len(own.train_y) for own in (small, large, single)] == [16, 6400, 1]
-    assert large.test_y.mean() == pytest.approx(0.05, abs=0.002)
+    # A site goes by the content of its rows; a table that all peers have is cut exactly.
+    sizes = [18, 6432, 1] if partition["kind"] == "sites" else [16, 6400, 1]
+    assert [len(own.train_y) for own in (small, large, single)] == sizes
+    share = 73 / 1568 if partition["kind"] == "sites" else 0.05
+    assert large.test_y.mean() == pytest.approx(share, abs=0.002)
 
 
 def test_mixed_groups_are_warned_of(caplog):

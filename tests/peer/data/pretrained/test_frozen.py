@@ -209,8 +209,8 @@ def test_a_text_keeps_its_side_when_the_table_grows(base, tmp_path):
 
     before, sides = keep_sides(data(40), None)
     after, _ = keep_sides(data(60), sides)
-    assert np.array_equal(after.train_x[:32], before.train_x)
-    assert np.array_equal(after.test_x[:8], before.test_x)
+    assert np.array_equal(after.train_x[: len(before.train_x)], before.train_x)
+    assert np.array_equal(after.test_x[: len(before.test_x)], before.test_x)
 
 
 def test_regression_and_privacy_work_on_features(base, tmp_path):

@@ -44,7 +44,9 @@ def write_images(folder: Path, counts: dict[str, int], mode: str = "RGB") -> Non
         (folder / name).mkdir(parents=True)
         for i in range(count):
             colour = (number * 50, 100, 200) if mode == "RGB" else number * 50
-            Image.new(mode, (6 + i, 4), colour).save(folder / name / f"{i}.png")
+            image = Image.new(mode, (6 + i, 4), colour)
+            image.putpixel((5 + i, 3), 255 - 20 * i)  # no two are copies
+            image.save(folder / name / f"{i}.png")
 
 
 def write_class(folder: Path, name: str, images: list[Image.Image], suffix: str = ".png") -> None:

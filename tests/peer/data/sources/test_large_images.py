@@ -53,7 +53,7 @@ def test_streamed_images_give_the_same_model_and_sides_and_are_decoded_once(spec
     Image.new("RGB", (5, 5)).save("a/red/00.png")
     grown, after = keep_sides(load_data(PLAN, spec), sides)
     assert lazy_rows.unread(grown.train_x)
-    assert np.array_equal(after.train[:16], sides.train)
+    assert np.array_equal(after.train[: len(sides.train)], sides.train)
     assert np.array_equal(keep_sides(grown, None)[1].train, after.train)
 
 
@@ -112,7 +112,7 @@ def test_photographs_that_cannot_fit_are_refused_before_any_is_decoded(spec, mon
         prepare(PLAN, 0, data="images:a")
     monkeypatch.setattr(lazy_rows, "HELD", 100)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
-    with pytest.raises(UserError, match="has no room for 16 inputs"):
+    with pytest.raises(UserError, match="has no room for 20 inputs"):
         prepare(PLAN, 0, data=spec)
 
 

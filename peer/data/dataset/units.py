@@ -1,0 +1,235 @@
+"""Which rows belong together, as copies or as one subject's: keys that are equal at every site.
+
+A key depends on the cells alone, not on the order of rows or columns, or on the file's format.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.base.names import name_key
+from peer.base.rng import Purpose, generator
+from peer.data.dataset.dataset import Array, Labels
+from peer.data.dataset.splits import Keys, mixed
+from peer.data.encoding.columns import MANY, distinct
+from peer.data.tables.cells import MISSING, is_numeric
+from peer.data.tables.table import Column
+
+_ID = "(id|uuid|guid|no|nr|num|number|key|ref|code|name|hash)"
+_WHO = (
+    "(patient|pat|pt|subject|u?subj|mrn|ssn|nhs|customer|cust|client|person|participant|user"
+    "|member|student|pupil|respondent|donor|animal|household|employee|account|individual|speaker"
+    "|medical ?record)"
+)
+SUBJECT = re.compile(f"{_WHO}|(.* )?{_WHO} ?{_ID}|{_ID} {_WHO}|pid|uid")
+"""The `words_of` a column's name that say that it names subjects."""
+_DEVICE = re.compile(f"(machine|device|engine|sensor|vehicle)( ?{_ID})?|id")
+_CATEGORY = re.compile(
+    r"\b(shop|store|product|item|article|sku|category|type|class|brand|model|region|country|state"
+    r"|county|city|location|site|hospital|clinic|ward|department|branch|school|status|diagnosis)"
+)
+_NUMBERING = re.compile(r"(.* )?(id|uuid|guid|no|nr|index|idx|key|row|ref|serial)|(row )?number|")
+_SAMPLE = 2000
+_BLOCK = 1 << 15
+"""Rows whose keys stay in the processor's cache."""
+
+
+Subjects = tuple[Column, Keys] | tuple[None, None]
+"""The column that names the subjects of some rows, if one does, and its `cell_keys` [m]."""
+
+
+class Content(NamedTuple):
+    """What rows [m] hold. Rows with an equal `key` belong on one side; None where equal rows are
+    different people. Rows with an equal `whole` are copies; None where chance may explain them."""
+
+    key: Keys | None = None
+    whole: Keys | None = None
+
+
+class Evidence(NamedTuple):
+    """A site's rows [m] before `train_rows` and shards: which are `held` out for testing, the
+    `whole` of their `Content`, and the keys of their `subjects`, which a `column` names."""
+
+    held: Array
+    whole: Keys | None
+    subjects: Keys | None = None
+    column: str = ""
+
+
+def words_of(name: str) -> str:
+    """Return the words of a column's name in small letters: "patient id" of PatientID."""
+    return " ".join(re.findall(r"[^\W_]+", re.sub("([a-z])([A-Z])", r"\1 \2", name))).lower()
+
+
+def count_of(keys: Array) -> int:
+    """Return the number of different keys among at least one."""
+    ordered = np.sort(keys)
+    return 1 + int(np.count_nonzero(ordered[1:] != ordered[:-1]))
+
+
+def known(held: Array, keys: Keys) -> int:
+    """Return how many of the keys [m] that are `held` [m] out occur among the others; 0 is none."""
+    tested, others = np.sort(keys[held & (keys > 0)]), np.sort(keys[~held])
+    return int(np.count_nonzero(others.searchsorted(tested, "right") - others.searchsorted(tested)))
+
+
+def _hash(text: str) -> int:
+    return int.from_bytes(hashlib.blake2b(text.encode(errors="replace"), digest_size=8).digest())
+
+
+def _number(text: str) -> float:
+    """Return the number that a cell says, NaN if it is missing, else 52 bits of its hash."""
+    if (text := text.casefold()) in MISSING:
+        return math.nan
+    if len(text) < 16 and text[0] in "+-.0123456789" and is_numeric(text):
+        return float(text)
+    return float(text == "true") if text in ("true", "false") else _hash(text) >> 12
+
+
+def _values(column: Column, rows: Labels) -> Array:
+    """Return the cells of some ascending rows [m] as float64."""
+    if column.kind != "text":
+        return column.values if len(rows) == len(column.values) else column.values[rows]
+    cells, places = distinct(column, rows)
+    return np.array([*map(_number, cells)], dtype=np.float64)[places]
+
+
+def cell_keys(column: Column, rows: Labels) -> Keys:
+    """Return the key of the cell in each of some ascending rows [m], 0 of a missing one."""
+    values = _values(column, rows)
+    return np.where(np.isnan(values), np.uint64(0), mixed((values + 0.0).view(np.uint64)))
+
+
+def _row_keys(columns: Sequence[Column], rows: Labels) -> Keys:
+    """Return a sum [m] of the cells of some rows, each times a large number of its column's name.
+
+    Numbers count as float32, since some formats store no more.
+    """
+    keys = np.zeros(len(rows), dtype=np.uint64)
+    for column in columns:
+        factor, values = np.uint64(_hash(name_key(column.name)) | 1), _values(column, rows)
+        if column.kind == "date":  # float32 would lose the seconds
+            values = np.rint(values * 86_400) % 16_777_213
+        for start in range(0, len(rows), _BLOCK):
+            with np.errstate(over="ignore"):
+                block = values[start : start + _BLOCK].astype(np.float32)
+            block += 0  # -0 becomes 0
+            block[np.isnan(block)] = np.inf
+            keys[start : start + _BLOCK] += block.view(np.uint32) * factor
+    return keys
+
+
+def _chance(columns: Sequence[Column], sample: Labels) -> float:
+    """Return the probability that two rows are equal, were their columns independent."""
+    chance = 1.0
+    for column in columns:
+        counts = np.unique(column.values[sample], return_counts=True)[1]
+        chance *= int(counts @ (counts - 1)) / max(1, len(sample) * (len(sample) - 1))
+        if chance < 1e-20:
+            break
+    return chance
+
+
+def content_of(columns: Sequence[Column], label: Array, rows: Labels) -> Content:
+    """Return the content of some ascending rows [m] with the features `columns` and the keys
+    `label` [m].
+
+    Identifiers do not count. [choice] Numbers that can form 100,000 different rows make the key
+    alone, since sites and merged tables differ in their texts. Where all columns can form fewer
+    than 500 rows, or fewer than there are, equal rows are different people; so they are below
+    100,000 if their labels differ.
+    """
+    sample = rows
+    if len(rows) > _SAMPLE:
+        sample = generator(0, Purpose.TEST_SPLIT).choice(rows, _SAMPLE, replace=False)
+    named = [(column, words_of(column.name)) for column in columns]
+    used = [c for c, name in named if not (_NUMBERING.fullmatch(name) or SUBJECT.fullmatch(name))]
+    numbers, most = [c for c in used if c.kind != "text"], max(MANY, len(sample) // 2)
+    texts = [c for c in used if c.kind == "text" and count_of(c.values[sample]) <= most]
+    key, by_numbers = _row_keys(numbers, rows), _chance(numbers, sample)
+    whole, by_all = key + _row_keys(texts, rows), by_numbers * _chance(texts, sample)
+    for own, chance, least in ((key, by_numbers, 100_000), (whole, by_all, 500)):
+        if chance * max(least, len(rows)) >= 1 or (chance > 1e-5 and _disagree(own, label)):
+            continue
+        if (found := by_keys(own, label)).key is not None:
+            whole, pairs = whole + label, by_all * len(rows) ** 2 / 2
+            is_sure = pairs < 0.01 or len(rows) - count_of(whole) > 10 * pairs + 2
+            return found._replace(whole=whole if is_sure else None)
+    return Content()
+
+
+def by_keys(key: Keys, label: Array) -> Content:
+    """Return the content of samples whose inputs and labels have these keys [m].
+
+    [choice] Inputs that occur 8 times on average are no copies if they are 30 at most, or if
+    their labels differ.
+    """
+    count = count_of(key)
+    if 8 * count <= len(key) and (count <= 30 or _disagree(key, label)):
+        return Content()
+    return Content(key, key + label)
+
+
+def _disagree(key: Keys, label: Array) -> bool:
+    """Tell whether equal inputs often have different labels."""
+    return count_of(key + label) > 1.2 * count_of(key)
+
+
+def subject_among(
+    columns: Sequence[Column], identifiers: Collection[str], rows: Labels, content: Content
+) -> Subjects:
+    """Return the subjects of some rows [m], if the name and the cells of a column suggest them.
+
+    [choice] That column names at least 5, and some of them in rows that are no copies. Other
+    identifiers count too, unless their name is that of a category. The coarsest is taken.
+    """
+    found: dict[tuple[bool, int], Subjects] = {}
+    for column in (column for column in columns if column.kind != "date"):
+        name = words_of(column.name)
+        is_named = bool(SUBJECT.fullmatch(name) or _DEVICE.fullmatch(name))
+        if not is_named and (column.name not in identifiers or _CATEGORY.search(name)):
+            continue
+        values = column.values[rows]
+        if (
+            (count := count_of(values)) < 5
+            or count == len(rows)
+            or (values > np.floor(values)).any()
+        ):
+            continue
+        if column.kind == "text" and count <= MANY and not re.search(r"\d", "".join(column.levels)):
+            continue  # such as the subjects of a school
+        keys = cell_keys(column, rows)
+        there = np.flatnonzero(keys)
+        apart = keys[there] + content.key[there] if content.key is not None else there
+        if len(there) and count_of(apart) > count_of(keys[there]):
+            found[not is_named, count] = column, keys
+    return found[min(found)] if found else (None, None)
+
+
+def tied(content: Content, subjects: Keys | None) -> Keys | None:
+    """Return the unit of each row [m]: its subject's key, else that of its content.
+
+    Subjects that share a copy become one unit, unless that would tie most rows together.
+    """
+    if subjects is None:
+        return content.key
+    own = mixed(np.arange(len(subjects))) if content.key is None else content.key
+    unit = np.where(subjects > 0, subjects, own)
+    if content.whole is None or count_of(content.whole) == count_of(content.whole + unit):
+        return unit
+    from scipy.sparse import coo_array, csgraph
+
+    keys, number = np.unique(unit, return_inverse=True)
+    _, first, copy = np.unique(content.whole, return_index=True, return_inverse=True)
+    links = coo_array((np.ones(len(unit)), (number, number[first[copy]])), (len(keys),) * 2)
+    part = csgraph.connected_components(links, directed=False)[1]
+    # A named subject decides, so that it keeps the side that it has at other sites.
+    order = np.argsort(~np.isin(keys, subjects), kind="stable")
+    joined: Keys = keys[order[np.unique(part[order], return_index=True)[1]]][part[number]]
+    return unit if np.bincount(part[number]).max() > len(unit) / 2 else joined

@@ -1,0 +1,64 @@
+"""The notes on a split: on copies and subjects, and on those that are on both of its sides."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import printable
+from peer.data.dataset.units import SUBJECT, Evidence, count_of, known, words_of
+from peer.data.loading.sites import Site
+from peer.data.sources.spec import encoded
+from peer.plan.tables.data import TablePlan
+
+
+def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
+    """Warn of the copies and the subjects of all sites that were read together."""
+    found = [site.evidence for site in sites if site.evidence is not None]
+    warn_of_copies(source, found)
+    for column in dict.fromkeys(own.column for own in found if own.column):
+        named = [(own.held, own.subjects) for own in found if own.column == column]
+        parts = [(held[keys > 0], keys[keys > 0]) for held, keys in named if keys is not None]
+        name, option = repr(printable(column)), encoded(printable(column))
+        if shared := sum(known(*part) for part in parts):
+            warn_once(
+                f"{source}: {shared:,} test rows share their {name} with training rows, so the "
+                "scores hold for known subjects only; a newly drawn split keeps them apart"
+            )
+        elif roles.subject is None:
+            rows, count = np.sum([(len(keys), count_of(keys)) for _, keys in parts], axis=0)
+            warn_once(
+                f"{source}: {name} names {count:,} subjects in {rows:,} rows, and the rows of each "
+                f"stay on one side of the split; #subject={option} ends this note, and "
+                f"#keep={option} makes the column a plain feature"
+            )
+    for name in roles.omit if not any(own.column for own in found) else ():
+        if SUBJECT.fullmatch(words_of(name)):
+            warn_once(
+                f"{source}: the omitted column {printable(name)!r} is not read; if it repeats, "
+                f"#subject={encoded(printable(name))} keeps a subject's rows on one side"
+            )
+
+
+def warn_of_copies(source: str, found: Sequence[Evidence]) -> None:
+    """Warn of samples that repeat others, in the evidence of all sites that were read together."""
+    parts = [(own.held, own.whole) for own in found if own.whole is not None]
+    if not parts:
+        return
+    held, keys = map(np.concatenate, zip(*parts, strict=True))
+    copies, total = len(keys) - count_of(keys), sum(len(own.held) for own in found)
+    if copies < total / 1000:  # [choice] Most large tables have a few.
+        return
+    least = "" if len(parts) == len(found) else "at least "
+    told = f"{source}: {least}{copies:,} of {total:,} samples repeat another one"
+    if not (shared := known(held, keys)):
+        warn_once(f"{told}; equal samples stay on one side of the split")
+    elif shared >= held.sum() / 100:
+        warn_once(
+            f"{told}, and {shared:,} test samples equal a training sample, so the scores may be "
+            "too good; if they are copies, remove them"
+        )
+    else:
+        warn_once(told)
