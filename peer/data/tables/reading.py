@@ -167,7 +167,7 @@ def _read(path: Path, options: Options) -> Table:
     signatures.refuse_binary(start, path)
     data, encoding = decoded(data, options)
     known, start = options.found(encoding=encoding), data[: 1 << 20]
-    if arrow.is_json_lines(start):
+    if arrow.is_json_lines(start) or (path.suffix in (".jsonl", ".ndjson") and b"{" in start):
         table = arrow.read_json_lines(copied(data), known)
     else:
         signatures.refuse_text(start[:1000], path)

@@ -163,6 +163,7 @@ def test_json_lines_may_mix_types_and_lack_keys(encoding: str) -> None:
 
 
 def test_bad_json_lines_are_named() -> None:
+    assert "line 1: no JSON object" in refused('// made today\n{"a": 1}\n', name="t.jsonl")
     assert "line 3: no JSON object" in refused('{"a": 1}\n{"a": 2}\n{"a": \n')
     assert "line 2: no JSON object" in refused('{"a": 1}\n{"a": ' + "[" * 100_000)
     assert "#omit=b" in refused('{"a": 1, "b": {"c": 1}}\n{"a": 2}\n')
