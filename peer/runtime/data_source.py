@@ -18,10 +18,12 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
+from peer.data.sources.spec import split_spec
 from peer.errors import StateError, UserError
 from peer.learning.learner import Learner, LocalState, local_state, restore
 from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
+from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
@@ -105,10 +107,15 @@ class DataSource:
         bound = card and (
             card.encoding or card.schema.standardised or card.schema.features or card.data_version
         )
-        if spec == "own" or not (self.is_own or bound):
+        _, source, options = split_spec(spec)
+        is_former = checkpoint is not None and checkpoint.has_former_split
+        is_former = is_former and source not in DATA_SETS and "version" not in options
+        if spec == "own" or not (self.is_own or bound or is_former):
             return None  # `prepare` loads them, once for all peers of the process
         if card is None and checkpoint is not None and checkpoint.is_version_1:
             spec += "&version=1" if "#" in spec else "#version=1"
+        elif is_former:  # the card keeps this for later starts
+            spec += "&version=3" if "#" in spec else "#version=3"
         local = read_data(
             spec,
             plan,

@@ -14,6 +14,7 @@ testing where the data have no test set of their own (0.2 if not given). `standa
 and scales every feature, by one encoding for the whole federation. FILES are paths
 and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`. `version=1` reads
 the data as release f270cb2 did; it and `version=2` (5db6c07) deal class-balanced test samples.
+They and `version=3` (4d309dc) split without regard to subjects, copies and time.
 """
 
 from __future__ import annotations

@@ -26,6 +26,7 @@ from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_lab
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.own_inputs import with_own_encodings
 from peer.data.loading.sites import Site, file_names, groups_of
+from peer.data.loading.split_notes import warn_of_split
 from peer.data.loading.splitting import split_site
 from peer.data.sources.mending import of_site
 from peer.data.sources.tables import Tables, column_of, joined
@@ -69,6 +70,7 @@ class TableData(LocalData):
                 )
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
+        warn_of_split(self.name, self.sites, self.roles)
         check_tables(self.name, self.sites, self.roles)
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
@@ -79,9 +81,10 @@ class TableData(LocalData):
         features, identifiers = self._features(table)
         if len(rows) == 1 and self.reading.dealt and not self._apart:
             raise UserError(f"{table.source} has one sample only: none is left to test on")
+        unit = np.zeros(len(table), dtype=np.int64)  # one for all sites: they may be a thousand
         for own, groups in self._parts(table, name, rows).items():
             whole = Site(
-                own, of_site(table, own), labels, features, identifiers, rows[:0], rows[:0]
+                own, of_site(table, own), labels, features, identifiers, rows[:0], rows[:0], unit
             )
             yield split_site(whole, groups, self.roles, self.reading)
 
