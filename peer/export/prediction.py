@@ -23,7 +23,7 @@ from peer.data.dataset.fields import packed_batch
 from peer.data.dataset.partition import to_inputs
 from peer.data.dataset.schema import Schema
 from peer.data.encoding.inputs import Matrix, as_they_are, cells_of, check_complete, inputs_of
-from peer.data.loading.advice import warn_of_units
+from peer.data.loading.checks.check import check_cells, check_names
 from peer.data.loading.item_data import texts_of
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import ArrayImages, Items
@@ -182,8 +182,8 @@ def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> 
     if x.shape[1:] not in ((len(features),), (len(columns),)):
         raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {(len(columns),)}")
     cells = np.where(np.isinf(x), np.nan, x).astype(np.float32)
+    check_cells(what, cells, card.cells or encoding, card.own.own if card.own else None)
     x = inputs_of(cells[:, : len(features)].copy(), encoding)
-    warn_of_units(what, x, encoding)
     if card.own is None:
         return x
     if lacking := columns[cells.shape[1] :]:
@@ -286,6 +286,7 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
             "--omit COLUMN leaves a column out",
         )
     rows, used = np.arange(len(table)), encoding or as_they_are(features or names)
+    check_names(table, used)
     x = cells_of(table, rows, used)
     if encoding is None:
         check_complete(x, table, rows, used, "fill it in: this model knows no value for it")

@@ -10,7 +10,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.data.dataset.dataset import Array, Dataset, is_text
+from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.encoding.columns import MANY
 from peer.data.encoding.summarising import LARGE, SMALL, summarise
@@ -22,7 +22,6 @@ from peer.data.tables.spellings import is_value
 from peer.data.tables.table import Column, Table
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
-from peer.plan.tables.data import Encoding
 
 log = logging.getLogger(__name__)
 
@@ -112,29 +111,6 @@ def why_left_out(column: Column, site: Site) -> str:
     if summary.kind == "category" and not summary.categories:
         return f"no value has {LEAST_ROWS} training rows at a site"
     return "empty" if summary.kind == "empty" else UNSHARED
-
-
-def warn_of_units(source: str, x: Array, encoding: Encoding) -> None:
-    """Warn of columns whose inputs x [m, width] are nearly all clipped, as in another unit."""
-    if encoding.clip is None or not len(x):
-        return
-    numbers = [column for column in encoding.columns if not column.categories]
-    x = x[:: 1 + len(x) // 1000, : len(numbers)]
-    centre, scale = np.array([(c.centre, c.scale) for c in numbers]).reshape(-1, 2).T
-    raw = np.where(x == 0, 0, x * scale + centre)  # 0 stands for a missing cell
-    fractions = (np.abs(raw) < 1.001).all(axis=0) & ((raw > 0.001) & (raw < 0.999)).any(axis=0)
-    fractions &= (centre > 3) & (np.abs(100 * raw.mean(axis=0) - centre) < 2 * scale)
-    if len(x) > MANY and (shares := [numbers[at].name for at in np.flatnonzero(fractions)]):
-        warn_once(
-            f"{printable(source, 200)}: the values of {shown(shares)} are a hundredth of the "
-            "federation's; are they shares, where others have percent?"
-        )
-    clipped = (np.abs(x) >= encoding.clip).mean(axis=0)
-    if far := [numbers[at].name for at in np.flatnonzero(clipped > 0.8)]:
-        warn_once(
-            f"{printable(source, 200)}: most values of {shown(far)} are far from the federation's "
-            "scale, and are clipped; are they in the same unit? A plan's [encoding] sets the scale"
-        )
 
 
 def warn_of_lost_values(table: Table, features: Sequence[Column], keep: set[str]) -> None:

@@ -280,6 +280,23 @@ def test_categories_beyond_the_limit_are_counted(told):
     assert f"{(~frame.item.isin(listed)).sum()} of 2,000 cells of 'item' are beyond" in note
 
 
+@pytest.mark.parametrize("rows", [1, 3, 100])
+@pytest.mark.parametrize(
+    ("change", "option"),
+    [
+        ({}, None),
+        ({"temp": lambda f: f.temp * 1.8 + 32}, "#convert=temp:0.555556:-17.7778"),
+        ({"chol": lambda f: f.chol / 38.67}, "#convert=chol:38.67"),
+        ({"temp": every(9, "temp", -999)}, "#missing=temp:-999"),
+        ({"pain": every(9, "pain", "silent")}, "#recode=pain:silent:NEW"),
+    ],
+)
+def test_rows_to_predict_are_checked(change, option, rows, told):
+    card = card_of(alone(patients(1)).dataset())
+    model_inputs(patients(0, rows).drop(columns="y").assign(**change), card)
+    assert list(map(option_in, told())) == [option] * bool(option)
+
+
 @pytest.mark.parametrize("as_json", [False, True])
 def test_inspect_gives_the_notes_of_a_start(as_json, told):
     alone(patients(0).assign(temp=every(25, "temp", -9999), id=range(ROWS))).dataset()
