@@ -19,7 +19,7 @@ from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL, OWN, model_of
 from peer.plan.digests import digest_of, without_new_defaults
 from peer.plan.methods import USUAL_GATE, MethodTraits, traits_of
-from peer.plan.mistakes import DIGEST, MODEL, NAME, describe
+from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
 from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
 from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
@@ -56,7 +56,13 @@ digest would pass to its changed copies."""
 class Plan(PlanTable):
     """What a federation agrees on. Equal plans have equal digests; others are refused."""
 
-    name: Name = Field(default="panmesh", description="name of the federation")
+    name: str = Field(
+        default="panmesh",
+        pattern=TITLE,
+        min_length=1,
+        max_length=64,
+        description="name of the federation",
+    )
     n: int = Field(
         default=0,
         ge=0,

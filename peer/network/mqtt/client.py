@@ -15,6 +15,7 @@ import asyncio
 import logging
 import re
 import ssl
+import unicodedata
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -97,7 +98,8 @@ class Login:
         misplaced = parts.query or parts.fragment or "@" in parts.path
         if parts.scheme not in ("mqtt", "mqtts") or not parts.hostname or misplaced:
             raise UserError(f"{without_password(url)!r} is not the URL of a broker", example)
-        if not federation.replace("-", "").replace("_", "").isalnum() or len(federation) > 64:
+        letters = all(c in "-_ " or unicodedata.category(c)[0] in "LMN" for c in federation)
+        if not letters or len(federation) > 64:
             raise UserError(f"{federation!r} is not the name of a federation", example)
         tls = parts.scheme == "mqtts"
         host, port = parse_address(f"{parts.hostname}:{port or (TLS_PORT if tls else PORT)}")
