@@ -51,8 +51,13 @@ def check_data(settings: PeerSettings, preview: Preview) -> list[Finding]:
                 found = _rehearsed(*rehearse(settings, plan, preview))
         except (UserError, StateError) as error:
             found = Finding.of("data", error)
-    parted = (note.rpartition("; ") if "; " in note else (note, "", "") for note in notes)
-    return [found, *(Finding("data", Level.WARNING, text, hint) for text, _, hint in parted)]
+    return [found, *map(_noted, notes)]
+
+
+def _noted(note: str) -> Finding:
+    """Return a note's warning; the part that names an option is its hint."""
+    text, _, hint = note.partition("; ")
+    return Finding("data", Level.WARNING, *((text, hint) if "#" in hint else (note,)))
 
 
 def _rehearsed(dataset: Dataset | None, unchecked: str) -> Finding:

@@ -63,7 +63,7 @@ def guess_task(spec: str | None, plan: Plan) -> Guess:
     is_quantity = infer_task(spec, found.roles)[0] == "regression"
     return Guess(
         is_quantity=is_quantity,
-        has_names=not is_quantity and any(column.kind == "text" for column in labels),
+        has_names=not is_quantity and any(own.kind == "text" or own.padded for own in labels),
         rows=sum(map(len, found.tables)),
     )
 
@@ -71,8 +71,9 @@ def guess_task(spec: str | None, plan: Plan) -> Guess:
 def decided_task(guesses: Collection[Guess]) -> str:
     """Return the task that the devices' labels would suggest if they were in one table.
 
-    [choice] Names in half of the rows make classes. Otherwise one device of `TELLING_ROWS` rows
-    with a quantity is enough, as more rows only add values. Smaller ones need most of the rows.
+    [choice] Names, or codes with leading zeros, in half of the rows make classes. Otherwise one
+    device of `TELLING_ROWS` rows with a quantity is enough, as more rows only add values. Smaller
+    ones need most of the rows.
     """
     rows = sum(guess.rows for guess in guesses)
     named = sum(guess.rows for guess in guesses if guess.has_names)

@@ -43,6 +43,7 @@ def write(path, labels):
         ([RNG.integers(4, size=200), [0, 1, 2, 3, 1]], "classification"),
         ([["ill", "well"] * 50, [0, 1] * 50], "classification"),
         ([["ill", "well"] * 50, RNG.normal(size=60)], "classification"),
+        ([["038.9", "428.0", "486"] * 40, ["250.1", "428.0", "486"] * 20], "classification"),
         ([["ill", "well"] * 10, RNG.normal(size=60)], "regression"),
     ],
 )
