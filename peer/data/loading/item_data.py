@@ -16,7 +16,7 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.encoding.columns import distinct
+from peer.data.encoding.columns import distinct, is_identifier
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.labels import Classes, RowLabels, read_labels
 from peer.data.loading.local_data import Reading
@@ -144,7 +144,9 @@ def text_columns(table: Table, roles: TablePlan, known: Sequence[str] = ()) -> t
             + (f"It may be {shown(choices)}" if choices else "None has any"),
             f"name one, or several to join: #text={example}",
         )
-    if unused := [column.name for column in free if column.name not in found]:
+    if unused := [
+        column.name for column in free if column.name not in found and not is_identifier(column)
+    ]:
         example = "|".join(encoded(printable(name)) for name in (*found, unused[0]))
         warn_once(
             f"the model reads the column {shown([repr(name) for name in found])}, and not "

@@ -71,7 +71,8 @@ class TableData(LocalData):
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
         warn_of_split(self.name, self.sites, self.roles)
-        check_tables(self.name, self.sites, self.roles)
+        if not read.images:
+            check_tables(self.name, self.sites, self.roles)
 
     def _sites(self, table: Table, name: str) -> Iterator[Site]:
         labels = self._row_labels(table)
@@ -351,7 +352,8 @@ class TableData(LocalData):
             if not self.plan.n:  # a newcomer finds the classes fixed long ago
                 hint = f"found a new federation, and {hint}"
             column, at = self.roles.labels[0], site.name * self._apart
-            hint = f"{respelling_hint(column, labels.names, known, at)}; for a new class, {hint}"
+            if len(lost) > len(names):  # a class of one row is unknown in any spelling
+                hint = f"{respelling_hint(column, labels.names, known, at)}; else {hint}"
             untrained = len(site.train) and (y[: len(site.train)] < 0).all()
             if len(lost) > max(1, len(rows) // 5) or untrained or self.plan.classes is not None:
                 raise UserError(found, hint)

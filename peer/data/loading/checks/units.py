@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -23,8 +24,8 @@ class _Units(NamedTuple):
     old: str
     new: str
     factor: float
-    offset: float = 0.0
-    names: str = ""
+    offset: float
+    names: str
     usual: tuple[float, float] = (0, 0)
 
 
@@ -39,7 +40,6 @@ _UNITS = (
     _Units("mg/dL", "µmol/L", 88.42, 0, "[ck]reat"),
     _Units("months", "years", 1 / 12, 0, r"(\b|_)age"),
     _Units("days", "years", 1 / 365.25, 0, r"(\b|_)age"),
-    *(_Units("", "", 10.0**power) for power in (1, 2, 3, 6)),
 )
 _SHARES = (0, 1 / 8, 1 / 6, 1 / 5, 1 / 4, 1 / 3, 2 / 5, 1 / 2, 2 / 3, 3 / 4)
 """Shares of a scale's sites that may have had this site's unit."""
@@ -91,44 +91,48 @@ def _guess(
     """Return the conversion that explains a site's numbers: its units in words, its factor and
     offset, and the share of the sites that need it. None if the site needs none, or most do."""
     few, found = count < _FEW, []
-    if few and own.mean * scale.centre > 0:
+    if few and own.mean * scale.centre > 1e-30:
         distance = abs(own.mean - scale.centre) / scale.scale
         unfit = max(distance, abs(math.log(own.mean / scale.centre)))
-    elif not few and different > 5:
+    elif not few and different > 5 and own.deviation > 1e-30:
         unfit = _misfit(own, own, 0, scale)
     else:
         return None
-    for units in _UNITS:
-        inverse = (1 / units.factor, -units.offset / units.factor)
-        for back, (factor, offset) in enumerate(((units.factor, units.offset), inverse)):
-            other = Moments(own.mean * factor + offset, own.deviation * factor)
-            if units.old:
-                old, new = (units.old, units.new)[:: -1 if back else 1]
-                words, mean = f"in {old} and the others in {new}", (own, other)[back].mean
-                nameless = units.offset or not re.search(r"[^\W\d]{3}", name)
-                usual = nameless and units.usual[0] < mean < units.usual[1]
-                plausible = bool(usual or re.search(units.names, name.lower()))
-                plausible &= bool(units.offset or own.deviation < own.mean)
+    for words, factor, offset, most, weight in _conversions(name, own, scale, few=few):
+        other = Moments(own.mean * factor + offset, own.deviation * factor)
+        for share in (0,) if few else _SHARES:
+            if few:
+                misfit = abs(other.mean - scale.centre) / (2.5 * scale.scale)
             else:
-                words = f"{units.factor:,.0f} times too {'large' if back else 'small'}"
-                # Skewed quantities differ tenfold between sites, and far more between rows.
-                spread = scale.scale / abs(scale.centre) if few else own.deviation / (own.mean or 1)
-                plausible = abs(spread) < 0.4 or (not few and units.factor > 10)
-            if plausible and few:
-                misfit = abs(other.mean - scale.centre) / scale.scale
-                found.append((misfit / 2.5, words, factor, offset, 0.0))
-            elif plausible:
-                for share in _SHARES:
-                    # Of two equal halves, that with the customary unit converts.
-                    stays = share > 1 / 2 or (share == 1 / 2 and back and units.old)
-                    misfit = _misfit(own, other, share, scale) * (
-                        2 if share and not units.old else 1
-                    )
-                    found.append((misfit, "" if stays else words, factor, offset, share))
+                misfit = _misfit(own, other, share, scale) * (weight if share else 1)
+            found.append((misfit, words * (share <= most), factor, offset, share))
     misfit, words, factor, offset, share = min(found, default=(1.0, "", 1.0, 0.0, 0.0))
-    if words and misfit < 1 and unfit > max(3 if few else 0.8, 2 * misfit):
+    if words and misfit < 1 and unfit > max(3 if few else 0.8, 1.2 * misfit):
         return words, factor, offset, share
     return None
+
+
+def _conversions(
+    name: str, own: Moments, scale: Scale, *, few: bool
+) -> Iterator[tuple[str, float, float, float, int]]:
+    """Yield what may apply to a column: the units in words, factor and offset, the largest share
+    of the sites that is asked to convert, and how many times better a mixture must fit."""
+    spread = abs(scale.scale / scale.centre if few else own.deviation / (own.mean or 1))
+    for old, new, factor, offset, names, (low, high) in _UNITS:
+        is_named = re.search(names, name.lower()) and (offset or spread < 1)
+        is_plain = spread < 0.25 and (offset or not re.search(r"[^\W\d]{3}", name))
+        if is_named or (is_plain and low < own.mean < high):
+            yield f"in {old} and the others in {new}", factor, offset, 1 / 2, 1
+        # Of two halves, only one must convert.
+        if is_named or (is_plain and low < (own.mean - offset) / factor < high):
+            yield f"in {new} and the others in {old}", 1 / factor, -offset / factor, 1 / 3, 1
+    for factor in (10, 100, 1000, 10**6):
+        # Skewed quantities differ tenfold between sites, and far more between rows.
+        is_large = factor > 10 and not few
+        if spread < 0.4 or is_large:
+            yield f"{factor:,} times too small", factor, 0, 1 / 2, 2
+        if spread < 0.4 or (is_large and own.deviation > 10 * scale.scale):
+            yield f"{factor:,} times too large", 1 / factor, 0, 1 / 2, 2
 
 
 def _misfit(own: Moments, other: Moments, share: float, scale: Scale) -> float:
@@ -139,4 +143,5 @@ def _misfit(own: Moments, other: Moments, share: float, scale: Scale) -> float:
     spread = math.log((variance + (1 - share) * other.deviation**2) / scale.scale**2) / 2
     if not share:
         return math.hypot((centre - scale.centre) / scale.scale, spread)
-    return math.hypot((centre - scale.centre) / (0.7 * (1 - share) * other.deviation), 5 * spread)
+    slack = 0.7 * (1 - share) * other.deviation + 0.02 * abs(own.mean - other.mean)
+    return math.hypot((centre - scale.centre) / slack, 5 * spread)
