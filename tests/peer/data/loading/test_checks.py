@@ -94,7 +94,7 @@ def live(count, told):
     devices = [read(f"s{site}.csv") for site in range(count)]
     encoding = merge({at: own.summary() for at, own in enumerate(devices)}, devices[0].plan)
     told()
-    return [device.dataset(encoding) and told() for device in devices]
+    return [device.dataset(encoding, quiet=True) and told() for device in devices]
 
 
 def option_in(note):

@@ -25,11 +25,11 @@ def model(base, tmp_path):
         ({}, None),
         ({"body": lambda f: "the " * 20 + f.body}, "cut after 16 tokens, and the model never"),
         ({"body": lambda f: f.body.str.upper()}, "20 of 20 checked texts in body have over 20 %"),
-        ({"amount": range(20)}, "reads the column 'body', and not amount (1 of 2 columns)"),
+        ({"amount": [5, 80] * 10}, "reads the column 'body', and not amount (1 of 2 columns)"),
     ],
 )
 def test_cut_and_unreadable_texts_and_unused_columns(change, note, model, caplog):
     pd.DataFrame(texts(0, 20), columns=["y", "body"]).assign(**change).to_csv("t.csv", index=False)
     plan = base_plan(table={"label": "y", "text": "body"}, pretrained={"max_tokens": 16})
-    read_data("t.csv", plan, model=model).dataset()
+    read_data("t.csv", plan, model=model).dataset(quiet=True)
     assert [note in message for message in caplog.messages] == [True] * bool(note)
