@@ -34,7 +34,7 @@ from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict import MAX_SCORE, Verdict
 from peer.plan import Plan
-from peer.plan.methods import ALONE
+from peer.plan.catalog import OWN
 
 LEAST_POSITIVE = 5
 """[choice] Test rows of the second most frequent class from which on there is an interval of the
@@ -97,7 +97,6 @@ def compare(
         interval=_interval(plan, index, data, difference),
         maximise=headline_of(plan).maximise,
         error=errors_of(scorer, data, federated, alone),
-        isolated=plan.method == ALONE,
         positive=positive,
         metrics=metrics,
         warnings=_warnings(scorer, data, federated),
@@ -195,6 +194,7 @@ def errors_of(scorer: Scorer, data: PeerData, federated: Array, alone: Array) ->
             freedom=max(total**2 / np.square(sizes).sum() - 1, 1),
             surprise=np.sqrt(np.square(unexpected).mean()) / units,
             correlation=correlation,
+            shared=scorer.plan.data != OWN and scorer.plan.partition.kind != "sites",
         )
     except ValidationError:
         return None

@@ -14,7 +14,7 @@ from peer.learning.blend import weights
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import UNNAMED, pool, summarise
 from peer.metrics.verdict import Verdict
-from peer.metrics.verdict_figures import PeerVerdict, is_own_only
+from peer.metrics.verdict_figures import PeerVerdict
 from peer.metrics.verdict_text import details
 from peer.network.wire.messages import Assignment, Consult, Summary, decode, encode
 from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
@@ -84,7 +84,7 @@ def test_a_further_one_is_pooled_resumed_named_and_exported(
     assert (verdict.alone_model == "squares") == is_own
     blend = dict(details(plan, PeerVerdict(0, verdict, ())))["exported blend"]
     assert f"% {'own ' * is_own}squares" in blend
-    assert is_own_only(verdict.model_copy(update={"parts": {"squares": 1.0}})) == is_own
+    assert verdict.model_copy(update={"parts": {"squares": 1.0}}).is_own_only == is_own
 
     new, model, path = parabola(9, 25), load_model(result.state), tmp_path / f"model.{ending}"
     labels, expected = new.pop("y"), result.predict(new)
