@@ -39,9 +39,10 @@ def distinct(column: Column, rows: Rows) -> tuple[list[str], Rows]:
     return ["" if math.isnan(v) else canonical(repr(v)) for v in values.tolist()], places
 
 
-def category_name(cell: str) -> str | None:
-    """Return the one spelling of a category, None for a missing cell."""
-    if is_missing(cell):
+def category_name(cell: str, *, none: bool = False) -> str | None:
+    """Return the one spelling of a category, None for a missing cell. With `none`, that word is a
+    category, as in none, mild, severe."""
+    if is_missing(cell) and not (none and cell.casefold() == "none"):
         return None
     return canonical(repr(float(cell)) if len(cell) < 16 and is_numeric(cell) else cell)
 

@@ -94,7 +94,7 @@ def category_places(cells: Sequence[str], categories: Sequence[str]) -> list[flo
         math.nan
         if name is None
         else listed.get(category_key(name), folded.get(name.casefold(), UNSEEN))
-        for name in map(category_name, cells)
+        for name in (category_name(cell, none="none" in folded) for cell in cells)
     ]
 
 

@@ -172,6 +172,6 @@ def _categories(column: Column, rows: Rows) -> tuple[str, ...]:
     counts: Counter[str] = Counter()
     spelled: dict[str, str] = {}
     for count, cell in sorted(zip(np.bincount(places).tolist(), cells, strict=True), reverse=True):
-        if (name := category_name(cell)) is not None and len(name) <= MAX_NAME:
+        if (name := category_name(cell, none=True)) is not None and len(name) <= MAX_NAME:
             counts[spelled.setdefault(category_key(name), name)] += count
     return tuple(name for name, count in counts.most_common(MAX_CATEGORIES) if count > 1)

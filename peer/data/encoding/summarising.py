@@ -123,9 +123,12 @@ def _of_text(column: Column, rows: Rows, *, keep: bool) -> ColumnSummary:
         return ColumnSummary(column.name, "identifier")
     counts: Counter[str] = Counter()
     spelled: dict[str, str] = {}
-    counted = zip(np.bincount(places).tolist(), cells, strict=True)
+    counted = list(zip(np.bincount(places).tolist(), cells, strict=True))
+    # [choice] Beside yes and no, or where it is rare, "none" is how Python writes a gap.
+    none = sum(count for count, cell in counted if cell.casefold() == "none") >= LEAST_ROWS
+    none = none and not is_yes_no([*filter(None, map(category_name, cells))])
     for count, cell in sorted(counted, reverse=True):
-        if (name := category_name(cell)) is not None:
+        if (name := category_name(cell, none=none)) is not None:
             counts[spelled.setdefault(category_key(name), name)] += count
     missing = counts.total() < len(rows)
     if not counts:
