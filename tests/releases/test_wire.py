@@ -267,7 +267,8 @@ def learn(code_of, folder, method, node, commits, *, tickets):
         for index, commit in enumerate(commits):
             write_table(folder / f"{index}.csv", index, rows=100)
             contact = f"{index}.ticket" if tickets else f"{address} --index {index}"
-            flags = f"--state s{index} --data {index}.csv --bootstrap {contact}"
+            data = f"{index}.csv" if commit else f"{index}.csv#version=3"  # the same test rows
+            flags = f"--state s{index} --data {data} --bootstrap {contact}"
             peers.append(start(commit, f"peer {flags}"))
         for process in peers:
             output_of(process)
