@@ -31,8 +31,8 @@ class _Units(NamedTuple):
 
 _UNITS = (
     _Units("Fahrenheit", "Celsius", 5 / 9, -160 / 9, "temp|fever|dew", (95, 105)),
-    _Units("pounds", "kilograms", 0.45359237, 0, "weight|wt|mass|gewicht|poids|peso", (130, 220)),
-    _Units("inches", "centimetres", 2.54, 0, "height|ht|length|width|waist|size", (60, 72)),
+    _Units("pounds", "kilograms", 0.45359237, 0, "weight|^wt|mass|gewicht|poids|peso", (130, 220)),
+    _Units("inches", "centimetres", 2.54, 0, "height|^ht|length|width|waist|size", (60, 72)),
     _Units("inches", "metres", 0.0254, 0, "height"),
     _Units("mg/dL", "mmol/L", 1 / 38.67, 0, "chol|[hl]dl", (150, 300)),
     _Units("mg/dL", "mmol/L", 1 / 18.016, 0, "glu[ck]|sugar", (80, 150)),
@@ -65,7 +65,8 @@ def unit_notes(
     far = np.abs(seen - scale.centre) > CLIP * scale.scale
     own = Moments(float(seen.mean()), float(seen.std()))
     tiny = own.deviation < scale.scale / 50 and 0 < abs(own.mean) < abs(scale.centre) / 20
-    means = f"(mean {own.mean:.3g} against {scale.centre:.3g})"
+    is_telling = len(seen) >= _FEW or np.abs(z).min() > 4 * CLIP
+    means = f"(mean {_short(own.mean)} against {_short(scale.centre)})"
     count = int(np.isfinite(values).sum())
     if guess := _guess(name, own, scale, len(seen), len(np.unique(seen))):
         units, factor, offset, share = guess
@@ -73,7 +74,7 @@ def unit_notes(
         text = f"do not fit the scale of {model} {means}; is it another unit? "
         text += f"If they are {units}, add {mending_option('convert', rule, site=site)}"
         text += ", unless the other half of the sites converts" * (share == 1 / 2)
-    elif far.mean() > 0.3 or (tiny and len(seen) >= _FEW and own.deviation):
+    elif (far.mean() > 0.3 and is_telling) or (tiny and len(seen) >= _FEW and own.deviation):
         if not tiny:
             count = int((np.abs(values - scale.centre) > CLIP * scale.scale).sum())
         text = f"are far from the scale of {model} {means}"
@@ -83,6 +84,10 @@ def unit_notes(
     else:
         return []
     return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} {text}")]
+
+
+def _short(number: float) -> str:
+    return f"{number:,.0f}" if 100 <= abs(number) < 1e12 else f"{number:.3g}"
 
 
 def _guess(
@@ -101,8 +106,10 @@ def _guess(
     for words, factor, offset, most, weight in _conversions(name, own, scale, few=few):
         other = Moments(own.mean * factor + offset, own.deviation * factor)
         for share in (0,) if few else _SHARES:
-            if few:
-                misfit = abs(other.mean - scale.centre) / (2.5 * scale.scale)
+            if few:  # single rows lie far out, but seldom by as much as a conversion
+                distance = abs(other.mean - scale.centre)
+                reach = abs(own.mean - scale.centre) / 2 if offset else abs(scale.centre) / 2
+                misfit = distance / min(2.5 * scale.scale, reach or math.inf)
             else:
                 misfit = _misfit(own, other, share, scale) * (weight if share else 1)
             found.append((misfit, words * (share <= most), factor, offset, share))
