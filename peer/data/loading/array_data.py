@@ -25,7 +25,7 @@ from peer.data.loading.local_data import (
     statistics_of,
 )
 from peer.data.loading.split_notes import warn_of_copies
-from peer.data.loading.splitting import drawn
+from peer.data.loading.splitting import drawn, may_overlap
 from peer.data.sources.spec import fraction, shard
 from peer.data.tables.table import Column
 from peer.errors import UserError
@@ -184,7 +184,8 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         (train, test), content = _compared([train, test], reading)
         kept, held = np.split(np.arange(len(train[1]) + len(test[1])), [len(train[1])])
     units: list[Labels | None] = [None, None]
-    if content.key is not None and count_of(content.key) < len(content.key):
+    is_needed = samples.test is None and may_overlap(len(train[1]) + len(test[1]), reading)
+    if content.key is not None and (is_needed or count_of(content.key) < len(content.key)):
         units = [content.key.view(np.int64)[side] for side in (kept, held)]
         warn_of_copies(name, [Evidence(np.isin(np.arange(len(content.key)), held), content.whole)])
     if targets == "classes":

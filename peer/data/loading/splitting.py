@@ -82,7 +82,9 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
             # The test rows ask for the future of known subjects, and so must the validation rows.
             unit = np.where(held, unit, mixed(rows) if content.key is None else content.key)
     units = None
-    if unit is not None and has_ties and not (is_former and reading.dealt):
+    is_drawn = roles.split_column is None and not roles.split_by_time
+    is_needed = has_ties or (is_drawn and may_overlap(len(rows), reading))
+    if unit is not None and is_needed and not (is_former and reading.dealt):
         units = np.zeros(len(table), dtype=np.int64) if site.unit is None else site.unit
         units[rows] = unit.view(np.int64)
     evidence = Evidence(held, content.whole, subjects, "" if column is None else column.name)
@@ -98,12 +100,25 @@ def drawn(unit: Keys | None, y: Rows, group: Rows, share: float, reading: Readin
     class its exact share. Raises UserError for a single sample.
     """
     plan, request = reading.plan, reading.request
-    kind, is_dealt = plan.partition.kind, reading.dealt or "shard" in request.options
-    is_shared = kind == "natural" or (kind != "sites" and is_dealt)
     unit = None if "version" in request.options else unit
-    if unit is None or is_shared or len(y) == 1:
+    if unit is None or _is_shared(reading) or len(y) == 1:
         return held_by_place(unit, y, group, share, plan.seed, name=request.text)
     return held_by_key(unit, y, share, plan.seed)
+
+
+def _is_shared(reading: Reading) -> bool:
+    kind = reading.plan.partition.kind
+    is_dealt = reading.dealt or "shard" in reading.request.options
+    return kind == "natural" or (kind != "sites" and is_dealt)
+
+
+def may_overlap(count: int, reading: Reading) -> bool:
+    """Tell whether `count` drawn samples need their units even if no two share one.
+
+    Another site may have the same samples, and must hold out the same ones for validation.
+    [choice] Over 50,000 samples, sorting them in every round costs too much.
+    """
+    return count <= 50_000 and not (_is_shared(reading) or "version" in reading.request.options)
 
 
 def _thinned(

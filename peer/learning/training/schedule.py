@@ -147,13 +147,15 @@ def units_of(plan: Plan, purpose: Purpose, ties: Ties) -> tuple[Indices, Indices
     """Return the samples [m] in an order that keeps each unit together, and the units' sizes.
 
     Units in time are ordered by their last sample. Others are ordered by a hash, so that peers
-    which share a subject tend to hold it out alike. None if each sample is a unit, or all are one.
+    which share a subject or a row tend to hold it out alike. None if all samples are one unit, or
+    if their units merely number them.
     """
     if ties.unit is None:
         return None
     keys = mixed(ties.unit, integer_seed(plan.seed, purpose))
     _, from_end, number = np.unique(keys[::-1], return_index=True, return_inverse=True)
-    if len(from_end) in (1, len(keys)):
+    is_numbered = len(from_end) == len(keys) and 0 <= ties.unit.min() <= ties.unit.max() < 2**32
+    if is_numbered or len(from_end) == 1:
         return None
     rank = (len(keys) - from_end[number] if ties.in_time else number)[::-1]
     return np.argsort(rank, kind="stable"), np.unique(rank, return_counts=True)[1]

@@ -152,6 +152,20 @@ def test_a_row_has_one_side_in_every_file():
     assert not train & test
 
 
+def test_sites_with_common_rows_hold_out_nearly_the_same_for_validation():
+    everyone, found = people(600), []
+    for index, frame in enumerate((everyone[:500], everyone[100:])):
+        local = read(frame)
+        train, ties = (
+            frame.iloc[local.sites[0].train],
+            deal(local.dataset(), PLAN, 0, own=True).ties,
+        )
+        held = rows(train.iloc[validation(PLAN, index, len(train), ties)])
+        found.append((held, rows(train) - held))
+    for (held, _), (_, trained) in (found, found[::-1]):
+        assert len(held & trained) < len(held) / 8
+
+
 def test_the_laboratory_splits_a_site_as_its_peer_does(caplog):
     everyone = people(120)
     frames = {"north": everyone[:90], "south": everyone[30:]}
