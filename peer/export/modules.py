@@ -131,7 +131,9 @@ class Encoded(_Laid):
     """Cells [m, columns], as `inputs.cells_of` gives them -> the outputs of `module`. It gets the
     inputs of the federation's `encoding`, and after them those of the site's `own`."""
 
-    def __init__(self, module: nn.Module, encoding: Encoding, own: OwnEncoding | None) -> None:
+    def __init__(
+        self, module: nn.Module, encoding: Encoding, own: OwnEncoding | None = None
+    ) -> None:
         super().__init__(Layout.of(encoding))
         self.module, self.own = module, None if own is None else _Laid(own.layout)
 

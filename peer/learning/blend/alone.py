@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cached_property
+from statistics import NormalDist
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -40,10 +41,10 @@ log = logging.getLogger(__name__)
 FOLDS = 3
 _ENOUGH = 500
 """[choice] Validation rows from which on they replace the folds."""
-_NETWORK_SHARE = 1 / 3
+_NETWORK_SHARE = 0.25
 """[choice] The own network's weight before any row has told more."""
-_LEAST_LABELS = 20
-"""[choice] If so many labels are not negative, then no prediction is."""
+_MISSED = 4
+"""[choice] 0 is a bound of the labels if a normal distribution would have put so many below it."""
 
 MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 """Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
@@ -144,13 +145,14 @@ class OwnModels:
 
     @cached_property
     def least(self) -> float | None:
-        """The standardised label 0 if no label is negative, as of costs or counts; else None."""
+        """The standardised label 0 if it bounds the labels, as of costs or counts; else None."""
         target, y = self._data.target, self._data.train_y
-        if target is None or len(y) < _LEAST_LABELS:
+        if target is None or not np.ptp(y):
             return None
         zero = -target.centre / target.scale
         rounding = 2e-7 * abs(zero)  # labels, and the scores of an export, are float32
-        return zero + rounding if y.min() >= zero - rounding else None
+        below = NormalDist(y.mean(dtype=np.float64), y.std(dtype=np.float64)).cdf(zero)
+        return zero + rounding if y.min() >= zero - rounding and len(y) * below >= _MISSED else None
 
     @cached_property
     def shares(self) -> dict[str, float]:
@@ -161,7 +163,7 @@ class OwnModels:
         """
         if not self.estimators:
             return {NETWORK: 1.0}
-        usual = {name: float(name != MEAN) for name in self.estimators}
+        usual = {name: 0.5 if name == MEAN else 1.0 for name in self.estimators}
         found = weights.own_weights(summarise(self._held_out), usual)
         errors = {"others": np.empty((0, 1)), NETWORK: np.empty((0, 1))}
         if len(self.validation):
@@ -185,19 +187,26 @@ class OwnModels:
         scale = 1.0 if self._target is None else self._target.scale
         return float(summarise(self._held_out).products.diagonal().min()) * scale**2
 
+    @property
+    def scored(self) -> Indices:
+        """The training rows that `error` is of."""
+        return np.concatenate([self.validation[:0], *(held for _, held in self._folds)])
+
+    @cached_property
+    def _folds(self) -> list[tuple[Indices, Indices]]:
+        if len(self.validation) < _ENOUGH:
+            return folds(self._plan, self._index, self._data, FOLDS, MOST_ROWS)
+        log.info("comparing this site's own models")
+        return [(self._unvalidated, self.validation)]
+
     @cached_property
     def _held_out(self) -> dict[str, Array]:
         """The `residuals` [m, k] of each estimator on the folds."""
         plan, index, data = self._plan, self._index, self._view
-        pairs = [(self._unvalidated, self.validation)]
-        if len(self.validation) < _ENOUGH:
-            pairs = folds(plan, index, data, FOLDS, MOST_ROWS)
-        else:
-            log.info("comparing this site's own models")
         found = {}
         for name, entry in self.estimators.items():
             parts = []
-            for fitted, held in pairs:
+            for fitted, held in self._folds:
                 model = entry.fit(plan, index, _part_of(data, fitted))
                 scores = scores_of(model, data.train_x[held])
                 parts.append(residuals(plan, data, scores, data.train_y[held]))

@@ -10,8 +10,9 @@ rows only. They are made when they are first needed, and are not stored, so new 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -128,7 +129,8 @@ class Finishing(Wrapper):
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
             federated = self._networks.current(model.copy())
-            blend = self._blend(federated, self._shares(federated, advice))
+            made = cache(partial(self._candidate, federated=federated, track=OWN))
+            blend = self._blend(made, self._shares(made, advice))
             model, shares = self._keep(blend, federated), {**blend.weights}
         if plan.has_verdict:
             progress.verdict = comparison.with_parts(self._verdict(model), shares)
@@ -138,37 +140,50 @@ class Finishing(Wrapper):
             self.alone.forget()
         return model
 
-    def _shares(self, federated: Network, advice: weights.Advice) -> dict[str, float]:
-        """Return the positive weights of the candidates in the summary, by name."""
+    def _shares(self, made: Callable[[str], Blend], advice: weights.Advice) -> dict[str, float]:
+        """Return the positive weights of the summary's candidates, by name. `made` returns one that
+        has learned from all training rows."""
         own, pooled = self.progress.summary, advice.pooled
         assert own is not None
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
-        own, entries = own.only(names), [CANDIDATES[name] for name in names]
-        own_only = advice.own_only or self._is_spoiled(federated, own)
-        allowed = [at for at, entry in enumerate(entries) if entry.is_own or not own_only]
-        if not own_only and self.summary() is None:
+        own, alone = own.only(names), names.index(NETWORK)
+        allowed = [*range(len(names))]
+        if advice.own_only or self._is_spoiled(made(FEDERATED), own):
+            allowed = [alone]
+        elif self.summary() is None:
             # The others' own models have had more rows: their errors tell nothing of this peer's.
-            allowed = [at for at, entry in enumerate(entries) if not entry.is_own]
+            allowed.remove(alone)
         if self._plan.final.single_network:
-            networks = [at for at in allowed if isinstance(entries[at], NetworkCandidate)]
+            networks = [at for at in allowed if isinstance(CANDIDATES[names[at]], NetworkCandidate)]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}
-        found = weights.blend_weights(own, pooled, allowed, wary=self._is_table).tolist()
-        return {name: share for name, share in zip(names, found, strict=True) if share}
+        while True:
+            found = weights.blend_weights(own, pooled, allowed or [alone], wary=self._is_table)
+            chosen = np.flatnonzero(found).tolist()
+            unfit = [at for at in chosen if at != alone and self._is_unfit(made(names[at]))]
+            if not unfit:
+                return {names[at]: float(found[at]) for at in chosen}
+            allowed = [at for at in allowed if at not in unfit]
 
-    def _is_spoiled(self, federated: Network, summary: ErrorSummary) -> bool:
+    def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
-        has since been trained on them. A site with a table but too few of these asks whether it is
-        far worse on the training rows than the own models are on rows that they have not seen."""
+        has since been trained on them."""
         rows, before = self.alone.validation, summary.only([FEDERATED]).products[0, 0]
-        if self._is_table and self.summary() is None and self.alone.error:
-            rows, before = np.arange(self.samples), self.alone.error / self._unit**2
-        errors = self._errors(self._candidate(FEDERATED, federated, OWN), rows)
+        errors = self._errors(federated, rows)
         return weights.is_far_worse(np.square(errors).sum(), len(rows) * before)
 
-    def _blend(self, federated: Network, shares: Mapping[str, float]) -> Blend:
-        """Return the blend of the candidates, each made on all training rows."""
-        found = {name: self._candidate(name, federated, OWN) for name in shares}
+    def _is_unfit(self, candidate: Blend) -> bool:
+        """Tell whether a finished candidate is clearly worse on rows that it was trained on than
+        the own models are without having seen them. These rows are more than the validation rows,
+        and the candidate has changed since it was weighed."""
+        if not self._is_table or not len(rows := self.alone.scored):
+            return False
+        error = np.square(self._errors(candidate, rows)).sum()
+        return weights.is_worse(error, len(rows) * self.alone.error / self._unit**2)
+
+    def _blend(self, made: Callable[[str], Blend], shares: Mapping[str, float]) -> Blend:
+        """Return the blend of the candidates that have a share."""
+        found = {name: made(name) for name in shares}
         weighed = {n: shares[name] * w for name in shares for n, w in found[name].weights.items()}
         parts = {n: part for name in shares for n, part in found[name].parts.items()}
         # In the order in which a stored blend is read, so that it adds up to the same bits.

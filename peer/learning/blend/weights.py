@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.blend.candidates import CANDIDATES
+from peer.learning.blend.candidates import CANDIDATES, NETWORK
 from peer.learning.blend.summary import ErrorSummary, Matrix
 
 CONSULTED = 32
@@ -26,11 +26,10 @@ FAR_WORSE = 1.5, 3.0
 COIN = 0.5
 """The Brier score of a coin flip. A site with a table scales the errors of numbers so that its own
 models have this much per row: sites whose labels differ in size then count alike."""
-DOUBT = 3.0
-"""[choice] On a table, borrowed weights may add the error of so many rows to a site's validation
-rows. More is no chance: the excess is about chi-squared, with one degree of freedom."""
-PRIOR_ROWS = 5.0
-"""[choice] The pull of the own models' weights towards their usual ones, in rows' errors."""
+WORSE = 1.25
+"""[choice] On a table, a candidate with so many times the error of the own blend gets no weight."""
+PRIOR_ROWS = 3.0
+"""[choice] On a table, weights are pulled towards their usual values by so many rows' errors."""
 LEAST_WEIGHT = 0.1
 """[choice] A part with less is not worth its size."""
 
@@ -49,6 +48,11 @@ def is_far_worse(error: float, other: float) -> bool:
     return bool(error > factor * other + margin)
 
 
+def is_worse(error: float, other: float) -> bool:
+    """Tell whether one summed squared error is `WORSE` than the other, by two rows' errors more."""
+    return bool(error > WORSE * other + 2 * COIN)
+
+
 def blend_weights(
     own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[int], *, wary: bool = False
 ) -> Matrix:
@@ -56,24 +60,22 @@ def blend_weights(
     candidates `allowed` (places in `own.names`), with the `RIDGE`. Each is 0 or at least
     `LEAST_WEIGHT`. Without any evidence the first one allowed has all.
 
-    The peer's own rows have a veto: the others may lie, or have a model that it does not have. A
-    `wary` peer also borrows fewer rows, until its own leave no `DOUBT` (B. Efron, C. Morris,
-    "Limiting the risk of Bayes and empirical Bayes estimators", 1972).
+    The peer's own rows have a veto: the others may lie, or have a model that it does not have.
+
+    A site with a table has strong models of its own, and is `wary`: its weights lean towards these
+    instead, and what is clearly worse gets none. A little of such a model gains next to nothing,
+    and its weight is mostly chance. So a site whose data do not fit gets exactly its model alone.
     """
-    usual = np.array([CANDIDATES[name].is_default for name in own.names], dtype=np.float64)
-
-    def borrowing(rows: float) -> Matrix:
-        q = _evidence(own, pooled, rows)
-        return _weights(q, allowed, usual, RIDGE * q.diagonal().min())
-
-    g, alone = _evidence(own, None), borrowing(0)
-    least = float(alone @ g @ alone)
-    tolerated = least + DOUBT * max(COIN, least / max(1, own.rows)) if wary else np.inf
-    for rows in BORROWED / 3.0 ** np.arange(5 if wary else 1):
-        error = float((advised := borrowing(rows)) @ g @ advised)
-        if error <= tolerated and not is_far_worse(error, least):
-            return advised
-    return alone
+    g, borrowed = _evidence(own, None), _evidence(own, pooled)
+    usual = np.array([n == NETWORK if wary else CANDIDATES[n].is_default for n in own.names], float)
+    if wary and (at := own.names.index(NETWORK)) in allowed:
+        near = (c for c in allowed if not is_worse(borrowed[c, c], borrowed[at, at]))
+        allowed = [c for c in near if not is_far_worse(g[c, c], g[at, at])]
+    alone, advised = (
+        _weights(q, allowed, usual, PRIOR_ROWS * COIN if wary else RIDGE * q.diagonal().min())
+        for q in (g, borrowed)
+    )
+    return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised
 
 
 def own_weights(errors: ErrorSummary, usual: Mapping[str, float]) -> dict[str, float]:
@@ -115,10 +117,10 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
 
 
-def _evidence(own: ErrorSummary, pooled: ErrorSummary | None, most: float = BORROWED) -> Matrix:
+def _evidence(own: ErrorSummary, pooled: ErrorSummary | None) -> Matrix:
     q = own.rows * own.products
     if pooled is not None and pooled.unnamed == own.unnamed:
-        q += min(most, pooled.rows) * _completed(pooled, own)
+        q += min(BORROWED, pooled.rows) * _completed(pooled, own)
     return q
 
 
