@@ -18,7 +18,7 @@ from pydantic import BaseModel, ConfigDict
 
 from peer.base.names import name_key, natural
 from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct
-from peer.data.encoding.inputs import UNSEEN, Layout, Matrix, width_of
+from peer.data.encoding.inputs import UNSEEN, Layout, Matrix, category_places, width_of
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import CLIP, MOST_CATEGORIES, category_key
 from peer.data.tables.cells import is_missing, is_numeric
@@ -124,7 +124,10 @@ def own_columns(
     """Return the encoding of the `features` by a site's training rows [m]; None if no column
     varies, or if they would become over `WIDEST` inputs. Columns in `keep` are read as they are."""
     spelled = {own.name: c.name for c in shared.columns if (own := table.find(c.name))}
-    columns = [c if c.name in keep else _as_found_alone(c, rows) for c in features]
+    listed = {own.name: c.categories for c in shared.columns if (own := table.find(c.name))}
+    columns = [
+        c if c.name in keep else _as_found_alone(c, rows, listed.get(c.name, ())) for c in features
+    ]
     columns.sort(key=lambda column: natural(name_key(column.name)))
     summaries, _ = summarise(columns, rows, identifiers=(), keep=keep)
     found = []
@@ -155,9 +158,13 @@ def scale_of(values: npt.NDArray[Any]) -> Scale | None:
     return Scale(centre=float(known.mean()), scale=deviation) if deviation > 1e-37 else None
 
 
-def _as_found_alone(column: Column, rows: Rows) -> Column:
+def _as_found_alone(column: Column, rows: Rows, listed: Sequence[str]) -> Column:
     """Return as numbers a column that was read as text only because the federation has categories
-    there. Otherwise a restart, which knows the federation's encoding, would change the own one."""
+    there. Otherwise a restart, which knows the federation's encoding, would change the own one.
+    Numbers that are all among its `listed` categories are categories: 1 and 2 beside 3+."""
+    if listed and UNSEEN not in category_places(distinct(column, rows)[0], listed):
+        names, places = distinct(column, np.arange(len(column.values)))
+        return Column(column.name, "text", places, tuple(names))
     if column.kind != "text":
         return column
     cells = (cell for cell in distinct(column, rows)[0] if not is_missing(cell))
