@@ -2,7 +2,8 @@
 
 Release f270cb2 took columns in the file's order; both releases trained on identifiers and unscaled
 numbers, and tested on class-balanced samples. Further runs in the folder must, too: else a
-difference between two methods would be one between their inputs.
+difference between two methods would be one between their inputs. Up to release 4d309dc, the split
+ignored subjects, copies and time.
 """
 
 from __future__ import annotations
@@ -15,28 +16,55 @@ from peer.base.logs import warn_once
 from peer.data.loading.loading import read_data
 from peer.data.loading.table_data import TableData
 from peer.data.sources.spec import encoded, split_spec
+from peer.learning.build import load_data
 from peer.storage.run_directory import SUMMARY, read_json, read_plan
 
 
-def with_earlier_inputs(spec: str, runs: Iterable[Path], study: Path) -> str:
+def with_earlier_inputs(
+    spec: str,
+    runs: Iterable[Path],
+    study: Path,
+    *,
+    task: str | None = None,
+    model: str | None = None,
+) -> str:
     """Return the spec that gives new runs of a `study` the inputs of its finished `runs` of `spec`.
 
-    Warns where it differs from `spec`. Raises UserError for data that cannot be read.
+    `task` and `model` are what --task and --model say. Warns where it differs from `spec`. Raises
+    UserError for data that cannot be read.
     """
     summaries = {run: read_json(run / SUMMARY) for run in sorted(runs)}
     # Summaries name their options since 5db6c07, and their metric since the release after it.
     earlier = {run: "options" in found for run, found in summaries.items() if "metric" not in found}
-    if not earlier or "version" in split_spec(spec)[2]:
+    former = [run for run, found in summaries.items() if "data_version" not in found]
+    if not former or "version" in split_spec(spec)[2]:
         return spec
     second = next((run for run, is_second in earlier.items() if is_second), None)
-    added = "version=1" if second is None else "&".join(_options_of_version_2(spec, second))
-    if not added:
+    options = _options_of_version_2(spec, second) if second else ["version=1"] if earlier else []
+    if not any(option.startswith("version") for option in options) and _differs(
+        spec, former[0], task, model
+    ):
+        options.append("version=3")
+    if not (added := "&".join(options)):
         return spec
     warn_once(
         f"{study} has runs of an earlier release; new runs get the same inputs (#{added}). "
         "Another --out reads the data by today's rules"
     )
-    return f"{spec}{'&' if '#' in spec else '#'}{added}"
+    return _with(spec, added)
+
+
+def _with(spec: str, options: str) -> str:
+    return f"{spec}{'&' if '#' in spec else '#'}{options}"
+
+
+def _differs(spec: str, run: Path, task: str | None, model: str | None) -> bool:
+    """Tell whether today's split of a run's data is not that of release 4d309dc."""
+    plan = read_plan(run)
+    if plan.partition.kind == "sites":
+        return True
+    data = load_data(plan, spec, dealt=True, task=task, model=model)
+    return data.train_unit is not None or any(data.in_time)
 
 
 def warn_of_former_rules(cells: Path) -> None:

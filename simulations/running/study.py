@@ -254,7 +254,8 @@ def _as_begun(compute: ComputeOptions, out: Path) -> ComputeOptions:
     if compute.data is None:
         return compute
     runs = (file.parent for file in (out / CELLS).glob(f"*-{compute.inputs_digest}*/{SUMMARY}"))
-    return replace(compute, data=with_earlier_inputs(compute.data, runs, out))
+    data = with_earlier_inputs(compute.data, runs, out, task=compute.task, model=compute.model)
+    return replace(compute, data=data)
 
 
 def study_lines(study: Study, out: Path, compute: ComputeOptions) -> list[Line]:
