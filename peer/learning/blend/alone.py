@@ -41,8 +41,9 @@ log = logging.getLogger(__name__)
 FOLDS = 3
 _ENOUGH = 500
 """[choice] Validation rows from which on they replace the folds."""
-_NETWORK_SHARE = 0.25
-"""[choice] The own network's weight before any row has told more."""
+_NETWORK_SHARE, _NETWORK_ROWS = 0.2, 20.0
+"""[choice] The own network's usual weight, and the pull towards it in rows' errors. The pull is
+strong, because a few dozen validation rows favour a network by chance."""
 _MISSED = 4
 """[choice] 0 is a bound of the labels if a normal distribution would have put so many below it."""
 
@@ -164,14 +165,16 @@ class OwnModels:
         if not self.estimators:
             return {NETWORK: 1.0}
         usual = {name: 0.5 if name == MEAN else 1.0 for name in self.estimators}
-        found = weights.own_weights(summarise(self._held_out), usual)
+        of_folds = summarise(self._held_out)
+        row = of_folds.products.diagonal().min()
+        found = weights.own_weights(of_folds, usual, weights.PRIOR_ROWS * row)
         errors = {"others": np.empty((0, 1)), NETWORK: np.empty((0, 1))}
         if len(self.validation):
             self.train(self.tracks[TRIAL].until, TRIAL)
             pair = self.blend(found, TRIAL), self.blend({NETWORK: 1.0}, TRIAL)
             errors = dict(zip(errors, (self.errors(b, self.validation) for b in pair), strict=True))
         usual = dict(zip(errors, (1 - _NETWORK_SHARE, _NETWORK_SHARE), strict=True))
-        both = weights.own_weights(summarise(errors), usual)
+        both = weights.own_weights(summarise(errors), usual, _NETWORK_ROWS * row)
         others = both.pop("others", 0.0)
         return both | {name: others * share for name, share in found.items() if others}
 

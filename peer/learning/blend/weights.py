@@ -78,13 +78,13 @@ def blend_weights(
     return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised
 
 
-def own_weights(errors: ErrorSummary, usual: Mapping[str, float]) -> dict[str, float]:
-    """Return the positive weights of a site's own models by their `errors`. The fewer the rows, the
-    nearer they are to the proportions `usual`."""
+def own_weights(errors: ErrorSummary, usual: Mapping[str, float], pull: float) -> dict[str, float]:
+    """Return the positive weights of a site's own models by their `errors`. `pull` times the squared
+    distance from the proportions `usual` is added to the summed error."""
     prior = np.array([usual[name] for name in errors.names])
     found = prior / prior.sum()
     if (g := _evidence(errors, None)).trace() > 0:
-        found = _weights(g, range(len(g)), prior, PRIOR_ROWS * errors.products.diagonal().min())
+        found = _weights(g, range(len(g)), prior, pull)
     return {name: share for name, share in zip(errors.names, found.tolist(), strict=True) if share}
 
 
