@@ -62,6 +62,7 @@ nav:
   - Tutorial: tutorial.md
   - One peer per site: sites.md
   - auto: auto.md
+  - The verdict: verdict.md
   - Algorithms: algorithms.md
   - kith: kith.md
   - Researcher:
@@ -80,6 +81,8 @@ nav:
       - Pretrained models: pretrained.md
       - Data: data.md
       - Table files: tables.md
+      - The check of the data: checks.md
+      - Training and test rows: splits.md
       - Tasks: tasks.md
       - Deployment: deployment.md
       - Security: security.md

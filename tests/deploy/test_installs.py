@@ -234,7 +234,7 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
         [line.removeprefix("$ ") for line in block.strip().splitlines()]
         for block in re.findall(r"```console\n(.*?)```", section, flags=re.DOTALL)
     )
-    assert joining[0].partition("#")[0].count("--") <= 3
+    assert joining[1].partition("#")[0].count("--") <= 3
     folders = {None: tmp_path, 0: tmp_path / "north", 1: tmp_path / "south"}
     variables = {key: value for key, value in os.environ.items() if not key.startswith("PYTHON")}
     variables["PATH"] = f"{install.home / 'bin'}{os.pathsep}{variables['PATH']}"
@@ -258,13 +258,14 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
             table = clinic(i, 200).rename(columns={"state": "diagnosis"}).drop(columns="cost")
             table[:150].to_csv(folders[i] / "mine.csv", index=False)
             table[150:].drop(columns="diagnosis").to_csv(folders[i] / "new.csv", index=False)
-            shell(joining[0].replace("north", folders[i].name), i)
+            checked, _ = (shell(line.replace("north", folders[i].name), i) for line in joining[:2])
+            assert "training and" in checked
         deadline = time.monotonic() + 300
         while not all((folders[i] / "peer-state" / "usable.safetensors").exists() for i in (0, 1)):
             assert time.monotonic() < deadline
             assert [process.poll() for process in running.values()] == [None] * 3
             time.sleep(0.2)
-        doctor, _, predictions = (shell(line, 0) for line in joining[1:])
+        doctor, _, predictions = (shell(line, 0) for line in (joining[0], *joining[2:]))
         assert "relays carry its bytes" in doctor
         assert (clinic(0, 200)["state"][150:] == predictions.split()).mean() > 0.8
         status, _ = (shell(line, None) for line in operating)

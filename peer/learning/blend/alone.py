@@ -173,10 +173,15 @@ class OwnModels:
             self.train(self.tracks[TRIAL].until, TRIAL)
             pair = self.blend(found, TRIAL), self.blend({NETWORK: 1.0}, TRIAL)
             errors = dict(zip(errors, (self.errors(b, self.validation) for b in pair), strict=True))
+        others, network = (
+            np.square(own).sum() * weights.COIN / (row or 1) for own in errors.values()
+        )
+        if weights.is_far_worse(network, others):
+            return found
         usual = dict(zip(errors, (1 - _NETWORK_SHARE, _NETWORK_SHARE), strict=True))
         both = weights.own_weights(summarise(errors), usual, _NETWORK_ROWS * row)
-        others = both.pop("others", 0.0)
-        return both | {name: others * share for name, share in found.items() if others}
+        rest = both.pop("others", 0.0)
+        return both | {name: rest * share for name, share in found.items() if rest}
 
     @property
     def kind(self) -> str:

@@ -79,8 +79,8 @@ def blend_weights(
 
 
 def own_weights(errors: ErrorSummary, usual: Mapping[str, float], pull: float) -> dict[str, float]:
-    """Return the positive weights of a site's own models by their `errors`. `pull` times the squared
-    distance from the proportions `usual` is added to the summed error."""
+    """Return the positive weights of a site's own models by their `errors`. `pull` times the
+    squared distance from the proportions `usual` is added to the summed error."""
     prior = np.array([usual[name] for name in errors.names])
     found = prior / prior.sum()
     if (g := _evidence(errors, None)).trace() > 0:
