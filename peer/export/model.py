@@ -172,7 +172,8 @@ class LearnedModel:
         Each holds the model's card, as JSON: what inputs and classes mean. A module takes inputs
         that are scaled, but not standardised yet: it does that itself. That of a table takes its
         `cells`, and that of a regression answers in the label's unit. Beside the card, a module
-        lists its `columns` as JSON: in the extra file columns.json, or ONNX's metadata `columns`.
+        lists its `columns`, and under `cells` their kinds and categories: as JSON, in the extra
+        files columns.json and cells.json, or in ONNX's metadata.
         """
         writers: dict[str, Callable[[Path], None]] = {
             "safetensors": self._write_safetensors,
@@ -202,7 +203,7 @@ class LearnedModel:
                 program = torch.export.export(module, (example,), dynamic_shapes=dynamic)
             except Exception as error:  # what torch cannot trace, it says in many ways
                 raise UserError(f"torch.export does not take this model: {_line(error)}") from error
-            extra = {"card.json": self._card, "columns.json": json.dumps(self.columns)}
+            extra = {f"{name}.json": text for name, text in self._descriptions.items()}
             torch.export.save(program, file, extra_files=extra)
         write_output(out, file.getvalue())
 
@@ -219,8 +220,7 @@ class LearnedModel:
                 module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False
             )
             assert program is not None
-            program.model.metadata_props["card"] = self._card
-            program.model.metadata_props["columns"] = json.dumps(self.columns)
+            program.model.metadata_props.update(self._descriptions)
             program.model.doc_string = f"This model {self.inputs_text()}"
             program.save(out)
         except OSError as error:
@@ -233,6 +233,13 @@ class LearnedModel:
     @property
     def _card(self) -> str:
         return card_text(self.card)
+
+    @property
+    def _descriptions(self) -> dict[str, str]:
+        """What an exported module says of itself, as JSON."""
+        columns = () if self.card.cells is None else self.card.cells.columns
+        cells = [own.model_dump(include={"name", "kind", "categories"}) for own in columns]
+        return {"card": self._card, "columns": json.dumps(self.columns), "cells": json.dumps(cells)}
 
     @property
     def has_adapter(self) -> bool:

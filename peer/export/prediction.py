@@ -176,7 +176,7 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
 def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> Array:
     """Return the inputs of cells x [m, columns]. Those of the own models alone may be absent."""
     features, columns = card.schema.features or (), card.columns
-    if (given := card.with_identifiers) and x.shape[1:] == (len(given),):
+    if (given := card.with_identifiers) and x.shape[1:] == (len(given),) != (len(columns),):
         places = {name: place for place, name in enumerate(given)}
         x = x[:, [places[name] for name in features if name in places]]
     if x.shape[1:] not in ((len(features),), (len(columns),)):

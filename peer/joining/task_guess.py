@@ -45,22 +45,25 @@ def awaits_task(plan: Plan) -> bool:
 
 
 def guess_task(spec: str | None, plan: Plan) -> Guess:
-    """Return what a device's labels suggest; data that are no table file suggest classes.
+    """Return what a device's labels suggest; data that are no table suggest classes.
 
     Raises UserError for a table that cannot be read.
     """
     from peer.data.dataset.classes import ClassPlan
-    from peer.data.loading.labels import infer_task
+    from peer.data.loading.labels import task_of_labels
+    from peer.data.sources.functions import read_import
     from peer.data.sources.registry import parse_spec
-    from peer.data.sources.tables import column_of, read_tables
+    from peer.data.sources.tables import Tables, column_of, read_tables
 
     read, request = parse_spec(spec, ClassPlan()) if spec else (None, None)
-    if spec is None or request is None or read is not read_tables:
+    if read is None or request is None or read not in (read_tables, read_import):
         return Guess()
     request = replace(request, roles=plan.table, targets="number", pretrained=True)
-    found = read_tables(request, quiet=True)
+    found = read_tables(request, quiet=True) if read is read_tables else read(request)
+    if not isinstance(found, Tables):
+        return Guess()
     labels = [column_of(table, found.roles.labels[0]) for table in found.tables]
-    is_quantity = infer_task(spec, found.roles)[0] == "regression"
+    is_quantity = task_of_labels(labels)[0] == "regression"
     return Guess(
         is_quantity=is_quantity,
         has_names=not is_quantity and any(own.kind == "text" or own.padded for own in labels),

@@ -95,6 +95,7 @@ class DataSource:
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
         from peer.data.loading.loading import read_data
+        from peer.data.loading.mended_sides import mended_sides
         from peer.learning.build import check_model
         from peer.learning.training.tasks import task_for
 
@@ -132,7 +133,7 @@ class DataSource:
                 # That checkpoint has no schema of its own; its card only guesses the colour mode.
                 schema = self.dataset.schema
                 check_schema(replace(card.schema, colour=schema.colour), schema, self._state.path)
-            self._sides = None if checkpoint is None else self._state.sides()
+            self._sides = None if checkpoint is None else mended_sides(local, self._state.sides())
         elif checkpoint is None:
             self._local = local
         else:

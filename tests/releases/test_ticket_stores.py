@@ -12,10 +12,12 @@ from safetensors import safe_open
 from typer.testing import CliRunner
 
 from panmesh import Plan, export_model, load_model
+from peer.cli import table_options
 from peer.errors import UserError
+from peer.storage.checkpoint import newest_checkpoint
 from simulations.cli.main import app
 from simulations.running.launcher import free_port
-from tests.releases.archives import assert_same_weights, files_in, forget_ports, unpack
+from tests.releases.archives import TOLERANCE, assert_same_weights, files_in, forget_ports, unpack
 from tests.releases.write import simulate
 from tests.releases.write_tickets import (
     CUT,
@@ -102,31 +104,46 @@ def test_verdicts_read_the_same(store, answers):
     assert {name: {key: ours[name][key] for key in own} for name, own in theirs.items()} == theirs
 
 
-@pytest.mark.parametrize(
-    ("stage", "store"),
-    [
-        ("interrupted", "finished"),
-        pytest.param("finished", "finished", marks=pytest.mark.system),
-        pytest.param("head", "head", marks=pytest.mark.system),
-    ],
-)
-def test_a_federation_resumes_to_the_same_models_and_verdicts(stage, store, answers):
-    plan = Plan.load(Path("head.toml" if store == "head" else "auto.toml"))
+def resumed(stage):
+    """Return the states of a federation after it has been started again."""
+    plan = Plan.load(Path("head.toml" if stage == "head" else "auto.toml"))
     folder = shutil.copytree(stage, Path(f"resumed-{stage}"))
     forget_ports(folder)
     states = [folder / f"peer-{index}" for index in range(plan.n)]
     logs = [(state / "metrics.jsonl").read_text().splitlines()[:CUT] for state in states]
-    if store == "head":
+    if stage == "head":
         federate(plan, folder, "texts-{}.csv", model="hf:base")
     else:
         federate(plan, folder, "{}.csv")
+    # The rows hold their times, so a repeated round would show.
+    assert [(state / "metrics.jsonl").read_text().splitlines()[:CUT] for state in states] == logs
+    return states
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("store", ["finished", "head"])
+def test_a_finished_federation_keeps_its_models_and_verdicts(store, answers):
+    states = resumed(store)
     for index, state in enumerate(states):
         old, model = Path(store, state.name), f"models/peer-{index:03}.safetensors"
         assert_same_weights(state / model, old / model)
         assert_same_answers(state, answers["models"][old.as_posix()])
-        # The rows hold their times, so a repeated round would show.
-        assert (state / "metrics.jsonl").read_text().splitlines()[:CUT] == logs[index]
     assert_same_verdicts(verdicts_of(map(str, states)), answers["verdicts"][store])
+
+
+def test_an_interrupted_federation_ends_with_the_same_network_and_the_corrected_blend(answers):
+    states = resumed("interrupted")
+    for state in states:
+        old = Path("finished", state.name)
+        ours, theirs = newest_checkpoint(state), newest_checkpoint(old)
+        assert (ours.plan, ours.t) == (theirs.plan, theirs.t)
+        np.testing.assert_allclose(ours.model, theirs.model, rtol=0, atol=TOLERANCE)
+        ours, theirs = answers_of(state), answers["models"][old.as_posix()]
+        assert np.abs(np.subtract(ours["scores"], theirs["scores"])).mean() < 0.1
+    ours, theirs = verdicts_of(map(str, states)), answers["verdicts"]["finished"]
+    for name, verdict in theirs.items():
+        assert ours[name]["rows"] == verdict["rows"]
+        assert sum(ours[name]["parts"].values()) == pytest.approx(1)
 
 
 @pytest.fixture
@@ -188,12 +205,18 @@ def test_a_folder_of_sites_is_reported_and_not_run_again():
 
 
 @pytest.mark.system
-def test_the_command_of_the_sites_gives_the_same_runs():
-    old = shutil.copytree("sites", Path("old"))
-    simulate(*SITES, "sites", "--overwrite")
+def test_the_command_of_the_sites_gives_the_same_runs_on_the_same_split(monkeypatch):
+    old, spec = shutil.copytree("sites", Path("old")), table_options.table_spec
+    monkeypatch.setattr(table_options, "table_spec", lambda *given: f"{spec(*given)}#version=3")
+    result = CliRunner().invoke(app, [*SITES, "sites", "--overwrite"], catch_exceptions=False)
+    assert result.exit_code == 0, result.output
     cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (Path("sites"), old)]
     assert cells[0] == cells[1]
-    for name in ("scores.csv", "predictions.csv"):
+    for name, keys in (("scores.csv", 5), ("predictions.csv", 4)):
         theirs = pd.read_csv(old / name)
         ours = pd.read_csv(Path("sites", name))[theirs.columns]
-        pd.testing.assert_frame_equal(ours, theirs, rtol=1e-2)  # auto rounds its models at random
+        pd.testing.assert_frame_equal(ours.iloc[:, :keys], theirs.iloc[:, :keys])
+        # The other lines have the site's own models, which have been corrected since.
+        same = theirs.method.isin(["local", "pooled-boosting"])
+        assert same.any()
+        pd.testing.assert_frame_equal(ours[same], theirs[same], rtol=1e-4)

@@ -23,6 +23,7 @@ from peer.errors import UserError, VersionError
 from peer.network.transport import versions
 from peer.network.transport.versions import PATIENCE, VersionWatch
 from peer.network.wire.messages import PROTOCOL
+from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
 from tests.releases.write_tickets import verdicts_of, write_table
@@ -229,10 +230,10 @@ def test_a_new_peer_is_told_how_to_join_a_frozen_model_of_5db6c07(start, tmp_pat
 
 TICKETS = "4d309dc"
 """The first release with tickets and blends."""
+TABLES = 'data = "own"\ntable.label = "state"\n'
+IMAGES = 'data = "digits"\npartition.train_per_peer = 100\n'
 BLENDED = """n = 2
 rounds = 6
-data = "own"
-table.label = "state"
 training = {batch = 10, prior = true}
 final.blend = true
 """
@@ -250,9 +251,9 @@ def output_of(process):
     return output
 
 
-def learn(code_of, folder, method, node, commits, *, tickets):
+def learn(code_of, folder, method, node, commits, *, tickets, data=TABLES):
     """Run a bootstrap node and two peers with the code of commits; return the peers' states."""
-    (folder / "plan.toml").write_text(f'{BLENDED}method = "{method}"\n')
+    (folder / "plan.toml").write_text(f'{BLENDED}{data}method = "{method}"\n')
     address = f"127.0.0.1:{free_port()}"
     with starter(code_of, folder) as start:
         if tickets:
@@ -267,8 +268,9 @@ def learn(code_of, folder, method, node, commits, *, tickets):
         for index, commit in enumerate(commits):
             write_table(folder / f"{index}.csv", index, rows=100)
             contact = f"{index}.ticket" if tickets else f"{address} --index {index}"
-            data = f"{index}.csv" if commit else f"{index}.csv#version=3"  # the same test rows
-            flags = f"--state s{index} --data {data} --bootstrap {contact}"
+            flags = f"--state s{index} --bootstrap {contact}"
+            if data == TABLES:  # version 3 has the release's test rows
+                flags += f" --data {index}.csv{'' if commit else '#version=3'}"
             peers.append(start(commit, f"peer {flags}"))
         for process in peers:
             output_of(process)
@@ -313,12 +315,28 @@ def test_a_peer_of_4d309dc_and_a_new_one_learn_what_two_of_4d309dc_learn(
         assert traffic["faults"].keys() <= {"late"}  # on a busy machine, a ping's reply is late
         card = str(json.loads((state / "model.json").read_bytes()))
         assert ("Süd", "west")[index] in card  # the ward that only the other site has
-        name = f"models/peer-{index:03}.safetensors"
-        ours, theirs = load_file(state / name), load_file(reference / name)
+        # The blend of a table has been corrected since, so its rounds are what must be equal.
+        ours, theirs = (newest_checkpoint(own) for own in (state, reference))
+        assert (ours.t, ours.model.tobytes()) == (6, theirs.model.tobytes())
+        ours, theirs = (read_metrics(own) for own in (state, reference))
+        assert [row.loss for row in ours[:-1]] == [row.loss for row in theirs[:-1]]
+        assert sum(ours[-1].verdict.parts.values()) == pytest.approx(1)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(("method", "node"), [("auto", None), ("fedavg", TICKETS)])
+def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, code_of, tmp_path):
+    runs = {"released": (TICKETS, [TICKETS] * 2), "mixed": (node, [TICKETS, None])}
+    for name, nodes in runs.items():
+        (tmp_path / name).mkdir()
+        runs[name] = learn(code_of, tmp_path / name, method, *nodes, tickets=False, data=IMAGES)
+    for index, pair in enumerate(zip(*runs.values(), strict=True)):
+        theirs, ours = (load_file(own / f"models/peer-{index:03}.safetensors") for own in pair)
         assert {key: own.tobytes() for key, own in ours.items()} == {
             key: own.tobytes() for key, own in theirs.items()
         }
     # The weights of a blend depend on the other peer's summary, unless it has one part only.
-    ours, theirs = (verdicts_of(map(str, own)) for own in (states, expected))
-    assert {name: {key: ours[name][key] for key in own} for name, own in theirs.items()} == theirs
+    theirs, ours = (verdicts_of(map(str, own)) for own in runs.values())
+    for name, verdict in theirs.items():
+        assert ours[name] | {"error": None} == verdict  # the release does not measure that
     assert any(len(verdict["parts"]) > 1 for verdict in ours.values())

@@ -186,6 +186,15 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     return replace(dataset, **parts), Sides(trained, tested)
 
 
+def renamed(sides: Sides, before: Keys, now: Keys) -> Sides:
+    """Return the sides of samples whose keys `before` [m] have become those of `now` [m]."""
+    keys, old = np.concatenate(sides), _copies(before)
+    order = np.argsort(old)
+    places = order[np.searchsorted(old, _copies(keys), sorter=order) % len(old)]
+    keys = np.where(before[places] == keys, now[places], keys)
+    return Sides(*np.split(keys, [len(sides.train)]))
+
+
 def hashes(x: Array) -> Keys:
     """Return a key [m] of each input [m, *shape]. Raises UserError."""
     keys = rows.keys() if (rows := unread(x)) else (row.tobytes() for row in x)

@@ -17,7 +17,7 @@ from peer.base.names import name_key
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array, Labels
 from peer.data.dataset.splits import Keys, mixed
-from peer.data.encoding.columns import MANY, distinct
+from peer.data.encoding.columns import MANY, distinct, holds_numbers
 from peer.data.tables.cells import MISSING, is_numeric
 from peer.data.tables.table import Column
 
@@ -150,8 +150,10 @@ def content_of(columns: Sequence[Column], label: Array, rows: Labels) -> Content
         sample = generator(0, Purpose.TEST_SPLIT).choice(rows, _SAMPLE, replace=False)
     named = [(column, words_of(column.name)) for column in columns]
     used = [c for c, name in named if not (_NUMBERING.fullmatch(name) or SUBJECT.fullmatch(name))]
-    numbers, most = [c for c in used if c.kind != "text"], max(MANY, len(sample) // 2)
-    texts = [c for c in used if c.kind == "text" and count_of(c.values[sample]) <= most]
+    # Whether numbers were read as text depends on the other sites, and a key must not.
+    numbers, most = [c for c in used if holds_numbers(c, sample)], max(MANY, len(sample) // 2)
+    words = [c for c in used if not holds_numbers(c, sample)]
+    texts = [c for c in words if count_of(c.values[sample]) <= most]
     key, by_numbers = _row_keys(numbers, rows), _chance(numbers, sample)
     whole, by_all = key + _row_keys(texts, rows), by_numbers * _chance(texts, sample)
     for own, chance, least in ((key, by_numbers, 100_000), (whole, by_all, 500)):

@@ -92,6 +92,12 @@ def dates_of(numbers: npt.NDArray[Any]) -> npt.NDArray[Any]:
     return np.asarray(np.select([is_compact, is_serial, is_unix], readings, math.nan))
 
 
+def holds_numbers(column: Column, rows: Rows) -> bool:
+    """Tell whether the cells of some rows are numbers or dates, even if they were read as text."""
+    cells = distinct(column, rows)[0] if column.kind == "text" else ()
+    return all(is_numeric(cell) or is_missing(cell) for cell in cells)
+
+
 def is_identifier(column: Column) -> bool:
     """Tell whether a file's column names or counts its rows, by its name and its cells.
 

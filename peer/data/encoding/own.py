@@ -17,11 +17,10 @@ import numpy.typing as npt
 from pydantic import BaseModel, ConfigDict
 
 from peer.base.names import name_key, natural
-from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct
-from peer.data.encoding.inputs import UNSEEN, Layout, Matrix, category_places, width_of
+from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct, holds_numbers
+from peer.data.encoding.inputs import MAX_VALUES, UNSEEN, Layout, Matrix, category_places, width_of
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import CLIP, MOST_CATEGORIES, category_key
-from peer.data.tables.cells import is_missing, is_numeric
 from peer.data.tables.table import Column, Table
 from peer.plan.tables.data import MAX_CATEGORIES, MAX_NAME, ColumnEncoding, Encoding, Scale
 
@@ -46,6 +45,17 @@ class OwnEncoding(BaseModel):
     shared: Encoding
     own: Encoding
     has_network: bool
+
+    def __eq__(self, other: object) -> bool:
+        # pydantic would compare the cached arrays, too.
+        return isinstance(other, OwnEncoding) and self._fields == other._fields
+
+    def __hash__(self) -> int:
+        return hash(self._fields)
+
+    @property
+    def _fields(self) -> tuple[Encoding, Encoding, bool]:
+        return self.shared, self.own, self.has_network
 
     @property
     def width(self) -> int:
@@ -76,12 +86,11 @@ class OwnEncoding(BaseModel):
         """The layout that makes the own inputs of these `cells`."""
         found = {_key(column): at for at, column in enumerate(self.cells.columns)}
         places = np.array([found[_key(column)] for column in self.own.columns], dtype=np.int64)
-        codes = []
-        for own, place in zip(self.own.columns, places, strict=True):
-            names = [*enumerate(self.cells.columns[place].categories)]
-            listed = {category_key(name): code for code, name in names}
-            folded = {name.casefold(): code for code, name in names}
-            codes += [listed.get(category_key(n), folded[n.casefold()]) for n in own.categories]
+        codes = [
+            code
+            for own, place in zip(self.own.columns, places, strict=True)
+            for code in category_places(own.categories, self.cells.columns[place].categories)
+        ]
         layout = Layout.of(self.own)
         parts = ("numbers", "dates", "categories", "indicators")
         moved = {name: places[getattr(layout, name)] for name in parts}
@@ -108,6 +117,18 @@ class OwnEncoding(BaseModel):
         cells[rows, layout.indicators[places]] = np.nan
         return cells
 
+    def cells_from(self, other: OwnEncoding, cells: Matrix) -> Matrix:
+        """Return the cells [m, ...] of an `other` encoding of this site as this one has them."""
+        found = np.full((len(cells), len(self.cells.columns)), np.nan, dtype=np.float32)
+        theirs = {_key(c): (c, cells[:, at]) for at, c in enumerate(other.cells.columns)}
+        for at, column in enumerate(self.cells.columns):
+            if _key(column) in theirs:
+                source, found[:, at] = theirs[_key(column)]
+                listed = (found[:, at] >= 0) & bool(column.categories)
+                codes = np.array(category_places(source.categories, column.categories))
+                found[listed, at] = codes[found[listed, at].astype(np.int64)]
+        return found
+
     def in_shared_scale(self, scores: Any) -> Any:
         """Return an own model's scores [m, k] as the federation's models give them."""
         target = self.own.target
@@ -122,7 +143,7 @@ def own_columns(
     table: Table, features: Sequence[Column], rows: Rows, shared: Encoding, keep: Collection[str]
 ) -> Encoding | None:
     """Return the encoding of the `features` by a site's training rows [m]; None if no column
-    varies, or if they would become over `WIDEST` inputs. Columns in `keep` are read as they are."""
+    varies, or if they would be too many. Columns in `keep` are read as they are."""
     spelled = {own.name: c.name for c in shared.columns if (own := table.find(c.name))}
     listed = {own.name: c.categories for c in shared.columns if (own := table.find(c.name))}
     columns = [
@@ -134,7 +155,7 @@ def own_columns(
     for column, summary in zip(columns, summaries, strict=True):
         keys: dict[str, Any] = {"kind": summary.kind, "indicator": summary.missing}
         if summary.kind == "category":
-            keys["categories"] = _categories(column, rows)
+            keys["categories"] = _categories(column, rows, listed.get(column.name, ()))
             varies = bool(keys["categories"])
         elif varies := summary.kind not in ("identifier", "empty"):
             scale = scale_of(as_numbers(column, rows)[0])
@@ -143,7 +164,9 @@ def own_columns(
             found.append(ColumnEncoding(name=spelled.get(column.name, column.name), **keys))
     if sum(map(width_of, found)) > min(WIDEST, _MOST_VALUES // len(rows)):
         found = [c.model_copy(update={"categories": c.categories[:MOST_CATEGORIES]}) for c in found]
-    is_usable = 0 < sum(map(width_of, found)) <= WIDEST
+    # The cells that serve both encodings count the inputs of both.
+    width, others = (sum(map(width_of, own)) for own in (found, shared.columns))
+    is_usable = 0 < width <= WIDEST and (width + others) * len(rows) <= MAX_VALUES
     return Encoding(columns=tuple(found), clip=CLIP) if is_usable else None
 
 
@@ -165,20 +188,19 @@ def _as_found_alone(column: Column, rows: Rows, listed: Sequence[str]) -> Column
     if listed and UNSEEN not in category_places(distinct(column, rows)[0], listed):
         names, places = distinct(column, np.arange(len(column.values)))
         return Column(column.name, "text", places, tuple(names))
-    if column.kind != "text":
-        return column
-    cells = (cell for cell in distinct(column, rows)[0] if not is_missing(cell))
-    if not all(is_numeric(cell) and not (cell[0] == "0" and cell[1:2].isdigit()) for cell in cells):
+    if column.kind != "text" or not holds_numbers(column, rows):
         return column
     return Column(column.name, "number", as_numbers(column, np.arange(len(column.values)))[0])
 
 
-def _categories(column: Column, rows: Rows) -> tuple[str, ...]:
-    """Return the categories that two of the rows have, the most frequent first."""
+def _categories(column: Column, rows: Rows, listed: Sequence[str]) -> tuple[str, ...]:
+    """Return the categories that two of the rows have, the most frequent first. Both encodings read
+    the same cells, so "none" is a category only if the federation has `listed` it."""
     cells, places = distinct(column, rows)
+    none = "none" in map(str.casefold, listed)
     counts: Counter[str] = Counter()
     spelled: dict[str, str] = {}
     for count, cell in sorted(zip(np.bincount(places).tolist(), cells, strict=True), reverse=True):
-        if (name := category_name(cell, none=True)) is not None and len(name) <= MAX_NAME:
+        if (name := category_name(cell, none=none)) is not None and len(name) <= MAX_NAME:
             counts[spelled.setdefault(category_key(name), name)] += count
     return tuple(name for name, count in counts.most_common(MAX_CATEGORIES) if count > 1)

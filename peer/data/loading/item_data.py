@@ -144,9 +144,7 @@ def text_columns(table: Table, roles: TablePlan, known: Sequence[str] = ()) -> t
             + (f"It may be {shown(choices)}" if choices else "None has any"),
             f"name one, or several to join: #text={example}",
         )
-    if unused := [
-        column.name for column in free if column.name not in found and not is_identifier(column)
-    ]:
+    if unused := [c.name for c in free if c.name not in found and not is_identifier(c)]:
         example = "|".join(encoded(printable(name)) for name in (*found, unused[0]))
         warn_once(
             f"the model reads the column {shown([repr(name) for name in found])}, and not "

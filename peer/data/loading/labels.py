@@ -22,7 +22,7 @@ from peer.data.sources.mending import mending_option
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.tables import column_of, read_tables
 from peer.data.tables.cells import canonical, first_padded, is_missing, is_numeric, whole
-from peer.data.tables.table import Table
+from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
@@ -305,8 +305,12 @@ def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
     tables = read_tables(
         replace(request, roles=roles.model_copy(update={"text": ()}), targets="number"), quiet=True
     ).tables
-    name = printable(roles.labels[0])
-    columns = [column_of(table, roles.labels[0]) for table in tables]
+    return task_of_labels([column_of(table, roles.labels[0]) for table in tables])
+
+
+def task_of_labels(columns: Sequence[Column]) -> tuple[str, str]:
+    """Return what `infer_task` does, of the label's column in each table."""
+    name = printable(columns[0].name)
     values = np.concatenate([as_numbers(c, np.arange(len(c.values)))[0] for c in columns])
     if 2 * sum(len(c.values) for c in columns if c.kind == "text") > len(values):
         return "classification", f"{name} holds names"

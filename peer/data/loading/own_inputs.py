@@ -14,6 +14,7 @@ from peer.data.encoding.own import OwnEncoding, own_columns, scale_of
 from peer.data.loading.sites import Site
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
+from peer.plan.tables.data import Scale
 
 
 def with_own_encodings(
@@ -25,7 +26,7 @@ def with_own_encodings(
 ) -> Dataset:
     """Return the data set of some sites, whose (training, test) `rows` it holds, with their own
     encodings and cells. `keep` names the columns that the user wants as they are."""
-    shared, start, found = dataset.encoding, 0, []
+    shared, found = dataset.encoding, []
     # The peers of a natural partition share one table, and under privacy none trains alone.
     if shared is None or plan.partition.kind == "natural" or plan.privacy.enabled:
         return dataset
@@ -34,13 +35,14 @@ def with_own_encodings(
         features = [column for column in site.features if column.name not in site.identifiers]
         kept = {column.name for column in map(site.table.find, keep) if column is not None}
         own = own_columns(site.table, features, train, shared, kept) if len(train) else None
-        if own is not None and shared.target is not None:
-            target = scale_of(dataset.train_y[start : start + len(train)])
+        if own is not None and (common := shared.target) is not None:
+            labels = scale_of(site.labels.values[train, 0]) or common
+            centre = (labels.centre - common.centre) / common.scale
+            target = Scale(centre=centre, scale=labels.scale / common.scale)
             own = own.model_copy(update={"target": target})
         found.append(
             None if own is None else OwnEncoding(shared=shared, own=own, has_network=has_network)
         )
-        start += len(train)
     if not any(found):
         return dataset
     width = max(len(own.cells.columns) for own in found if own)

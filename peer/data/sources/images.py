@@ -141,7 +141,7 @@ def list_images(request: Request) -> Tables:
             "give all sites the folders train and test, or none",
         )
     side = "side" if True in tested else None
-    roles = own_roles(request, text=("file",), label="class", split_column=side)
+    roles = own_roles(request, text=("file",), label="class", split_column=side, omit=("side",))
     return Tables(tuple(tables), roles, images=True)
 
 

@@ -162,15 +162,19 @@ def fitted(rules: Sequence[Rule], names: dict[str, str], source: str) -> Fitted:
         for rule in for_site(rules, names_of_file(source))
         if rule.key == "rename"
     ]
-    stored = [(rule, found) for rule, found in renames if rule.stored]
-    if not any(found for _, found in stored) and any(
-        _matches(rule.parts[0], names) for rule, _ in stored
-    ):
-        unused = [rule for rule in rules if rule.stored and rule.key != "missing"]
+    # A column that has the federation's name already is no longer the one that the site had.
+    agreed = {
+        name_key(name)
+        for rule, found in renames
+        if rule.stored and not found and _matches(rule.parts[0], names)
+        for name in (rule.column, rule.parts[0])
+    }
+    changing = (rule for rule in rules if rule.stored and rule.key in ("recode", "convert"))
+    if unused := dict.fromkeys(rule for rule in changing if name_key(rule.column) in agreed):
         rules = [rule for rule in rules if rule not in unused]
         notes.append(
-            f"{source} has the federation's names of columns, so its values count as the "
-            f"federation's, too; not applied: {options_text(unused)}"
+            f"{source} has the federation's names of some columns, so their values count as the "
+            f"federation's, too; not applied: {options_text([*unused])}"
         )
     if kept := [rule for rule in rules if rule.stored and rule.key in ("recode", "convert")]:
         notes.append(

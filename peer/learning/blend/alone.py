@@ -124,19 +124,25 @@ class OwnModels:
         return blend.scores(x, self.networks, exported, classifies=self._classifies)
 
     def errors(self, blend: Blend, rows: Indices) -> Array:
-        """Return the `residuals` [m, k] of a blend on some training rows [m]."""
+        """Return the `residuals` [m, k] of a blend on some training rows [m], in the `unit`."""
         x = Inputs(self._data.train_x[rows], self._view.train_x[rows if blend.own else rows[:0]])
-        return residuals(self._plan, self._data, self.scores(blend, x), self._data.train_y[rows])
+        found = residuals(self._plan, self._data, self.scores(blend, x), self._data.train_y[rows])
+        return found / self.unit
 
     def behind(self, x: Array, encoding: OwnEncoding | None = None) -> Inputs:
         """Return the federation's inputs x [m, ...] with the own ones, as far as x tells them."""
         encoding = encoding or self.encoding
         return Inputs(x, x if encoding is None else encoding.inputs(encoding.cells_behind(x)))
 
-    @property
-    def tests(self) -> Inputs:
-        """The inputs of the test rows."""
-        return Inputs(self._data.test_x, self._view.test_x)
+    def tests(self, encoding: OwnEncoding | None = None) -> Inputs:
+        """Return the inputs of the test rows; also by an `encoding` that earlier rows gave."""
+        data = self._data
+        if encoding is None or encoding == self.encoding:
+            return Inputs(data.test_x, self._view.test_x)
+        if self.encoding is None or data.test_cells is None:
+            return self.behind(data.test_x, encoding)
+        cells = encoding.cells_from(self.encoding, data.test_cells)
+        return Inputs(data.test_x, encoding.inputs(cells))
 
     @cached_property
     def validation(self) -> Indices:
@@ -165,21 +171,18 @@ class OwnModels:
         if not self.estimators:
             return {NETWORK: 1.0}
         usual = {name: 0.5 if name == MEAN else 1.0 for name in self.estimators}
-        of_folds = summarise(self._held_out)
-        row = of_folds.products.diagonal().min()
-        found = weights.own_weights(of_folds, usual, weights.PRIOR_ROWS * row)
-        errors = {"others": np.empty((0, 1)), NETWORK: np.empty((0, 1))}
+        errors = summarise(self._held_out)
+        pull = weights.PRIOR_ROWS * errors.products.diagonal().min()
+        found = weights.own_weights(errors, usual, pull)
+        pair = {"others": np.empty((0, 1)), NETWORK: np.empty((0, 1))}
         if len(self.validation):
             self.train(self.tracks[TRIAL].until, TRIAL)
-            pair = self.blend(found, TRIAL), self.blend({NETWORK: 1.0}, TRIAL)
-            errors = dict(zip(errors, (self.errors(b, self.validation) for b in pair), strict=True))
-        others, network = (
-            np.square(own).sum() * weights.COIN / (row or 1) for own in errors.values()
-        )
-        if weights.is_far_worse(network, others):
+            for name, shares in zip(pair, (found, {NETWORK: 1.0}), strict=True):
+                pair[name] = self.errors(self.blend(shares, TRIAL), self.validation)
+        if weights.is_far_worse(*(np.square(pair[name]).sum() for name in (NETWORK, "others"))):
             return found
-        usual = dict(zip(errors, (1 - _NETWORK_SHARE, _NETWORK_SHARE), strict=True))
-        both = weights.own_weights(summarise(errors), usual, _NETWORK_ROWS * row)
+        usual = {"others": 1 - _NETWORK_SHARE, NETWORK: _NETWORK_SHARE}
+        both = weights.own_weights(summarise(pair), usual, _NETWORK_ROWS * self.error)
         rest = both.pop("others", 0.0)
         return both | {name: rest * share for name, share in found.items() if rest}
 
@@ -188,12 +191,23 @@ class OwnModels:
         """The name of the only model in the blend alone, or else "blend"."""
         return next(iter(self.shares)) if len(self.shares) == 1 else "blend"
 
-    @cached_property
+    @property
     def error(self) -> float:
         """The least mean squared error of an own estimator on rows that it has not seen, in the
-        federation's scale of the label. It is 0 where the rows are too few to tell."""
+        `unit`. It is 0 where the rows are too few to tell."""
+        return self._least_error / self.unit**2
+
+    @cached_property
+    def _least_error(self) -> float:
         scale = 1.0 if self._target is None else self._target.scale
         return float(summarise(self._held_out).products.diagonal().min()) * scale**2
+
+    @property
+    def unit(self) -> float:
+        """What errors in the federation's scale of the label are divided by: see `weights.COIN`."""
+        if self._classifies or not self.estimators:
+            return 1.0
+        return float(np.sqrt(self._least_error / weights.COIN)) or 1.0
 
     @property
     def scored(self) -> Indices:

@@ -115,6 +115,8 @@ class Blend:
                 parts[name] = estimator = entry.model(**arrays)
                 estimator.check(shape[0] if apart is None else apart.width, k)
         least = float(tensors[_LEAST].item()) if _LEAST in tensors else None
+        if not np.isfinite(least or 0):
+            raise ValueError("a least score that is no number")
         return cls(weights, parts, own, least)
 
 

@@ -15,6 +15,7 @@ from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
+from peer.data.encoding.summarising import moments_of
 from peer.errors import UserError
 from peer.learning.blend.blend import LEAST_PROBABLE
 from peer.learning.blend.candidates import CANDIDATES
@@ -180,7 +181,9 @@ def errors_of(scorer: Scorer, data: PeerData, federated: Array, alone: Array) ->
         unexpected = np.abs(_briers(scorer, data, federated) - _briers(scorer, data, alone)).max(1)
     elif task is REGRESSION:
         measure, correlation = "squared error", _correlation(federated[:, 0], labels)
-        scale = float(np.var(unscaled(np.append(data.train_y, labels), data.target), dtype=float))
+        # As in a summary: rounded, and 0 where it would reveal the labels of a few rows.
+        (moments,) = moments_of(unscaled(np.append(data.train_y, labels), data.target)[None])
+        scale = 0.0 if moments is None else moments.deviation**2
     try:
         return Errors(
             measure=measure,

@@ -34,7 +34,7 @@ from peer.learning.blend.candidates import (
 )
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress
-from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, summarise
+from peer.learning.blend.summary import LEAST_SHARED, UNNAMED, ErrorSummary, summarise
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
@@ -106,7 +106,7 @@ class Finishing(Wrapper):
         federated, rows = self._networks.current(model), self.alone.validation
         errors = dict.fromkeys(self._candidates, np.empty((0, 1)))
         for name in self._candidates if len(rows) else ():
-            errors[name] = self._errors(self._candidate(name, federated, TRIAL), rows)
+            errors[name] = self.alone.errors(self._candidate(name, federated, TRIAL), rows)
         self.progress.summary = summarise(errors)
         if self._plan.until is None:
             self.alone.forget()
@@ -147,6 +147,8 @@ class Finishing(Wrapper):
         assert own is not None
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
+        if own.names[:6] == UNNAMED:  # 4d309dc measured errors in the federation's scale
+            own = ErrorSummary.of(own.names, own.rows, own.products / self.alone.unit**2)
         own, alone = own.only(names), names.index(NETWORK)
         allowed = [*range(len(names))]
         if advice.own_only or self._is_spoiled(made(FEDERATED), own):
@@ -169,7 +171,7 @@ class Finishing(Wrapper):
         """Tell whether the federated model has become far worse on the validation rows, although it
         has since been trained on them."""
         rows, before = self.alone.validation, summary.only([FEDERATED]).products[0, 0]
-        errors = self._errors(federated, rows)
+        errors = self.alone.errors(federated, rows)
         return weights.is_far_worse(np.square(errors).sum(), len(rows) * before)
 
     def _is_unfit(self, candidate: Blend) -> bool:
@@ -178,8 +180,8 @@ class Finishing(Wrapper):
         and the candidate has changed since it was weighed."""
         if not self._is_table or not len(rows := self.alone.scored):
             return False
-        error = np.square(self._errors(candidate, rows)).sum()
-        return weights.is_worse(error, len(rows) * self.alone.error / self._unit**2)
+        error = np.square(self.alone.errors(candidate, rows)).sum()
+        return weights.is_worse(error, len(rows) * self.alone.error)
 
     def _blend(self, made: Callable[[str], Blend], shares: Mapping[str, float]) -> Blend:
         """Return the blend of the candidates that have a share."""
@@ -228,20 +230,10 @@ class Finishing(Wrapper):
         plan = plan.model_copy(update={"training": training.model_copy(update=tuning)})
         return Blend({name: 1.0}, {name: self._networks.trained(federated, plan, range(1, 2))})
 
-    def _errors(self, blend: Blend, rows: Array) -> Array:
-        return self.alone.errors(blend, rows) / self._unit
-
-    @property
-    def _unit(self) -> float:
-        """What errors are divided by, see `weights.COIN`."""
-        if self._classifies or not self._is_table:
-            return 1.0
-        return float(np.sqrt(self.alone.error / weights.COIN)) or 1.0
-
     def _verdict(self, model: Vector) -> Verdict:
         alone = self.alone
         if self._is_table:
-            theirs = self._outputs(alone.blend(alone.shares), model, alone.tests)
+            theirs = self._outputs(alone.blend(alone.shares), model, alone.tests())
         else:  # a custom task has no scores that could be blended
             theirs = self._networks.outputs(alone.network(OWN), self._data.test_x)
         ours = self._tested(model)
@@ -272,9 +264,9 @@ class Finishing(Wrapper):
 
     def _tested(self, model: Vector) -> Array:
         """Return the outputs [m, k] of the test rows."""
-        if (blend := self.progress.blend) is not None and blend.own in (None, self.alone.encoding):
-            return self._outputs(blend, model, self.alone.tests)
-        return self.outputs(model, self._data.test_x)
+        if (blend := self.progress.blend) is None:
+            return self.whole.outputs(model, self._data.test_x)
+        return self._outputs(blend, model, self.alone.tests(blend.own))
 
     def predict(self, model: Vector, inputs: Array) -> Array:
         """Return the prediction [m] of each input [m, *shape]."""

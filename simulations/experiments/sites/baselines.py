@@ -42,7 +42,7 @@ def alone(
     kinds = {kind: {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}
     for name, shares in (kinds | {BEST: own.shares}).items():
         blend = own.blend(shares)
-        scores = np.concatenate([own.scores(blend, x) for x in (own.tests, own.behind(others))])
+        scores = np.concatenate([own.scores(blend, x) for x in (own.tests(), own.behind(others))])
         found[name] = scores if dataset.target is None else unscaled(scores[:, 0], dataset.target)
     return found, own.kind
 

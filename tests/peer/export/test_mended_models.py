@@ -67,6 +67,10 @@ def test_predictions_apply_the_stored_rules(caplog: pytest.LogCaptureFixture) ->
         np.testing.assert_allclose(read_cells(in_years, card, given), expected)
     np.testing.assert_allclose(read_cells(Path("north.csv"), card), expected)
     assert "north.csv has the federation's names" in caplog.text
+    np.testing.assert_allclose(read_cells(OWN.rename(columns={"Kosten": "cost"}), card), expected)
+    label_only = stored("west.csv#rename=Kosten:cost&convert=Alter:1/12")
+    found = (read_cells(own, label_only) for own in (OWN, OWN.rename(columns={"Kosten": "cost"})))
+    np.testing.assert_array_equal(*found)
 
 
 def test_rules_follow_the_columns_of_a_file_without_a_header() -> None:

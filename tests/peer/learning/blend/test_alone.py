@@ -1,5 +1,7 @@
 """Alone means alone: on a site's own columns, scales and categories, whatever the others have."""
 
+import json
+
 import numpy as np
 import pandas as pd
 import pytest
@@ -7,6 +9,7 @@ import torch
 from safetensors.numpy import load_file
 
 from peer import Plan, load_model
+from peer.data.encoding.inputs import inputs_of
 from peer.data.loading.loading import read_data
 from peer.export.model import model_of_tensors
 from peer.learning.blend.access import concluded, summary_of
@@ -153,6 +156,30 @@ def test_networks_of_changed_rows_are_trained_again(tmp_path):
     assert wider.progress.rounds == {"own": 2, "trial": 2}
 
 
+def test_a_blend_is_scored_with_its_own_columns_after_rows_have_come(tmp_path):
+    def odd(rows):
+        return with_wards(with_lactate(rows))
+
+    learners, models, card = finish(write(tmp_path, odd))
+    before, rows = learners[ODD].evaluate(models[ODD]), pd.read_csv(tmp_path / "2.csv")
+    more = rows[:9].assign(ward="w37", lactate=9.0)  # other scales, and another order of categories
+    pd.concat([rows, more]).to_csv(tmp_path / "2.csv", index=False)
+    data = read_data(f"{tmp_path}/2.csv", PLAN, "number", card=card).dataset(quiet=True)
+    newer = prepare(PLAN, ODD, data="", dataset=data)[0]
+    restore(newer, local_state(learners[ODD]))
+    assert newer.alone.encoding != newer.progress.blend.own == learners[ODD].alone.encoding
+    assert newer.evaluate(models[ODD]).loss == pytest.approx(before.loss, rel=1e-5)
+
+
+def test_the_federations_inputs_are_the_same_from_the_cells_of_both(tmp_path):
+    def odd(rows):  # too rare for the federation, which takes it as missing
+        return rows.assign(sex=np.where(rows.index < 3, "none", rows.sex))
+
+    data = read_data(write(tmp_path, odd), PLAN, "number", dealt=True).dataset(quiet=True)
+    cells = data.train_cells[:, : len(data.encoding.columns)].copy()
+    np.testing.assert_array_equal(inputs_of(cells, data.encoding), data.train_x)
+
+
 @pytest.fixture(scope="module")
 def live(tmp_path_factory):
     """Live peers, of which the odd one has Fahrenheit, codes and a column of its own."""
@@ -179,7 +206,10 @@ def test_exports_take_the_sites_own_columns(live, tmp_path, caplog):
     expected = model.predict(rows)
     assert np.abs(expected - rows.y).mean() < 1
     model.export(tmp_path / "m.pt2", "torch")
-    found = torch.export.load(tmp_path / "m.pt2").module()(torch.from_numpy(model.cells(rows)))
+    extra = {"cells.json": ""}
+    program = torch.export.load(tmp_path / "m.pt2", extra_files=extra).module()
+    found, cells = program(torch.from_numpy(model.cells(rows))), json.loads(extra["cells.json"])
+    assert [own["kind"] for own in cells if own["name"] == "sex"] == ["category", "number"]
     np.testing.assert_allclose(found.detach()[:, 0], expected, atol=1e-3)
 
     # Programs that know the federation's columns only go on, and are told what they lack.

@@ -116,6 +116,7 @@ def test_other_programs_get_the_same_scores(blended, tmp_path, ending):
         ("federated/1.bias", None),
         ("network/1.weight", lambda a: a[:, :-1]),
         ("own.encoding", lambda a: a[:-1]),
+        ("least.score", lambda _: np.array([np.nan])),
         (
             "own.encoding",
             lambda a: np.frombuffer(a.tobytes().replace(b'"d"', b'"d","indicator":true'), "u1"),
@@ -126,7 +127,7 @@ def test_a_damaged_export_is_refused(blended, tmp_path, name, change):
     blended[0].export(path := tmp_path / "model.safetensors")
     with safe_open(path, "numpy") as file:
         metadata, tensors = file.metadata(), load_file(path)
-    value = tensors.pop(f"final/blend/{name}")
+    value = tensors.pop(f"final/blend/{name}", None)
     tensors |= {} if change is None else {f"final/blend/{name}": change(value)}
     save_file(tensors, tmp_path / "damaged.safetensors", metadata)
     with pytest.raises(UserError, match="not a safetensors file of peer export"):
