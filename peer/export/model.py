@@ -28,6 +28,7 @@ from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.partition import blank_inputs
 from peer.data.pretrained.base import Base, predicted_tokens
+from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
 from peer.errors import UserError, install
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs
@@ -61,7 +62,12 @@ class LearnedModel:
     """The model of a state directory's last finished round, ready for use."""
 
     def __init__(self, learner: Learner, card: ModelCard, checkpoint: Checkpoint) -> None:
-        self.card = replace(card, own=own_encoding_in(checkpoint.local))
+        own, dialect = own_encoding_in(checkpoint.local), card.dialect
+        if own is not None and dialect is not None:
+            # A restart may have put newer rules on the card than this model was trained with.
+            rules: dict[str, Any] = {key: dict(own.rules).get(key) for key in FORMS}
+            dialect = replace(dialect, **rules)
+        self.card = replace(card, own=own, dialect=dialect)
         self.checkpoint = checkpoint
         self._learner = learner
 

@@ -182,7 +182,7 @@ def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> 
     if x.shape[1:] not in ((len(features),), (len(columns),)):
         raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {(len(columns),)}")
     cells = np.where(np.isinf(x), np.nan, x).astype(np.float32)
-    check_cells(what, cells, card.cells or encoding, card.own.own if card.own else None)
+    check_cells(what, cells, card.cells or encoding, card)
     x = inputs_of(cells[:, : len(features)].copy(), encoding)
     if card.own is None:
         return x

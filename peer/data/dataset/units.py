@@ -27,13 +27,14 @@ _WHO = (
     "|member|student|pupil|respondent|donor|animal|household|employee|account|individual|speaker"
     "|medical ?record)"
 )
-SUBJECT = re.compile(f"{_WHO}|(.* )?{_WHO} ?{_ID}|{_ID} {_WHO}|pid|uid")
+SUBJECT = re.compile(f"{_WHO}|(.* )?{_WHO} ?{_ID}|{_ID} {_WHO}|pid|uid|pseudonym")
 """The `words_of` a column's name that say that it names subjects."""
 _DEVICE = re.compile(f"(machine|device|engine|sensor|vehicle)( ?{_ID})?|id")
-_CATEGORY = re.compile(
+CATEGORY = re.compile(
     r"\b(shop|store|product|item|article|sku|category|type|class|brand|model|region|country|state"
     r"|county|city|location|site|hospital|clinic|ward|department|branch|school|status|diagnosis)"
 )
+"""The words in a column's name that say that its many values are categories, and no subjects."""
 _NUMBERING = re.compile(r"(.* )?(id|uuid|guid|no|nr|index|idx|key|row|ref|serial)|(row )?number|")
 _SAMPLE = 2000
 _BLOCK = 1 << 15
@@ -195,7 +196,7 @@ def subject_among(
     for column in (column for column in columns if column.kind != "date"):
         name = words_of(column.name)
         is_named = bool(SUBJECT.fullmatch(name) or _DEVICE.fullmatch(name))
-        if not is_named and (column.name not in identifiers or _CATEGORY.search(name)):
+        if not is_named and (column.name not in identifiers or CATEGORY.search(name)):
             continue
         values = column.values[rows]
         if (

@@ -79,8 +79,9 @@ def dates_of(numbers: npt.NDArray[Any]) -> npt.NDArray[Any]:
     """Return the days since 1970 of numbers [m] that are dates, NaN for the others.
 
     Their size tells how they are written: as 20220131, as a spreadsheet's days since 1899-12-30
-    (from 1927 to 2099), or as Unix time in seconds (from 1995 to 2096).
+    (from 1927 to 2099), or as Unix time in seconds or milliseconds (from 1995 to 2096).
     """
+    numbers = np.where(numbers > 8e11, numbers / 1000, numbers)
     is_compact = (numbers > 19e6) & (numbers < 21e6) & (numbers % 1 == 0)
     year, rest = np.divmod(np.where(is_compact, numbers, 0).astype(np.int64), 10_000)
     month, day = np.divmod(rest, 100)

@@ -37,7 +37,8 @@ class OwnEncoding(BaseModel):
 
     `own.target` is the scale of the site's labels after the federation has standardised them.
     `has_network`: the site's own network takes the own inputs, too. It does not where the plan's
-    model is written for the federation's inputs.
+    model is written for the federation's inputs. `rules` are the options that mended the table, as
+    (name, text): a model must go on reading rows by them after its peer has been given others.
     """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
@@ -45,6 +46,7 @@ class OwnEncoding(BaseModel):
     shared: Encoding
     own: Encoding
     has_network: bool
+    rules: tuple[tuple[str, str], ...] = ()
 
     def __eq__(self, other: object) -> bool:
         # pydantic would compare the cached arrays, too.
@@ -54,8 +56,8 @@ class OwnEncoding(BaseModel):
         return hash(self._fields)
 
     @property
-    def _fields(self) -> tuple[Encoding, Encoding, bool]:
-        return self.shared, self.own, self.has_network
+    def _fields(self) -> tuple[object, ...]:
+        return self.shared, self.own, self.has_network, self.rules
 
     @property
     def width(self) -> int:

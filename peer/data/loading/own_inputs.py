@@ -12,6 +12,7 @@ from peer.data.encoding.columns import Rows
 from peer.data.encoding.inputs import cells_of
 from peer.data.encoding.own import OwnEncoding, own_columns, scale_of
 from peer.data.loading.sites import Site
+from peer.data.tables.rules import FORMS
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Scale
@@ -40,9 +41,9 @@ def with_own_encodings(
             centre = (labels.centre - common.centre) / common.scale
             target = Scale(centre=centre, scale=labels.scale / common.scale)
             own = own.model_copy(update={"target": target})
-        found.append(
-            None if own is None else OwnEncoding(shared=shared, own=own, has_network=has_network)
-        )
+        rules = tuple((key, text) for key in FORMS if (text := getattr(site.table.dialect, key)))
+        keys = {"shared": shared, "own": own, "has_network": has_network, "rules": rules}
+        found.append(None if own is None else OwnEncoding.model_validate(keys))
     if not any(found):
         return dataset
     width = max(len(own.cells.columns) for own in found if own)

@@ -31,12 +31,13 @@ from peer.data.dataset.units import (
     tied,
     words_of,
 )
-from peer.data.encoding.columns import Rows, distinct
+from peer.data.encoding.columns import MANY, Rows, distinct
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.sources.spec import shard
 from peer.data.sources.tables import JoinedTable, column_of
 from peer.data.tables.cells import is_missing
+from peer.data.tables.rules import Rule, factor_and_offset, rules_of
 from peer.data.tables.spellings import month_number
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
@@ -72,7 +73,8 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     else:
         held = drawn(unit, site.labels.strata[rows], group, share, reading)
         held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
-        if column is not None and column.kind == "text" and not is_former:
+        # A few numbers under the name of a subject may be a quantity, as a household's size is.
+        if column and not is_former and (column.kind == "text" or count_of(column.values) > MANY):
             site = site._replace(identifiers=site.identifiers | {column.name})
     train = _thinned(unit if has_ties and not is_former else None, held, group, roles, reading)
     test = np.flatnonzero(held)
@@ -147,6 +149,8 @@ def _content(site: Site, rows: Rows, roles: TablePlan) -> Content:
         label = mixed(label + cell_keys(column_of(table, name), rows))
     if site.features:
         features = [column for column in site.features if column.name not in site.identifiers]
+        rules = {name_key(r.column): r for r in rules_of(table.dialect) if r.key == "convert"}
+        features = [_rounded(column, rules.get(name_key(column.name))) for column in features]
         return content_of(features, label, rows)
     texts = [column_of(table, name) for name in roles.text]
     if table.unit == "image":
@@ -156,6 +160,20 @@ def _content(site: Site, rows: Rows, roles: TablePlan) -> Content:
     others = [c for c in table.columns if c.name not in (*roles.labels, roles.subject)]
     texts = texts or [max(others, key=lambda c: max(map(len, c.levels), default=0))]
     return by_keys(np.sum([cell_keys(column, rows) for column in texts], axis=0), label)
+
+
+def _rounded(column: Column, rule: Rule | None) -> Column:
+    """Return a column that a `rule` has converted with no more digits than its file had, so that
+    99.3 Fahrenheit equal the 37.4 Celsius of a copy at another site."""
+    if rule is None or column.kind != "number":
+        return column
+    factor, offset = factor_and_offset(rule)
+    written = (column.values[~np.isnan(column.values)][:1000] - offset) / factor
+    for digits in range(7):
+        if np.allclose(written, written.round(digits), rtol=1e-12, atol=1e-9):
+            kept = int(np.floor(digits - np.log10(0.99 * abs(factor))))
+            return column._replace(values=column.values.round(kept))
+    return column
 
 
 def _subjects(site: Site, rows: Rows, roles: TablePlan, content: Content) -> Subjects:

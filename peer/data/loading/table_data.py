@@ -70,7 +70,7 @@ class TableData(LocalData):
                 )
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
-        warn_of_split(self.name, self.sites, self.roles)
+        warn_of_split(self.name.removeprefix("table:"), self.sites, self.roles)
         if not read.images:
             check_tables(self.name, self.sites, self.roles)
 

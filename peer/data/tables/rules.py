@@ -178,8 +178,8 @@ def fitted(rules: Sequence[Rule], names: dict[str, str], source: str) -> Fitted:
         )
     if kept := [rule for rule in rules if rule.stored and rule.key in ("recode", "convert")]:
         notes.append(
-            f"{source}: mended as the model has stored it, by {options_text(kept)}; for values "
-            f"that are the federation's already, add #{kept[0].key}={NONE_STORED}"
+            f"{source}: mended as the model has stored it, by {options_text(kept)}; if this "
+            f"file needs no mending, add #{kept[0].key}={NONE_STORED}"
             + f"&convert={NONE_STORED}"
             * (kept[0].key != kept[-1].key)
         )

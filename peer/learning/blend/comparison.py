@@ -238,7 +238,8 @@ def _warnings(scorer: Scorer, data: PeerData, outputs: Array) -> dict[str, str]:
     if ours is not None and theirs is not None and headline.sign * (ours - theirs) <= 0:
         found["baseline"] = f"{beaten} ({headline.text(ours)} against {headline.format(theirs)})"
     elif error >= rival * (1 - 1e-6):
-        beaten = beaten if scorer.task is REGRESSION else "is no better than the shares of classes"
+        if scorer.task is CLASSIFICATION:
+            beaten = "is no better than giving every row the same probabilities"
         found["baseline"] = (
             f"{beaten} ({measure} {significant(error)} against {significant(rival)})"
         )

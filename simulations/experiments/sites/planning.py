@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import median
@@ -132,4 +133,10 @@ def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
     shares = np.bincount(classes.numbers(list(trained)) + 1, list(trained.values()))
     if plan.task.kind == "classification" and shares.max() >= IMBALANCED * shares.sum():
         keys["task.metric"] = "auc" if classes.size == 2 else "balanced_accuracy"
+        if classes.size == 2 and not classes.positive and shares.argmax() == 2:
+            (usual, _), (rare, _) = trained.most_common()[0], rows.most_common()[-1]
+            warn_once(
+                f"the positive class of F1 and sensitivity is {printable(usual)!r}, which most "
+                f"rows have; --positive {shlex.quote(printable(rare))} makes it the rare one"
+            )
     return keys

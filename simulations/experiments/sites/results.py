@@ -97,8 +97,8 @@ class Results:
             caption += f" ± is the deviation over {len(self.chosen)} seeds."
         if rival == BEST:
             caption += (
-                f" {ALONE} is the network alone. {BEST} is each site's best local model, chosen on "
-                f"its training rows. {self.first.pooled} needs all rows in one place."
+                f" {ALONE} is the network alone. {BEST} is the blend of each site's own models. "
+                f"{self.first.pooled} needs all rows in one place."
             )
         contests = [None if method == self.first.pooled else 0 for method in self.metrics]
         return Sheet(caption, {"method": list(self.metrics)}, columns, contests)

@@ -244,6 +244,15 @@ def test_each_sites_model_reads_new_rows_in_its_own_dialect(tmp_path):
     assert [model.card.dialect.decimal for model in models] == ["point", "comma"]
 
 
+@pytest.mark.parametrize(("rare", "is_told"), [("ill", True), ("worse", False)])
+def test_a_positive_class_that_most_rows_have_is_told(tmp_path, rare, is_told, caplog):
+    for site in range(2):
+        frame = clinic(site).assign(state=lambda own: np.where(own.index % 12, "well", rare))
+        frame.to_csv(tmp_path / f"{site}.csv", index=False)
+    plan_sites(f"csv:{tmp_path}/*.csv", TablePlan(label="state"), None, ["fedavg"], {})
+    assert (f"--positive {rare} makes it the rare one" in caplog.text) == is_told
+
+
 @pytest.mark.parametrize("positive", [(), ("Y",), ("true",)])
 def test_yes_and_no_are_two_classes_in_any_spelling(tmp_path, positive):
     frame = clinic(0)

@@ -8,7 +8,8 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import shown
+from peer.base.names import name_key, shown
+from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import Rows, as_numbers, is_yes_no
 from peer.data.encoding.summary import LEAST_ROWS
@@ -20,7 +21,8 @@ from peer.data.loading.labels import Classes, recoding, respelling_hint
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.data.sources.tables import column_of
-from peer.data.tables.table import Column, Table
+from peer.data.tables.rules import rules_of
+from peer.data.tables.table import Column, Dialect, Table
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 
 _FEDERATED = "the federated model"
@@ -39,6 +41,8 @@ def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
         for column in (own for own in features[:MOST_COLUMNS] if own.kind == "number"):
             order = table.dialect.dates or "ymd"
             notes += numbers.number_notes(where, column, order, kept=column.name in kept)
+        for column in (own for own in features[:MOST_COLUMNS] if own.kind == "date"):
+            notes += numbers.date_notes(where, column)
         if len(roles.labels) == 1 and not roles.positive:
             notes += label.kind_notes(where, column_of(table, roles.labels[0]), site.labels)
         if features:
@@ -47,6 +51,8 @@ def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
     for site in sites if roles.split_column is None and not roles.split_by_time else ():
         if found := times[id(site.labels)]:
             notes += label.time_notes(_where(site), found, site.labels, _rows(site))
+        if site.evidence is not None and not site.evidence.column:
+            notes += label.subject_notes(_where(site), site, _rows(site), roles.keep)
     tell(notes)
 
 
@@ -178,11 +184,13 @@ def check_names(table: Table, encoding: Encoding) -> None:
     )
 
 
-def check_cells(where: str, x: Array, cells: Encoding, own: Encoding | None = None) -> None:
+def check_cells(where: str, x: Array, cells: Encoding, card: ModelCard) -> None:
     """Warn of codes for missing and of other units in rows to predict, x [m, columns of `cells`].
 
-    The site's `own` scales count where it has some: it may have trained in its own unit.
+    The site's own scales count where its `card` has some: it may have trained in its own unit.
     """
+    own, rules = card.own and card.own.own, rules_of(card.dialect or Dialect())
+    converted = {name_key(rule.column) for rule in rules if rule.key == "convert"}
     notes: list[Note] = []
     scales = {c.name: c for one in (cells, own) if one and one.clip for c in one.columns}
     for column, values in zip(cells.columns[:MOST_COLUMNS], x.T, strict=False):
@@ -190,6 +198,12 @@ def check_cells(where: str, x: Array, cells: Encoding, own: Encoding | None = No
             # A few rows do not show what is ordinary.
             usual = [wanted.centre + side * 2 * wanted.scale for side in (-1, 1) if len(x) < 30]
             notes += (codes := numbers.code_notes(where, wanted.name, values, tuple(usual)))
-            if not codes or not usual:
-                notes += _number_notes(where, "", values, wanted, "the model")
+            unfit = [] if codes and usual else _number_notes(where, "", values, wanted, "the model")
+            if unfit and name_key(wanted.name) in converted:
+                # A guessed rule would replace the stored one, instead of following it.
+                text = f"values of {quoted(wanted.name)} do not fit the scale of the model, which "
+                text += "has stored a conversion for them; if they are in the federation's unit "
+                text += f"already, add {mending_option('convert', (wanted.name, '1'))}"
+                unfit = [unfit[0]._replace(text=text)]
+            notes += unfit
     tell(notes)

@@ -1,4 +1,4 @@
-"""Labels of the wrong kind, columns that reveal the label, and labels that follow time."""
+"""Labels of the wrong kind, columns that reveal the label, labels that follow time or subjects."""
 
 from __future__ import annotations
 
@@ -8,12 +8,16 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import printable, shown
+from peer.base.names import name_key, printable, shown
 from peer.data.dataset.dataset import Array
+from peer.data.dataset.splits import mixed
+from peer.data.dataset.units import CATEGORY, count_of, words_of
 from peer.data.encoding.columns import MANY, Rows
-from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted, sampled
+from peer.data.loading.checks.notes import MOST_COLUMNS, SAMPLE, Note, quoted, sampled
 from peer.data.loading.checks.numbers import code_notes, is_dated
 from peer.data.loading.labels import MANY_CLASSES, RowLabels, bounds_hint
+from peer.data.loading.sites import Site
+from peer.data.sources.mending import mending_option
 from peer.data.tables.cells import is_numeric
 from peer.data.tables.table import Column
 
@@ -23,6 +27,8 @@ _GLANCE = 16
 """Rows that rule out most columns as copies of the label."""
 _LEFT = 0.05
 """[choice] A column reveals the label if it leaves this share of the majority rule's errors."""
+_LEAST_SUBJECTS = 20
+_NO_LABEL = re.compile(r"(?i)unk(nown)?|missing|refused|no answer|(not|don.?t) (known?|recorded)")
 _TIME_NAME = re.compile(r"(?i)t|time|day|date|week|period|step")
 
 
@@ -34,6 +40,11 @@ def kind_notes(where: str, column: Column, labels: RowLabels) -> Iterator[Note]:
     """
     name, present = column.name, labels.values[labels.present]
     if labels.names:
+        for at in (at for at, own in enumerate(labels.names) if _NO_LABEL.fullmatch(own)):
+            text = f"labels in {quoted(name)} are {quoted(labels.names[at])}, which is learned as "
+            text += "a class; if it stands for a missing label, add "
+            text += mending_option("missing", (name, labels.names[at]))
+            yield Note("the label", where, name, int((present == at).sum()), len(present), text)
         numbers = np.array([float(own) if is_numeric(own) else np.nan for own in labels.names])
         if np.isnan(numbers).mean() > 0.3:
             return
@@ -108,7 +119,7 @@ def _told(groups: Array, y: Array, *, any_class: bool = False) -> int:
         errors += [*np.minimum(table, table.sum(axis=1, keepdims=True) - table).sum(axis=0)]
         usual += [*np.minimum(sizes, len(y) - sizes)]
     pairs = zip(errors, usual, strict=True)
-    return next((len(y) - int(e) for e, most in pairs if most >= 10 and e <= _LEFT * most), 0)
+    return next((len(y) - int(e) for e, most in pairs if most >= 5 and e <= _LEFT * most), 0)
 
 
 def _cut(x: Array, y: Array) -> Array:
@@ -162,18 +173,58 @@ def _warn_of_copies(
     return equal + coded
 
 
+def _label_ranks(labels: RowLabels, rows: Rows) -> Array:
+    """Return the ranks [m] of some rows' numbers, or of their largest class against the others."""
+    y = labels.strata[rows] if labels.names else labels.values[rows, 0]
+    return _ranks(y == np.bincount(y).argmax() if labels.names else y)
+
+
+def subject_notes(where: str, site: Site, rows: Rows, keep: Sequence[str]) -> list[Note]:
+    """Return a note of a column that behaves like a subject's, although its name does not say so.
+
+    [choice] It has 20 values or more. The labels of equal values correlate by over 0.8, unlike
+    those of neighbouring values. Rows that stay on one side anyway do not count.
+    """
+    some, found = np.sort(rows)[:SAMPLE], {}  # a subject's rows tend to follow each other
+    if len(some) < 2 * _LEAST_SUBJECTS:
+        return []
+    y, unit = _label_ranks(site.labels, some), some if site.unit is None else site.unit[some]
+    kept = set(map(name_key, keep))
+    for column in (own for own in site.features[:MOST_COLUMNS] if name_key(own.name) not in kept):
+        x = column.values[some]
+        if column.kind == "date" or (x > np.floor(x)).any() or is_time(column):
+            continue
+        order = np.lexsort([mixed(some), x])  # the file's order may be that of the label
+        gaps, is_free = np.diff(x[order]), np.diff(unit[order]) != 0
+        equal, steps = np.flatnonzero((gaps == 0) & is_free), np.flatnonzero(gaps > 0)
+        if min(len(equal), len(steps) + 1) < _LEAST_SUBJECTS or 4 * len(equal) < len(x):
+            continue
+        within, between = (_correlation(y[order[at]], y[order[at + 1]]) for at in (equal, steps))
+        if within > 0.8 and between < 0.5 and not CATEGORY.search(words_of(column.name)):
+            found[column.kind == "text", len(steps)] = column
+    if not found:
+        return []
+    column = found[max(found)]
+    text = (
+        f"rows repeat a value of {quoted(column.name)}, nearly always with a similar label; if it "
+        "names a patient or another subject, the scores hold for known subjects only, unless you "
+        f"add #subject={printable(column.name)}"
+    )
+    repeated = len(rows) - count_of(column.values[rows])
+    return [Note("subjects", where, column.name, repeated, len(rows), text)]
+
+
 def time_notes(where: str, times: Sequence[Column], labels: RowLabels, rows: Rows) -> list[Note]:
     """Return a note if rows that follow each other in one of the `times` have similar labels: a
     drawn test row then lies between training rows that give its label away."""
-    some = sampled(rows)
-    y = labels.strata[some] if labels.names else labels.values[some, 0]
-    y = _ranks(y == np.bincount(y).argmax() if labels.names else y)
+    y = _label_ranks(labels, some := sampled(rows))
     for column in times:
         order = np.argsort(moments := column.values[some])
         # Rows of one moment are in the file's order, which may be that of the label.
         steps = np.flatnonzero(np.diff(moments[order]) > 0)
         least = max(0.3, 4 / np.sqrt(len(steps) + 1))
-        if least < 1 and _correlation(y[order[steps]], y[order[steps + 1]]) > least:
+        trend = abs(_correlation(y[order[steps]], steps)) if least < 1 else 0
+        if least < 1 and max(trend, _correlation(y[order[steps]], y[order[steps + 1]])) > least:
             text = (
                 f"rows are split at random, but neighbours in {quoted(column.name)} have similar "
                 "labels, so scores promise too much for later rows; to test on those, add "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection, Sequence
 
@@ -18,6 +19,8 @@ from peer.data.sources.mending import mending_option
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding
+
+_CODE = re.compile(r"\w{1,3}[a-z][A-Z]\w?")
 
 
 def check_columns(table: Table, encoding: Encoding, spare: Sequence[str], site: str = "") -> None:
@@ -68,7 +71,9 @@ def unknown_notes(
     names, name = [own for own, _ in unknown.most_common(20)], column.name
     is_full = len(listed) >= MOST_CATEGORIES and len(unknown) > 5
     common = unknown.total() >= max(20, len(rows) / (20 if is_full else 5))
-    told = [own for own in names if unknown[own] >= least or (not is_full and near(own, listed))]
+    # Short codes such as ConLD and ConLI differ by a letter on purpose.
+    words = [own for own in listed if not is_full and not _CODE.fullmatch(own)]
+    told = [own for own in names if unknown[own] >= least or near(own, words)]
     if not told and not common:
         return []
     if is_full:

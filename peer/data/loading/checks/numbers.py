@@ -73,6 +73,21 @@ def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = 
     return [Note("codes for missing values", where, name, count, len(values), text)] * bool(count)
 
 
+def date_notes(where: str, column: Column) -> Iterator[Note]:
+    """Yield notes of dates that seem to stand for a missing one, such as 1900-01-01. [choice] They
+    are the first or the last, at the turn of a year, and over ten years from all others."""
+    days = np.unique(column.values[sampled(np.arange(len(column.values)))])
+    days = days[~np.isnan(days)]
+    for day, nearest in (days[:2], days[:-3:-1]) if len(days) > 10 else ():
+        date = str(np.datetime64(int(day), "D"))
+        if abs(day - nearest) > 3653 and date.endswith(("01-01", "12-30", "12-31")):
+            text = f"cells of {quoted(column.name)} are {date}, apart from all other dates; if "
+            text += "that stands for a missing date, add "
+            text += mending_option("missing", (column.name, date))
+            count, total = int((column.values == day).sum()), len(column.values)
+            yield Note("codes for missing values", where, column.name, count, total, text)
+
+
 def is_dated(column: Column) -> bool:
     """Tell whether a column's numbers seem to be dates. [choice] Unless they are written as
     20220131, they need the name of a date, or must be a spreadsheet's days of 2010 to 2030."""

@@ -41,6 +41,7 @@ _UNITS = (
     _Units("months", "years", 1 / 12, 0, r"(\b|_)age"),
     _Units("days", "years", 1 / 365.25, 0, r"(\b|_)age"),
 )
+_SKEWED = re.compile("(?i)area|price|cost|income|amount|sales|revenue|population")
 _SHARES = (0, 1 / 8, 1 / 6, 1 / 5, 1 / 4, 1 / 3, 2 / 5, 1 / 2, 2 / 3, 3 / 4)
 """Shares of a scale's sites that may have had this site's unit."""
 _FEW = 10
@@ -104,6 +105,8 @@ def _guess(
     else:
         return None
     for words, factor, offset, most, weight in _conversions(name, own, scale, few=few):
+        if count < 3 and not offset and 1 / 30 < factor < 30:  # one row may be a child's
+            continue
         other = Moments(own.mean * factor + offset, own.deviation * factor)
         for share in (0,) if few else _SHARES:
             if few:  # single rows lie far out, but seldom by as much as a conversion
@@ -133,8 +136,8 @@ def _conversions(
         # Of two halves, only one must convert.
         if is_named or (is_plain and low < (own.mean - offset) / factor < high):
             yield f"in {new} and the others in {old}", 1 / factor, -offset / factor, 1 / 3, 1
-    for factor in (10, 100, 1000, 10**6):
-        # Skewed quantities differ tenfold between sites, and far more between rows.
+    # Skewed quantities differ tenfold between sites, and far more between rows.
+    for factor in (100, 1000, 10**6) if _SKEWED.search(name) else (10, 100, 1000, 10**6):
         is_large = factor > 10 and not few
         if spread < 0.4 or is_large:
             yield f"{factor:,} times too small", factor, 0, 1 / 2, 2

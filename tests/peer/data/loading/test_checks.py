@@ -133,6 +133,10 @@ def test_sound_sites_get_no_note(count, label, told):
         ({"a": DAYS.strftime("%d%m%Y")}, "look like dates", "#omit=a"),
         ({"a": 44562 + 3 * np.arange(ROWS)}, "look like dates", "#dates=ymd"),
         ({"day": DAYS, "y": lambda f: (f.y - 20.5).cumsum()}, "'day'", "#split_by_time=day"),
+        ({"day": DAYS, "y": lambda f: f.y + f.index / 60}, "'day'", "#split_by_time=day"),
+        ({"seen_at": 1_640_995_200_000 + 86_400_000 * 3 * np.arange(ROWS)}, "dates", "#dates=ymd"),
+        ({"day": DAYS.where(DAYS.day > 3, "1900-01-01")}, "1900-01-01", "#missing=day:1900-01-01"),
+        ({"y": drawn("ill", "well", "Unknown")}, "are 'Unknown'", "#missing=y:Unknown"),
     ],
 )
 def test_a_fault_of_one_table_gets_a_note_whose_option_ends_it(change, note, option, told):
@@ -159,6 +163,49 @@ def test_a_fault_of_one_table_gets_a_note_whose_option_ends_it(change, note, opt
 )
 def test_ordinary_columns_get_no_note(change, told):
     alone(patients(0).assign(**change)).dataset()
+    assert told() == []
+
+
+@pytest.mark.parametrize("label", [lambda frame: frame.y, ill])
+@pytest.mark.parametrize("names", [np.arange(50) * 7 + 1000, [f"Q{n:x}" for n in range(50)]])
+def test_a_subject_of_any_name_is_found_by_its_labels(names, label, told):
+    people = patients(1, 50).assign(y=label)
+    frame = patients(0).assign(case=np.repeat(names, 5), y=np.repeat(people.y.to_numpy(), 5))
+    alone(frame)
+    (note,) = told()
+    assert ("200 of 250 rows repeat" in note, option_in(note)) == (True, "#subject=case")
+    for option in ("#subject=case", "#keep=case"):
+        alone(frame, option)
+        assert told() == []
+
+
+def test_rows_that_are_converted_already_are_not_given_another_conversion(told):
+    frame = patients(0).eval("temp = temp * 1.8 + 32")
+    card = card_of(alone(frame, "#convert=temp:5/9:-160/9").dataset())
+    model_inputs(patients(1).drop(columns="y"), card)
+    stored, unfit = told()
+    assert (stored.endswith("#convert=no"), option_in(unfit)) == (True, "#convert=temp:1")
+
+
+def test_a_column_that_reveals_a_rare_class_gets_a_note(told):
+    alone(patients(0).assign(y=lambda f: f.index % 40 == 0, to=lambda f: f.sex.mask(f.y, "ward")))
+    assert list(map(option_in, told())) == ["#omit=to"]
+
+
+def test_a_file_in_the_order_of_its_labels_has_no_subjects(told):
+    alone(patients(0).assign(y=ill).sort_values("y").drop(columns=["age", "temp"]))
+    assert told() == []
+
+
+def test_a_rare_code_is_no_misspelling_of_a_similar_one(told):
+    encoding = alone(patients(1).assign(sale=drawn("ConLD", "New"))).dataset().encoding
+    alone(patients(0).assign(sale=drawn("ConLI", *["ConLD", "New"] * 40))).dataset(encoding)
+    assert told() == []
+
+
+def test_a_single_child_is_not_taken_for_another_unit(told):
+    card = card_of(alone(patients(1)).dataset())
+    model_inputs(patients(0, 1).drop(columns="y").assign(age=5, weight=19, height=67), card)
     assert told() == []
 
 

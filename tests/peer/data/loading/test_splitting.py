@@ -61,6 +61,7 @@ def rows(frame):
         ("MRN", range(700_000, 760_000, 1000)),
         ("customer", [f"{a}{b}" for a in "abcdef" for b in "uvwxyz"]),
         ("CowID", range(60)),
+        ("pseudonym", [f"{i:x}z" for i in range(60)]),
         ("Patient No.", range(30)),
     ],
 )
@@ -150,6 +151,17 @@ def test_a_row_has_one_side_in_every_file():
     ]
     train, test = (rows(pd.concat(own)) for own in zip(*found, strict=True))
     assert not train & test
+
+
+def test_a_copy_in_another_unit_has_the_same_side_once_it_is_converted():
+    frame = people(200).assign(a=lambda own: (37.4 + own.a).round(1))
+    converted = sides(frame.assign(a=(frame.a * 1.8 + 32).round(1)), "convert=a:0.555556:-17.7778")
+    assert list(converted[1].index) == list(sides(frame)[1].index)
+
+
+def test_the_numbers_of_many_subjects_are_no_feature():
+    encoding = read(visits(range(0, 600, 10), "patient")).dataset().encoding
+    assert [column.name for column in encoding.columns] == ["a", "b", "c", "sex"]
 
 
 def test_sites_with_common_rows_hold_out_nearly_the_same_for_validation():

@@ -1,6 +1,7 @@
 """Alone means alone: on a site's own columns, scales and categories, whatever the others have."""
 
 import json
+from dataclasses import replace
 
 import numpy as np
 import pandas as pd
@@ -104,6 +105,18 @@ def test_a_site_whose_data_do_not_fit_loses_nothing(oddity, tmp_path):
     rows = pd.read_csv(tmp_path / f"{ODD}.csv").query("part == 'test'")
     errors = load_model(tmp_path / "m.safetensors").predict(rows) - rows.y
     assert np.sqrt(np.square(errors).mean()) == pytest.approx(found[ODD].federated, rel=1e-4)
+
+
+def test_a_model_keeps_its_rules_when_a_restart_brings_others(tmp_path):
+    learners, models, card = finish(spec := write(tmp_path, ODDITIES["fahrenheit"]))
+    tensors, rows = tensors_of(learners[ODD], models[ODD]), pd.read_csv(tmp_path / f"{ODD}.csv")
+    rule = {"convert": "temp:5/9:-160/9"}
+    mended = replace(card, dialect=replace(card.dialect, **rule))
+    before, after = (model_of_tensors(own, tensors, PLAN.digest, 4) for own in (card, mended))
+    np.testing.assert_array_equal(after.predict(rows), before.predict(rows))
+
+    data = read_data(f"{spec}#convert={rule['convert']}@{ODD}", PLAN, "number", dealt=True)
+    assert [dict(own.rules) for own in data.dataset(quiet=True).own] == [{}, {}, rule]
 
 
 def test_the_model_alone_is_the_same_beside_any_others(tmp_path):
