@@ -36,7 +36,7 @@ def test_a_value_past_the_parsers_limits_is_refused(read, value, cause, tmp_path
 @pytest.mark.parametrize(
     ("read", "text"),
     [
-        (Plan.load, 'n = 2\nname = "Pumps North"'),
+        (Plan.load, 'n = 2\nname = "Pumps/North"'),
         (Plan.load, 'n = 2\nmethod = "PANM"\nmodel_digest = "x"\ntask.metric = "f 1"'),
         (load, 'name = "Pumps North"\nplan.n = 2'),
         (load, 'plan.n = 2\n[[peers.classes]]\nname = "Old Phones"'),
