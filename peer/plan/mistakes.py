@@ -16,7 +16,7 @@ DIGEST = r"^[0-9a-f]{32}$"
 MODEL = rf"{NAME}|^{HUB}{HUB_NAME}$"
 _IN_WORDS = {
     NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
-    TITLE: "letters, digits, blanks, - and _, with a letter or digit first (pumps-north)",
+    TITLE: "at most 64 letters, digits, blanks, - and _, a letter or digit first (pumps-north)",
     MODEL: f"the name of a built-in model, custom, or {HUB}OWNER/NAME; a folder or a "
     "function goes into --model",
     REVISION: "a commit, a tag or a branch of at most 64 letters, digits, ., - and _",
