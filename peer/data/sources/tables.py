@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from functools import reduce
@@ -16,6 +17,7 @@ from peer.data.encoding.columns import as_numbers, distinct
 from peer.data.sources.mending import check_sites
 from peer.data.sources.spec import LISTS, Request, fraction, split_list
 from peer.data.tables.cells import clean
+from peer.data.tables.mending import NO_MATCH
 from peer.data.tables.reading import from_frame, named_files, read_table
 from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Column, Dialect, Table
@@ -139,6 +141,15 @@ def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     }
 
 
+def _tell_notes(tables: Sequence[Table]) -> None:
+    """Warn of what was found in reading. A rule for all sites need match a cell at only one."""
+    notes = [(note, note.removeprefix(own.source)) for own in tables for note in own.notes]
+    counts = Counter(text for _, text in notes)
+    for note, text in notes:
+        if not text.startswith(NO_MATCH) or counts[text] == len(tables) or "@" in text:
+            warn_once(note)
+
+
 def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tuple[Table, ...]:
     """Return the tables. Raises UserError for a column with a role that is not there."""
     if both := set(roles.omit) & set(roles.labels):
@@ -152,9 +163,8 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
     check_sites(_given(request), tables, roles.group)
     # A device's own file need not have the column that the plan's sites were found by.
     group = roles.group if "group" in request.options else None
+    _tell_notes(tables)
     for table in tables:
-        for note in table.notes:
-            warn_once(note)
         if request.labelled and not roles.labels:
             raise UserError(
                 f"{table.source}: which column is the label?", f"add #label=COLUMN; {_has(table)}"

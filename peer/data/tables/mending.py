@@ -26,6 +26,7 @@ from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 
 Mask = npt.NDArray[np.bool_]
+NO_MATCH = ": no cell matches"
 
 
 def recoded(raw: Table, options: Options) -> Table:
@@ -46,7 +47,7 @@ def recoded(raw: Table, options: Options) -> Table:
         for name, found in (hits := [hit for hit in hits if hit[1].any()]):
             changes.setdefault(name, []).append((found, new))
         if read and not hits and not rule.stored:
-            notes.append(f"{raw.source}: no cell matches {options_text([rule])}")
+            notes.append(f"{raw.source}{NO_MATCH} {options_text([rule])}")
     columns |= {name: _replaced(columns[name], own) for name, own in changes.items()}
     return replace(raw, columns=tuple(columns.values()), notes=(*notes, *raw.notes))
 

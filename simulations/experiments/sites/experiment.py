@@ -16,6 +16,7 @@ from rich.text import Text
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.names import shown
+from peer.data.loading.checks.notes import INFLATING
 from peer.errors import UserError
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.verdict_figures import count_verdicts
@@ -107,9 +108,17 @@ def run_sites(
     _report(planned, results, notes, tables.get(plan.method))
     if tables:
         _conclude(results, tables, console)
+    for doubt in _doubts(notes):
+        print(f"\n{doubt}")
     files = [PREDICTIONS, SCORES, *([VERDICTS] if tables else []), f"{MODELS}/"]
     print(f"\nwrote {out / REPORT}, {', '.join(files)}, and {PLAN} for live peers")
     tell_divergence([read_json(path) for path in sorted((out / CELLS).glob(f"*/{SUMMARY}"))])
+
+
+def _doubts(notes: Sequence[str]) -> list[str]:
+    """Return the notes on the data that must stand beside the verdict, since it may be false."""
+    found = [note for note in notes if INFLATING.search(note)]
+    return [f"The scores and the verdict may be too good. {note}" for note in found[:3]]
 
 
 def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Console) -> None:
@@ -229,7 +238,7 @@ def _report(
     page = Page(
         title=f"{out.resolve().name}: {plan.n} sites predict {predicted}",
         lead=_introduction(planned, trial)[0],
-        notes=[],
+        notes=_doubts(notes),
         facts=[(name, f"{value:,}") for name, value in facts.items()],
         sheet=results.by_method(),
         by_site=results.by_site(dict.fromkeys([BEST, *results.metrics])),

@@ -244,6 +244,16 @@ def test_each_sites_model_reads_new_rows_in_its_own_dialect(tmp_path):
     assert [model.card.dialect.decimal for model in models] == ["point", "comma"]
 
 
+def test_a_leak_is_told_beside_the_verdict(tmp_path):
+    for site in range(2):
+        frame = clinic(site).assign(gross=lambda own: 1.19 * own.cost)
+        frame.to_csv(tmp_path / f"{site}.csv", index=False)
+    flags = ("--label", "cost", "--methods", "local", "--rounds", 1, "--out", tmp_path / "out")
+    printed = call(simulate, "sites", *tmp_path.glob("*.csv"), *flags)
+    for text in (printed, (tmp_path / "out/report.html").read_text()):
+        assert "--omit gross" in text.partition("the verdict may be too good")[2]
+
+
 @pytest.mark.parametrize(("rare", "is_told"), [("ill", True), ("worse", False)])
 def test_a_positive_class_that_most_rows_have_is_told(tmp_path, rare, is_told, caplog):
     for site in range(2):

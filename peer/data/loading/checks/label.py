@@ -28,7 +28,10 @@ _GLANCE = 16
 _LEFT = 0.05
 """[choice] A column reveals the label if it leaves this share of the majority rule's errors."""
 _LEAST_SUBJECTS = 20
-_NO_LABEL = re.compile(r"(?i)unk(nown)?|missing|refused|no answer|(not|don.?t) (known?|recorded)")
+_NO_LABEL = re.compile(
+    r"(?i)unk(nown)?|missing|refused|no (answer|data)"
+    r"|(not|don.?t) (known?|recorded|assessed|done|tested|stated|available|applicable)"
+)
 _TIME_NAME = re.compile(r"(?i)t|time|day|date|week|period|step")
 
 
@@ -182,8 +185,9 @@ def _label_ranks(labels: RowLabels, rows: Rows) -> Array:
 def subject_notes(where: str, site: Site, rows: Rows, keep: Sequence[str]) -> list[Note]:
     """Return a note of a column that behaves like a subject's, although its name does not say so.
 
-    [choice] It has 20 values or more. The labels of equal values correlate by over 0.8, unlike
-    those of neighbouring values. Rows that stay on one side anyway do not count.
+    [choice] It has 20 values or more. The labels of equal values correlate by over 0.8, or by 0.3
+    if they are texts of few rows each, and twice as much as those of neighbouring values. Rows
+    that stay on one side anyway do not count.
     """
     some, found = np.sort(rows)[:SAMPLE], {}  # a subject's rows tend to follow each other
     if len(some) < 2 * _LEAST_SUBJECTS:
@@ -200,13 +204,15 @@ def subject_notes(where: str, site: Site, rows: Rows, keep: Sequence[str]) -> li
         if min(len(equal), len(steps) + 1) < _LEAST_SUBJECTS or 4 * len(equal) < len(x):
             continue
         within, between = (_correlation(y[order[at]], y[order[at + 1]]) for at in (equal, steps))
-        if within > 0.8 and between < 0.5 and not CATEGORY.search(words_of(column.name)):
+        is_likely = column.kind == "text" and len(equal) <= 10 * len(steps)
+        least = max(0.3 if is_likely else 0.8, 4 / np.sqrt(len(equal) + 5))
+        if within > max(least, 2 * between) and not CATEGORY.search(words_of(column.name)):
             found[column.kind == "text", len(steps)] = column
     if not found:
         return []
     column = found[max(found)]
     text = (
-        f"rows repeat a value of {quoted(column.name)}, nearly always with a similar label; if it "
+        f"rows repeat a value of {quoted(column.name)}, mostly with a similar label; if it "
         "names a patient or another subject, the scores hold for known subjects only, unless you "
         f"add #subject={printable(column.name)}"
     )

@@ -11,7 +11,7 @@ import numpy as np
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import dates_of
-from peer.data.loading.checks.notes import Note, quoted, sampled
+from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
 from peer.data.sources.mending import mending_option
 from peer.data.tables.table import Column
 
@@ -19,6 +19,7 @@ _USUAL_CODE = re.compile(r"-[1-9]|9|-?(9+[6-9]|77+|88+|99+\.9+|999\.25)|-32768|3
 _CODE_NAME = re.compile(
     r"(?i)(^|[\W_])(zip|(zip|post|postal)?code|plz|icd\d*|fips|drg|id)$|(?-i:[a-z](Code|Id|ID))$"
 )
+_NEVER_ZERO = re.compile(r"(?i)^(body.?)?(weight|height)|bmi|bps?$|pressure|glucose|chol|pulse")
 _CLOCK_NAME = re.compile(r"(?i)month|week|day|hour|minute|second|time|year|^(mm|dd|hh)$")
 _DATE_NAME = re.compile(r"(?i)dat(e|um)|fecha|(day|time|stamp|_at|_on|_dt)$|dob|birth|admi|visit")
 
@@ -33,8 +34,13 @@ def missing_codes(numbers: Array) -> list[float]:
     values, counts = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
     if len(values) < 3:
         return []
+    if len(values) > 10 and counts[0] == 1 and not _usual_first(values[:1]) and values[1] < 0:
+        values, counts = values[1:], counts[1:]  # one stray value must not hide a code
     high = min(_usual_first(values[::-1]), len(values) - 2)
     low = min(_usual_first(values), len(values) - 2 - high)
+    if np.isin(range(-3, 3), values).all():  # whole numbers around 0, such as changes
+        low = min(low, int((values < -9).sum()))
+        high = min(high, int((values > 9).sum()))
     width, many = values[-1 - high] - values[low], len(values) - low - high > 10
     codes = []
     for sign, usual, own, times in (
@@ -61,7 +67,12 @@ def _usual_first(values: Array) -> int:
 
 def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = ()) -> list[Note]:
     """Return a note of the codes for missing among values [m]; `known` values are ordinary."""
-    if not (codes := missing_codes(np.append(values[sampled(np.arange(len(values)))], known))):
+    seen = np.append(values[sampled(np.arange(len(values)))], known)
+    codes = missing_codes(seen)
+    if 0 not in codes and (seen == 0).any() and _NEVER_ZERO.search(name):
+        others = np.unique(seen[~np.isin(seen, [0, *codes]) & ~np.isnan(seen)])
+        codes += [0.0] * bool(len(others) > 10 and 10 * others[0] > np.median(others))
+    if not codes:
         return []
     written = [f"{code:.7g}" if code % 1 else f"{code:.15g}" for code in codes]
     option = mending_option("missing", *((name, code) for code in written))
@@ -99,6 +110,7 @@ def is_dated(column: Column) -> bool:
     if len(dated) < max(3, len(values) - 1):  # one may be a code for missing
         return False
     recent = len(dated) > 20 and 40_179 <= dated[0] <= dated[-1] < 47_848
+    recent = recent and not SKEWED.search(column.name)
     return bool(1e7 < dated[0] < 1e8 or recent or _DATE_NAME.search(column.name))
 
 

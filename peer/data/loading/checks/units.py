@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.summary import CLIP, Moments
-from peer.data.loading.checks.notes import Note, quoted, sampled
+from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
 from peer.data.loading.checks.numbers import missing_codes
 from peer.data.sources.mending import mending_option
 from peer.plan.tables.data import ColumnEncoding, Scale
@@ -41,7 +41,6 @@ _UNITS = (
     _Units("months", "years", 1 / 12, 0, r"(\b|_)age"),
     _Units("days", "years", 1 / 365.25, 0, r"(\b|_)age"),
 )
-_SKEWED = re.compile("(?i)area|price|cost|income|amount|sales|revenue|population")
 _SHARES = (0, 1 / 8, 1 / 6, 1 / 5, 1 / 4, 1 / 3, 2 / 5, 1 / 2, 2 / 3, 3 / 4)
 """Shares of a scale's sites that may have had this site's unit."""
 _FEW = 10
@@ -137,7 +136,7 @@ def _conversions(
         if is_named or (is_plain and low < (own.mean - offset) / factor < high):
             yield f"in {new} and the others in {old}", 1 / factor, -offset / factor, 1 / 3, 1
     # Skewed quantities differ tenfold between sites, and far more between rows.
-    for factor in (100, 1000, 10**6) if _SKEWED.search(name) else (10, 100, 1000, 10**6):
+    for factor in (100, 1000, 10**6) if SKEWED.search(name) else (10, 100, 1000, 10**6):
         is_large = factor > 10 and not few
         if spread < 0.4 or is_large:
             yield f"{factor:,} times too small", factor, 0, 1 / 2, 2

@@ -136,6 +136,12 @@ def test_sound_sites_get_no_note(count, label, told):
         ({"day": DAYS, "y": lambda f: f.y + f.index / 60}, "'day'", "#split_by_time=day"),
         ({"seen_at": 1_640_995_200_000 + 86_400_000 * 3 * np.arange(ROWS)}, "dates", "#dates=ymd"),
         ({"day": DAYS.where(DAYS.day > 3, "1900-01-01")}, "1900-01-01", "#missing=day:1900-01-01"),
+        ({"weight": every(25, "weight", 0)}, "10 of 250", "#missing=weight:0"),
+        (
+            {"age": lambda f: every(25, "age", -1)(f).mask(f.index == 1, -3.1)},
+            "10 of 250",
+            "#missing=age:-1",
+        ),
         ({"y": drawn("ill", "well", "Unknown")}, "are 'Unknown'", "#missing=y:Unknown"),
     ],
 )
@@ -159,6 +165,8 @@ def test_a_fault_of_one_table_gets_a_note_whose_option_ends_it(change, note, opt
         {"pool": lambda f: f.weight * f.smoker},
         {"salary": lambda f: f.income + 20_000},
         {"day": DAYS},
+        {"cost": lambda f: 40_500 + 20 * f.weight},
+        {f"change{n}": np.random.default_rng(n).normal(0, 3, ROWS).round() for n in range(20)},
     ],
 )
 def test_ordinary_columns_get_no_note(change, told):
@@ -177,6 +185,21 @@ def test_a_subject_of_any_name_is_found_by_its_labels(names, label, told):
     for option in ("#subject=case", "#keep=case"):
         alone(frame, option)
         assert told() == []
+
+
+def test_a_subject_is_found_although_its_label_changes_at_times(told):
+    rng = np.random.default_rng(0)
+    label = np.repeat(rng.random(60) < 0.5, 4) ^ (rng.random(240) < 0.12)
+    alone(patients(0, 240).assign(case=np.repeat([f"N-{n}" for n in range(60)], 4), y=label))
+    assert list(map(option_in, told())) == ["#subject=case"]
+
+
+def test_a_rule_for_all_sites_need_match_at_only_one(told):
+    frames = [patients(0).assign(temp=every(25, "temp", -999)), patients(1), patients(2)]
+    simulated(frames, "#missing=temp:-999")
+    assert told() == []
+    simulated(frames, "#missing=temp:-999|age:-99")
+    assert sum("no cell matches #missing=age:-99" in note for note in told()) == 3
 
 
 def test_rows_that_are_converted_already_are_not_given_another_conversion(told):
