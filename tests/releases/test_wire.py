@@ -231,7 +231,8 @@ def test_a_new_peer_is_told_how_to_join_a_frozen_model_of_5db6c07(start, tmp_pat
 TICKETS = "4d309dc"
 """The first release with tickets and blends."""
 TABLES = 'data = "own"\ntable.label = "state"\n'
-IMAGES = 'data = "digits"\npartition.train_per_peer = 100\n'
+IMAGES = 'data = "digits"\npartition.train_per_peer = 100\nseed = 1\n'
+"""With this seed, the blends of both methods have several parts."""
 BLENDED = """n = 2
 rounds = 6
 training = {batch = 10, prior = true}
@@ -338,5 +339,7 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
     # The weights of a blend depend on the other peer's summary, unless it has one part only.
     theirs, ours = (verdicts_of(map(str, own)) for own in runs.values())
     for name, verdict in theirs.items():
-        assert ours[name] | {"error": None} == verdict  # the release does not measure that
+        # The release does not measure the error, by which the outcome has been corrected.
+        newer = dict.fromkeys(["error", "rows_needed", "outcome"])
+        assert ours[name] | newer == verdict | newer
     assert any(len(verdict["parts"]) > 1 for verdict in ours.values())
