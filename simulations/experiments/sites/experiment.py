@@ -217,6 +217,7 @@ def _print(sheet: Sheet, console: Console) -> None:
     for place, heading in enumerate(sheet.headings):
         left = place < len(sheet.labels)
         table.add_column(Text(heading), justify="left" if left else "right", overflow="fold")
+    table.columns[0].no_wrap = sheet.headings[0] == "method"  # a site's name may be very long
     for texts, figures in sheet.lines():
         table.add_row(*map(Text, texts), *(Text(own, "bold" * best) for own, best in figures))
     console.print("", table, Text(sheet.caption, "dim"))
