@@ -31,7 +31,7 @@ from peer.data.dataset.units import (
     tied,
     words_of,
 )
-from peer.data.encoding.columns import MANY, Rows, distinct
+from peer.data.encoding.columns import Rows, distinct
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.sources.spec import shard
@@ -73,8 +73,8 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     else:
         held = drawn(unit, site.labels.strata[rows], group, share, reading)
         held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
-        # A few numbers under the name of a subject may be a quantity, as a household's size is.
-        if column and not is_former and (column.kind == "text" or count_of(column.values) > MANY):
+        # Numbers stay a feature: a user's model may be written for exactly these columns.
+        if column is not None and column.kind == "text" and not is_former:
             site = site._replace(identifiers=site.identifiers | {column.name})
     train = _thinned(unit if has_ties and not is_former else None, held, group, roles, reading)
     test = np.flatnonzero(held)

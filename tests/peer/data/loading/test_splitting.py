@@ -159,11 +159,6 @@ def test_a_copy_in_another_unit_has_the_same_side_once_it_is_converted():
     assert list(converted[1].index) == list(sides(frame)[1].index)
 
 
-def test_the_numbers_of_many_subjects_are_no_feature():
-    encoding = read(visits(range(0, 600, 10), "patient")).dataset().encoding
-    assert [column.name for column in encoding.columns] == ["a", "b", "c", "sex"]
-
-
 def test_sites_with_common_rows_hold_out_nearly_the_same_for_validation():
     everyone, found = people(600), []
     for index, frame in enumerate((everyone[:500], everyone[100:])):
