@@ -245,13 +245,26 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
             command = made.command(i, ["bash", "-c", f"exec {line}"])
             how = {"cwd": folders[i], "env": variables, "text": True}
             if "# keeps running" not in line:
-                return subprocess.check_output(command, timeout=120, **how)
-            running[i] = stack.enter_context(subprocess.Popen(command, **how))
+                ended = subprocess.run(
+                    command, stdout=subprocess.PIPE, timeout=120, check=False, **how
+                )
+                assert ended.returncode == 0, f"{line}\n{ended.stdout}"
+                return ended.stdout
+            log = folders[i] / "running.log"
+            stack.callback(lambda: print(log.read_text(encoding="utf-8")))  # shown on a failure
+            stderr = stack.enter_context(log.open("w", encoding="utf-8"))
+            running[i] = stack.enter_context(subprocess.Popen(command, stderr=stderr, **how))
             stack.callback(running[i].kill)
             return ""
 
         for line in founding:
             shell(line, None)
+        # A peer waits for its node, but `peer doctor` reports at once that nobody listens.
+        deadline = time.monotonic() + 120
+        while "meets at" not in (tmp_path / "running.log").read_text(encoding="utf-8"):
+            assert time.monotonic() < deadline
+            assert running[None].poll() is None
+            time.sleep(0.1)
         for i in (0, 1):
             folders[i].mkdir()
             shutil.move(tmp_path / f"{folders[i].name}.ticket", folders[i])
