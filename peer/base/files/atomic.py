@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Iterable
-from contextlib import ExitStack, suppress
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import IO
 
@@ -51,13 +51,17 @@ def write_atomically(
     parts = [content] if isinstance(content, bytes) else content
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-        with os.fdopen(descriptor, "wb") as file:
-            for part in parts:
-                file.write(part)
-            file.flush()
-            os.fsync(file.fileno())
-        temporary.replace(path)
+        with _opened(path.parent) as directory:
+            # The shared lock tells `remove_unfinished` that the temporary file is not abandoned.
+            with suppress(OSError):  # a file system without locks can still be written to
+                fcntl.flock(directory, fcntl.LOCK_SH)
+            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+            with os.fdopen(descriptor, "wb") as file:
+                for part in parts:
+                    file.write(part)
+                file.flush()
+                os.fsync(file.fileno())
+            temporary.replace(path)
     except OSError as error:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
@@ -68,14 +72,31 @@ def write_atomically(
 
 def sync_directory(path: Path) -> None:
     """Put the names in a directory on the disk. Raises OSError."""
-    directory = os.open(path, os.O_RDONLY)
-    try:
+    with _opened(path) as directory:
         os.fsync(directory)
-    finally:
-        os.close(directory)
 
 
 def remove_unfinished(directory: Path) -> None:
-    """Remove a killed process's unfinished files. Only where nobody else writes. Raises OSError."""
-    for file in directory.glob(".*.new"):
-        file.unlink(missing_ok=True)
+    """Remove the unfinished files of killed processes. Raises OSError.
+
+    Commands such as `bootstrap invite` write beside a running node. While any process is writing in
+    the directory, nothing is removed, and a later call clears it.
+    """
+    with suppress(FileNotFoundError), _opened(directory) as opened:
+        try:
+            fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return
+        except OSError:
+            pass  # a file system that locks no directories
+        for file in directory.glob(".*.new"):
+            file.unlink(missing_ok=True)
+
+
+@contextmanager
+def _opened(directory: Path) -> Iterator[int]:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
