@@ -49,6 +49,9 @@ _TEXT: Final = """\
 
 [training]
 {training}
+[final]
+sums = true  # from three devices on, also fit trees and a linear model from masked sums
+
 {base}[network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
 probe_timeout = 2.0

@@ -50,6 +50,7 @@ class Purpose(IntEnum):
     VALIDATION = 26
     CONSULTED = 27
     VERDICT = 28
+    SUMS = 29
     PRIVACY = 30
     AUGMENTATION = 31
 

@@ -190,6 +190,8 @@ class Plan(PlanTable):
     def _consistent(self) -> Self:
         if self.min_peers is not None and self.min_peers > self.places:
             raise ValueError(f"min_peers = {self.min_peers} is more than n = {self.places}")
+        if self.final.sums and self.n > OPEN_PLACES:
+            raise ValueError(f"final.sums is for at most {OPEN_PLACES} peers: set it to false")
         names = self.class_names
         if names is not None and len({name.strip() for name in names}) < len(names):
             raise ValueError("class_names has a name twice")
@@ -419,7 +421,18 @@ class Plan(PlanTable):
         if self.final.blend is not None:
             return self.final.blend or self.final.single_network
         can = self.task.kind != "custom" and not (self.privacy.enabled or self.adapter)
-        return self.final.single_network or (self.traits.blend and can)
+        return self.final.single_network or ((self.traits.blend or self.final.sums) and can)
+
+    @property
+    def has_sums(self) -> bool:
+        """Whether peers fit common models from masked sums, if their data are of that kind."""
+        is_apart = self.final.single_network or self.traits.is_alone or self.privacy.enabled
+        return self.final.sums and self.blends and not is_apart
+
+    def renews_sums(self, after: int, t: int) -> bool:
+        """Tell whether a peer sees to its common models before it trains in round t; its last round
+        was `after`. It does so before it first weighs its candidates, and when a period ends."""
+        return self.has_sums and (after <= self.validated_until < t or self.periods.ends(t))
 
     @property
     def validated_until(self) -> int:

@@ -6,7 +6,8 @@ offence. So the key `summary` has only those six, and the key `named` has any ot
 The rule: `named` is sent only to a node whose last message has shown that it reads this key. A
 request shows that by a marked `wait`, which every release accepts, and a coordinator's reply shows
 it by having the key. A peer marks its requests only if it can have further candidates, so the
-messages of all other peers are those of 4d309dc.
+messages of all other peers are those of 4d309dc. The key `folds` comes only in plans with sums,
+which that release refuses.
 """
 
 from __future__ import annotations
@@ -45,6 +46,8 @@ def to_wire(
     fields: dict[str, Any] = {"summary": tuple(values.tolist())}
     if _reads_names(last):
         fields["named"] = {name: tuple(row.tolist()) for name, row in named.items()}
+    if summary is not None and summary.folds is not None and summary.folds.is_possible():
+        fields["folds"] = tuple(summary.folds.values.tolist())
     return fields
 
 
@@ -55,8 +58,9 @@ def from_wire(message: Summary | Report | Assignment) -> ErrorSummary | None:
     named = {name: np.array(row, np.float32) for name, row in (message.named or {}).items()}
     try:
         summary = ErrorSummary.joined(np.array(message.summary, np.float32), named)
+        summary = summary.with_folds(np.array(message.folds or (), np.float32))
     except ValueError as error:
         raise ProtocolError(str(error)) from None
-    if not summary.is_possible():
+    if not summary.is_possible() or not (summary.folds or summary).is_possible():
         raise ProtocolError("a summary that no residuals can have")
     return summary

@@ -265,6 +265,7 @@ class Peer:
         self._preparation.contacts.join(swarm)
         swarm.serve()
         rounds.serve()
+        rounds.sums.serve()
         router.add(Observe, partial(self._observe, context))
         router.otherwise = refuse
         try:
@@ -285,6 +286,7 @@ class Peer:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
             start(self._conclusions.run(), "conclusions")
+            start(rounds.sums.run(), "sums")
             try:
                 result = await rounds.run()
                 await swarm.rendezvous.report()

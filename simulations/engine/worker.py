@@ -617,6 +617,7 @@ class Worker(Gauges):
             train_y=arrays["train_y"][rows[0]],
             class_names=schema.class_names,
             target=job.target,
+            pretrained=job.card.base is not None,
             coded=job.card.is_coded,
             in_time=bool(arrays["in_time"][job.first + i]),
             own=job.own.get(job.first + i),

@@ -29,6 +29,7 @@ from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models, Threat
 from simulations.populations.lockstep import Population, Row
 from simulations.populations.snapshots import arrive, offered
+from simulations.populations.sums import among, renew_sums
 
 if TYPE_CHECKING:
     from simulations.engine.pool import Engine
@@ -190,6 +191,8 @@ class CentralPopulation(Population):
         """Run the next round and return every peer's row, by index."""
         self.t += 1
         plan, everyone = self.plan, range(self.plan.n)
+        threat = self.clients.threat if isinstance(self.clients, ClientsUnderAttack) else None
+        renew_sums(plan, self.t, among(self.clients.learners), threat)
         self._trainings.clear()
         self._diverged.clear()
         taking_part = fedavg.participants(everyone, plan.central.fraction, plan.seed, self.t)

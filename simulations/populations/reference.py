@@ -18,8 +18,9 @@ from peer.plan import Plan
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import Compare, Consult, Program, Publish, Pull, Train
 from peer.rounds.rules import Divergence
-from simulations.populations.lockstep import Lockstep
+from simulations.populations.lockstep import Lockstep, Row
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
+from simulations.populations.sums import among, renew_sums
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
@@ -107,6 +108,11 @@ class ReferencePopulation(Lockstep):
     def tensors(self, i: int, model: Vector) -> LocalState:
         """Return all tensors of a `model` [e] of peer i by name."""
         return tensors_of(self.learners[i], model)
+
+    def step(self, *, evaluate: bool = True) -> list[Row]:
+        """Run the next round at every peer and return its rows, by index."""
+        renew_sums(self.plan, self.t + 1, among(self.learners), self.threat)
+        return super().step(evaluate=evaluate)
 
     def _advance(self, programs: Sequence[Program], answers: Sequence[object]) -> list[Any]:
         return [*map(LocalWork.advance, self.peers, programs, answers)]

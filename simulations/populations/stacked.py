@@ -27,6 +27,7 @@ from simulations.populations.lockstep import Lockstep, Row
 from simulations.populations.reference import ReferencePopulation
 from simulations.populations.snapshots import offered
 from simulations.populations.stacked_similarity import StackedSimilarity, by_peer
+from simulations.populations.sums import renew_sums
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
@@ -108,6 +109,8 @@ class StackedPopulation(Lockstep):
 
     def step(self, *, evaluate: bool = True) -> list[Row]:
         """Run the next round at every peer and return its rows, by index."""
+        threat = None if self._reference is None else self._reference.threat
+        renew_sums(self.plan, self.t + 1, self.engine.at_learner, threat)
         self._lapped = time.perf_counter()
         if self._reference is None:
             return super().step(evaluate=evaluate)

@@ -62,6 +62,8 @@ class PeerData:
     test_cells: Array | None = None
     own: OwnEncoding | None = None
     """A site's own encoding, and the cells [m, columns] of which it makes inputs."""
+    pretrained: bool = False
+    """Whether the inputs come of a pretrained model."""
 
     @property
     def ties(self) -> Ties:
@@ -120,6 +122,7 @@ def deal(
         None if dataset.train_cells is None else dataset.train_cells[train],
         None if dataset.test_cells is None else dataset.test_cells[test],
         dataset.own_of(index),
+        dataset.base is not None,
     )
 
 

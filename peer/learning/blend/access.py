@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import attrgetter, methodcaller
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
 from peer.learning.blend.finishing import Finishing
@@ -10,6 +11,7 @@ from peer.learning.blend.summary import ErrorSummary
 from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
+from peer.learning.sums.common import Common
 from peer.plan import Plan
 
 Item = TypeVar("Item")
@@ -35,12 +37,22 @@ def can_finish(learner: Learner) -> bool:
     return isinstance(learner, Proxy) or finishing_in(learner) is not None
 
 
+def at_finishing(learner: Learner, function: Callable[[Finishing], Item]) -> Item | None:
+    """Return `function` of a learner's `Finishing`, wherever that is; None if it has none."""
+    if isinstance(learner, Proxy):
+        return learner.at_learner(at_finishing, function)
+    finishing = finishing_in(learner)
+    return None if finishing is None else function(finishing)
+
+
 def summary_of(learner: Learner) -> ErrorSummary | None:
     """Return the summary that a learner's peer gives out, if it has one."""
-    if isinstance(learner, Proxy):
-        return learner.at_learner(summary_of)
-    finishing = finishing_in(learner)
-    return None if finishing is None else finishing.summary()
+    return at_finishing(learner, methodcaller("summary"))
+
+
+def common_of(learner: Learner) -> Common | None:
+    """Return the models from sums that a learner's peer has, if any."""
+    return at_finishing(learner, attrgetter("progress.common"))
 
 
 def concluded(learner: Learner, model: Vector, advice: Advice, t: int | None = None) -> Vector:

@@ -197,6 +197,11 @@ class OwnModels:
         `unit`. It is 0 where the rows are too few to tell."""
         return self._least_error / self.unit**2
 
+    def held_out(self, name: str) -> Array:
+        """Return the `residuals` [m, k] of an own estimator on the rows `scored`, in the `unit`."""
+        scale = 1.0 if self._target is None else self._target.scale
+        return self._held_out[name] * scale / self.unit
+
     @cached_property
     def _least_error(self) -> float:
         scale = 1.0 if self._target is None else self._target.scale

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.estimators import (
+    Boosted,
     Estimator,
     Forest,
     Linear,
@@ -50,13 +51,21 @@ class EstimatorCandidate(_Candidate):
     fit: Callable[[Plan, int, PeerData], Estimator]
 
 
+@dataclass(frozen=True, kw_only=True)
+class SummedCandidate(_Candidate):
+    """A `model` that the federation fits from sums; see `peer.learning.blend.summed`."""
+
+    model: type[Estimator]
+    applies: Callable[[Plan, bool], bool] = lambda plan, is_table: is_table and plan.has_sums
+
+
 def _always(_plan: Plan, _is_table: bool) -> bool:
     return True
 
 
 FEDERATED, NETWORK, MEAN = "federated", "network", "mean"
 
-CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate] = {
+CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] = {
     FEDERATED: NetworkCandidate(is_default=True, applies=_always),
     "tuned-lightly": NetworkCandidate(tuning=1, is_default=True, applies=_always),
     NETWORK: NetworkCandidate(is_own=True, applies=_always),
@@ -64,10 +73,16 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate] = {
     "linear": EstimatorCandidate(model=Linear, fit=fit_linear, is_own=True),
     "trees": EstimatorCandidate(model=Forest, fit=fit_forest, is_own=True),
     MEAN: EstimatorCandidate(model=Linear, fit=fit_mean, is_own=True),
+    "common-linear": SummedCandidate(model=Linear),
+    "personal-linear": SummedCandidate(model=Linear),
+    "common-trees": SummedCandidate(model=Boosted),
+    "personal-trees": SummedCandidate(model=Boosted),
 }
 """By name, of up to 32 lower-case letters and hyphens. Names are stored and sent, so they never
 change. New entries go at the end, because summaries list the first six by position. The lengths of
 the tunings are a [choice]."""
+
+FROM_SUMS = tuple(name for name, entry in CANDIDATES.items() if isinstance(entry, SummedCandidate))
 
 
 def candidates_of(plan: Plan, *, is_table: bool) -> list[str]:

@@ -1,4 +1,4 @@
-"""A site's own linear model and trees: fitted by scikit-learn, and kept as plain arrays.
+"""Linear models and trees as plain arrays, and how scikit-learn fits a site's own.
 
 So they are stored without pickle, and one definition predicts with numpy and in a torch export.
 """
@@ -22,6 +22,9 @@ MOST_ROWS = 20_000
 """Rows of one tree at most."""
 _MOST_CELLS = 200_000
 """The same of rows times classes: scikit-learn keeps all class shares at every node."""
+_WHOLE_ROWS, _MOST_BYTES = 1800, 6_000_000
+"""Trees of up to so many rows grow until their leaves are pure, which takes less than 9 MB. Those
+of more rows get leaves of several rows, so many that they stay within the bytes."""
 _ABSENT = -1e4
 """Logit of a class that the site has never seen."""
 
@@ -52,11 +55,7 @@ class Linear(NamedTuple):
 
     def scores(self, x: Any, xp: Any) -> Any:
         """Return the scores [m, k] of inputs [m, inputs]; `xp` is numpy or torch."""
-        z = x @ self.weight + self.bias
-        if z.shape[1] == 1:
-            return z
-        odds = xp.exp(z - xp.amax(z, 1)[:, None])
-        return odds / odds.sum(1)[:, None]
+        return _scores(x @ self.weight + self.bias, xp)
 
     def check(self, inputs: int, k: int) -> None:
         """Raise ValueError unless it is a model of so many inputs and outputs."""
@@ -102,6 +101,50 @@ class Forest(NamedTuple):
             plain = part.dtype.kind == "i" and part.ndim == 1 and 0 < part.size <= nodes
             if not plain or part.min() < 0 or part.max() >= end:
                 raise ValueError(f"trees whose {name} lead nowhere")
+
+
+class Boosted(NamedTuple):
+    """The linear model of `weight` and `bias`, plus one leaf of each tree.
+
+    A tree is a heap of n nodes from 1 on, in `feature` and `threshold` [trees, n]. Its n leaves are
+    rows of `values` [trees n, k]. `levels` is range(depth), as in a `Forest`.
+    """
+
+    weight: Any
+    bias: Any
+    feature: Any
+    threshold: Any
+    values: Any
+    levels: Any
+
+    def scores(self, x: Any, xp: Any) -> Any:
+        """Return the scores [m, k] of inputs [m, inputs]; `xp` is numpy or torch."""
+        trees, n = self.feature.shape
+        rows, heaps = xp.arange(x.shape[0])[:, None], xp.arange(trees) * n
+        feature, threshold = self.feature.reshape(-1), self.threshold.reshape(-1)
+        node = 1 + 0 * (heaps + rows)
+        for _ in range(self.levels.shape[0]):
+            at = heaps + node
+            node = 2 * node + xp.where(x[rows, feature[at]] > threshold[at], 1, 0)
+        return _scores(x @ self.weight + self.bias + self.values[heaps + node - n].sum(1), xp)
+
+    def check(self, inputs: int, k: int) -> None:
+        """Raise ValueError unless it is a model of so many inputs and outputs."""
+        Linear(self.weight, self.bias).check(inputs, k)
+        feature, n = self.feature, 2 ** min(self.levels.size, 32)
+        shapes = feature.shape[1:], self.threshold.shape, self.values.shape, self.levels.ndim
+        if shapes != ((n,), feature.shape, (feature.size, k), 1) or not feature.size:
+            raise ValueError("trees of another shape")
+        if feature.dtype.kind != "i" or feature.min() < 0 or feature.max() >= inputs:
+            raise ValueError("trees whose features lead nowhere")
+
+
+def _scores(z: Any, xp: Any) -> Any:
+    """Return numbers [m, 1] as they are, and the probabilities of logits [m, k]."""
+    if z.shape[1] == 1:
+        return z
+    odds = xp.exp(z - xp.amax(z, 1)[:, None])
+    return odds / odds.sum(1)[:, None]
 
 
 def scores_of(estimator: Estimator, x: Array) -> Array:
@@ -168,9 +211,14 @@ def fit_forest(plan: Plan, index: int, data: PeerData) -> Forest:
 
     classifies = data.train_y.dtype.kind != "f"
     most = min(MOST_ROWS, _MOST_CELLS // len(np.unique(data.train_y)) if classifies else MOST_ROWS)
-    sampled = {"bootstrap": True, "max_samples": most} if len(data.train_y) > most else {}
+    rows, k = len(data.train_y), data.classes if classifies else 1
+    options: dict[str, Any] = {"bootstrap": True, "max_samples": most} if rows > most else {}
+    if rows > _WHOLE_ROWS:  # a leaf brings two nodes of 20 bytes, and k values
+        options["min_samples_leaf"] = -(-min(rows, most) * 100 * (40 + 8 * k) // _MOST_BYTES)
+    if plan.final.sums:  # [choice] better than scikit-learn's defaults, which older plans keep
+        options["max_features"] = 0.5
     model = (ExtraTreesClassifier if classifies else ExtraTreesRegressor)(
-        random_state=integer_seed(plan.seed, Purpose.ESTIMATOR, index=index), **sampled
+        random_state=integer_seed(plan.seed, Purpose.ESTIMATOR, index=index), **options
     ).fit(data.train_x, data.train_y, sample_weight=row_weights(plan, data))
     trees = [own.tree_ for own in model.estimators_]
     sizes = [tree.node_count for tree in trees]

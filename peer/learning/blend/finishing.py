@@ -10,6 +10,7 @@ rows only. They are made when they are first needed, and are not stored, so new 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -27,15 +28,20 @@ from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Par
 from peer.learning.blend.candidates import (
     CANDIDATES,
     FEDERATED,
+    FROM_SUMS,
     NETWORK,
     EstimatorCandidate,
     NetworkCandidate,
+    SummedCandidate,
     summarised,
 )
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress
-from peer.learning.blend.summary import LEAST_SHARED, UNNAMED, ErrorSummary, summarise
+from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
+from peer.learning.blend.summed import SummedModels, checksum_of, site_of
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
+from peer.learning.sums.common import Common, can_fit
+from peer.learning.sums.rows import Site
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
 from peer.metrics.verdict import Verdict
@@ -88,7 +94,10 @@ class Finishing(Wrapper):
             plan, index, data, self._networks, make=make, progress=self.progress,
             is_table=self._is_table, classifies=self._classifies,
         )  # fmt: skip
-        self._candidates = summarised(plan, is_table=self._is_table)
+        self._candidates = [
+            n for n in summarised(plan, is_table=self._is_table) if n not in FROM_SUMS
+        ]
+        self._last_summed: SummedModels | None = None
         self._is_rolling = False
 
     def fit(self, model: Vector, t: int) -> Vector:
@@ -104,12 +113,54 @@ class Finishing(Wrapper):
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
         self.alone.train(self._plan.validated_until)
         federated, rows = self._networks.current(model), self.alone.validation
-        errors = dict.fromkeys(self._candidates, np.empty((0, 1)))
-        for name in self._candidates if len(rows) else ():
+        summed = self._summed
+        names = [*self._candidates, *(ON_FOLDS[:2] if summed else ())]
+        errors = dict.fromkeys(sorted(names, key=[*CANDIDATES].index), np.empty((0, 1)))
+        for name in errors if len(rows) else ():
             errors[name] = self.alone.errors(self._candidate(name, federated, TRIAL), rows)
-        self.progress.summary = summarise(errors)
+        if summed is not None:
+            errors |= {name: own / self.alone.unit for name, own in summed.errors(rows).items()}
+        self.progress.summary = replace(summarise(errors), folds=self._folds())
         if self._plan.until is None:
             self.alone.forget()
+
+    def site(self) -> Site | None:
+        """Return the rows that this peer gives to the sums; None if its data get no such models."""
+        k = output_count(self._scorer.task, self._data.classes)
+        can = self._plan.has_sums and self._is_table and can_fit(self._data.shape[0], k)
+        return site_of(self._plan, self._index, self._data) if can else None
+
+    def has_common_of(self, site: Site) -> bool:
+        """Tell whether this peer's common models were fitted with the very rows of its `site`."""
+        common, checksum = self.progress.common, self.progress.checksum
+        return (
+            common is not None and site.member in common.members and checksum == checksum_of(site)
+        )
+
+    def take(self, common: Common, checksum: int) -> None:
+        """Take over new common models. `checksum` is that of the `site` which they go with."""
+        progress = self.progress
+        progress.common, progress.checksum = common, checksum
+        if progress.summary is not None:
+            progress.summary = replace(progress.summary, folds=self._folds())
+
+    @property
+    def _summed(self) -> SummedModels | None:
+        if (common := self.progress.common) is None:
+            return None
+        if self._last_summed is None or self._last_summed.common is not common:
+            self._last_summed = SummedModels(self._plan, self._index, self._data, common)
+        return self._last_summed
+
+    def _folds(self) -> ErrorSummary | None:
+        """Return the summary of the candidates `ON_FOLDS`, if there are common models."""
+        if (summed := self._summed) is None:
+            return None
+        alone = self.alone
+        errors = {name: alone.held_out(name) for name in ON_FOLDS[:2]}
+        return summarise(
+            errors | {n: e / alone.unit for n, e in summed.errors(alone.scored).items()}
+        )
 
     def summary(self) -> ErrorSummary | None:
         """Return the summary that other peers may have; None before `weigh`, and of few rows."""
@@ -147,12 +198,22 @@ class Finishing(Wrapper):
         assert own is not None
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
-        if own.names[:6] == UNNAMED:  # 4d309dc measured errors in the federation's scale
+        mean = {} if own.folds is None else weights.fold_weights(own.folds, pooled and pooled.folds)
+        if not mean.keys() <= {*own.names}:  # the common models have come after the validation
+            return mean
+        if own.names[:6] == UNNAMED and not self._plan.has_sums:
+            # 4d309dc measured errors in the federation's scale.
             own = ErrorSummary.of(own.names, own.rows, own.products / self.alone.unit**2)
+        if mean:
+            names, own = [*names, weights.SUMS], own.with_mean(weights.SUMS, mean)
+        if pooled is not None and self._plan.has_sums:
+            if mean and mean.keys() <= {*pooled.names}:
+                pooled = pooled.with_mean(weights.SUMS, mean)
+            pooled = pooled.only([name for name in names if name in pooled.names])
         own, alone = own.only(names), names.index(NETWORK)
         allowed = [*range(len(names))]
         if advice.own_only or self._is_spoiled(made(FEDERATED), own):
-            allowed = [alone]
+            allowed = [at for at in allowed if names[at] in (NETWORK, weights.SUMS)]
         elif self.summary() is None:
             # The others' own models have had more rows: their errors tell nothing of this peer's.
             allowed.remove(alone)
@@ -161,11 +222,12 @@ class Finishing(Wrapper):
             return {names[weights.best_of(own, pooled, networks)]: 1.0}
         while True:
             found = weights.blend_weights(own, pooled, allowed or [alone], wary=self._is_table)
-            chosen = np.flatnonzero(found).tolist()
-            unfit = [at for at in chosen if at != alone and self._is_unfit(made(names[at]))]
+            shares = {names[at]: float(found[at]) for at in np.flatnonzero(found)}
+            summed = shares.pop(weights.SUMS, 0.0)
+            unfit = [name for name in shares if name != NETWORK and self._is_unfit(made(name))]
             if not unfit:
-                return {names[at]: float(found[at]) for at in chosen}
-            allowed = [at for at in allowed if at not in unfit]
+                return shares | {name: summed * share for name, share in mean.items() if summed}
+            allowed = [at for at in allowed if names[at] not in unfit]
 
     def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
@@ -186,14 +248,17 @@ class Finishing(Wrapper):
     def _blend(self, made: Callable[[str], Blend], shares: Mapping[str, float]) -> Blend:
         """Return the blend of the candidates that have a share."""
         found = {name: made(name) for name in shares}
-        weighed = {n: shares[name] * w for name in shares for n, w in found[name].weights.items()}
+        weighed: dict[str, float] = defaultdict(float)
+        for name, share in shares.items():
+            for part, weight in found[name].weights.items():
+                weighed[part] += share * weight
         parts = {n: part for name in shares for n, part in found[name].parts.items()}
         # In the order in which a stored blend is read, so that it adds up to the same bits.
         names = [name for name in CANDIDATES if name in parts]
         return Blend(
             {name: weighed[name] for name in names},
             {name: parts[name] for name in names},
-            found[NETWORK].own if NETWORK in found else None,
+            next((own.own for own in found.values() if own.own is not None), None),
             None if self._plan.final.single_network else self.alone.least,
         )
 
@@ -213,11 +278,14 @@ class Finishing(Wrapper):
     def _candidate(self, name: str, federated: Network, track: str) -> Blend:
         """Return a candidate of the summary that has learned from the samples of the `track`."""
         entry, plan = CANDIDATES[name], self.alone.tracks[track].plan
-        if entry.is_own:
+        if name == NETWORK:
             single = self._plan.final.single_network
             return self.alone.blend({NETWORK: 1.0} if single else self.alone.shares, track)
         if isinstance(entry, EstimatorCandidate):
             return self.alone.blend({name: 1.0}, track)
+        if isinstance(entry, SummedCandidate):
+            assert self._summed is not None
+            return Blend({name: 1.0}, {name: self._summed.model(name)})
         if not entry.tuning:
             return Blend({name: 1.0}, {name: federated})
         training, times = plan.training, entry.tuning

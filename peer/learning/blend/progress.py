@@ -12,6 +12,7 @@ from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, withi
 from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import MAKING, LocalState
+from peer.learning.sums.common import Common
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan
 from peer.plan.methods import ALONE
@@ -55,13 +56,16 @@ def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
 @dataclass
 class Progress:
     """The `networks` of the `tracks` and their numbers of `rounds` so far, the `summary` of the
-    candidates' errors, and after the last round `blend` and `verdict`."""
+    candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
+    sums, and `checksum` is that of the rows which the peer had when it got them."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
     summary: ErrorSummary | None = None
     blend: Blend | None = None
     verdict: Verdict | None = None
+    common: Common | None = None
+    checksum: int = 0
 
     @property
     def has_ended(self) -> bool:
@@ -88,6 +92,11 @@ class Progress:
         if self.summary is not None:
             making["summary"], named = self.summary.split()
             making |= under("summary/", named)
+            if self.summary.folds is not None:
+                making["folds"] = self.summary.folds.values
+        if self.common is not None:
+            making |= under("common/", self.common.tensors())
+            making["checksum"] = np.array([self.checksum])
         if self.verdict is not None:
             making["verdict"] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
         return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(networks))
@@ -113,5 +122,10 @@ class Progress:
         values, text = making.get("summary"), making.get("verdict")
         named = within("summary/", making)
         self.summary = None if values is None else ErrorSummary.joined(values, named)
+        if self.summary is not None and "folds" in making:
+            self.summary = self.summary.with_folds(making["folds"])
+        common = within("common/", making)
+        self.common = Common.of(common, shape[0], k) if common else None
+        self.checksum = int(making["checksum"].item()) if common else 0
         self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
         self.blend = Blend.of(state, networks, shape, k)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
 import numpy as np
@@ -22,6 +22,8 @@ Matrix = npt.NDArray[np.float64]
 UNNAMED = ("federated", "tuned-lightly", "network", "tuned-heavily", "linear", "trees")
 """The candidates of release 4d309dc. Messages and checkpoints list these by position, and any
 other by its name. This is a format, so it does not follow the table of candidates."""
+ON_FOLDS = ("linear", "trees", "common-linear", "personal-linear", "common-trees", "personal-trees")
+"""The candidates of a summary's `folds`, which may lack the last two. This is a format, too."""
 LEAST_SHARED = 3
 """[choice] Validation rows from which on a summary leaves the peer."""
 LARGEST = 1e24
@@ -33,10 +35,15 @@ RADIUS = 3.0
 @dataclass(frozen=True, eq=False)
 class ErrorSummary:
     """The errors of c candidates: their `names`, and as `values` [1 + c c] the number of rows and
-    then G per row. Drivers pass it on without looking inside."""
+    then G per row. Drivers pass it on without looking inside.
+
+    With models from sums, `folds` is the summary of the candidates `ON_FOLDS`. They can be judged
+    on all rows, and not only on the validation rows.
+    """
 
     names: tuple[str, ...]
     values: Vector
+    folds: ErrorSummary | None = None
 
     @classmethod
     def of(cls, names: Iterable[str], rows: float, products: Matrix) -> Self:
@@ -65,15 +72,29 @@ class ErrorSummary:
         places = [*map(self.names.index, names)]
         return self.of(names, self.rows, self.products[np.ix_(places, places)])
 
+    def with_mean(self, name: str, shares: Mapping[str, float]) -> Self:
+        """Return it with one more candidate: the mean of some of its own by their `shares`."""
+        means = np.vstack([np.eye(len(self.names)), [shares.get(n, 0.0) for n in self.names]])
+        products = np.einsum("ac,cd,bd->ab", means, self.products, means)
+        return self.of([*self.names, name], self.rows, products)
+
+    def with_folds(self, values: Vector) -> Self:
+        """Return it with the `folds` of these values, if there are any. Raises ValueError."""
+        if values.size not in (0, 1 + 4**2, 1 + 6**2):
+            raise ValueError("the parts of a summary do not fit each other")
+        folds = ErrorSummary(ON_FOLDS[: math.isqrt(values.size)], values)
+        return replace(self, folds=folds if values.size else None)
+
     def is_possible(self) -> bool:
         """Tell whether the residuals of at least `LEAST_SHARED` rows could have given it."""
-        has_shape = len(self.unnamed) > 1 and self.values.size == 1 + len(self.names) ** 2
+        first = self.names if self.names[:4] == ON_FOLDS[:4] else self.unnamed
+        has_shape = len(first) > 1 and self.values.size == 1 + len(self.names) ** 2
         if not has_shape or not (np.abs(self.values) <= LARGEST).all() or self.rows < LEAST_SHARED:
             return False
         # The tolerance grows with the errors, so a huge named one could hide a false unnamed part.
         return all(
             np.array_equal(g, g.T) and np.linalg.eigvalsh(g)[0] >= -1e-5 * abs(g.trace())
-            for g in (self.products, self.only(self.unnamed).products)
+            for g in (self.products, self.only(first).products)
         )
 
     def split(self) -> tuple[Vector, dict[str, Vector]]:
@@ -115,7 +136,8 @@ def pool(summaries: Iterable[ErrorSummary | None]) -> ErrorSummary | None:
     has. One that lies d > `RADIUS` from the median counts (`RADIUS` / d)^2 of that, so a wilder lie
     does less. The median itself would be biased: the errors of few rows are skewed.
     """
-    found = _comparable([own for own in summaries if own is not None and own.is_possible()])
+    given = [own for own in summaries if own is not None and own.is_possible()]
+    found = _comparable(given)
     if not found:
         return None
     g = np.stack([own.products for own in found])
@@ -126,7 +148,8 @@ def pool(summaries: Iterable[ErrorSummary | None]) -> ErrorSummary | None:
     radius = RADIUS * np.quantile(distances, 0.7, method="lower") + 1e-12
     counts = rows * np.square(radius / distances.clip(min=radius))
     mean = np.einsum("i,icd->cd", counts / counts.sum(), g)
-    return ErrorSummary.of(found[0].names, rows.sum(), mean)
+    folds = pool(own.folds for own in given if own.folds is not None)
+    return replace(ErrorSummary.of(found[0].names, rows.sum(), mean), folds=folds)
 
 
 def _comparable(summaries: Sequence[ErrorSummary]) -> list[ErrorSummary]:

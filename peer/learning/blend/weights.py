@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.blend.candidates import CANDIDATES, NETWORK
-from peer.learning.blend.summary import ErrorSummary, Matrix
+from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, NETWORK
+from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, Matrix
 
 CONSULTED = 32
 """[choice] Peers whose summaries one asks for at most."""
@@ -32,6 +32,8 @@ PRIOR_ROWS = 3.0
 """[choice] On a table, weights are pulled towards their usual values by so many rows' errors."""
 LEAST_WEIGHT = 0.1
 """[choice] A part with less is not worth its size."""
+SUMS = "sums"
+"""The name under which the mean by `fold_weights` meets the networks and the blend alone."""
 
 
 class Advice(NamedTuple):
@@ -67,7 +69,8 @@ def blend_weights(
     and its weight is mostly chance. So a site whose data do not fit gets exactly its model alone.
     """
     g, borrowed = _evidence(own, None), _evidence(own, pooled)
-    usual = np.array([n == NETWORK if wary else CANDIDATES[n].is_default for n in own.names], float)
+    trusted = SUMS if SUMS in own.names else NETWORK
+    usual = np.array([n == trusted if wary else CANDIDATES[n].is_default for n in own.names], float)
     if wary and (at := own.names.index(NETWORK)) in allowed:
         near = (c for c in allowed if not is_worse(borrowed[c, c], borrowed[at, at]))
         allowed = [c for c in near if not is_far_worse(g[c, c], g[at, at])]
@@ -76,6 +79,26 @@ def blend_weights(
         for q in (g, borrowed)
     )
     return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised
+
+
+def fold_weights(own: ErrorSummary, pooled: ErrorSummary | None) -> dict[str, float]:
+    """Return the positive weights of the candidates `ON_FOLDS`; none if the site is to do without
+    the models from sums.
+
+    Those that are clearly worse on the site's own rows than its own models get no weight, whatever
+    the others say. Nobody can see a liar in a masked sum, but every site can see what came of it.
+    """
+    g, borrowed = _evidence(own, None), _evidence(own, pooled)
+    mine = [at for at, name in enumerate(own.names) if name not in FROM_SUMS]
+    best = g.diagonal()[mine].min()
+    allowed = [at for at in range(len(g)) if at not in mine and not is_worse(g[at, at], best)]
+    if not allowed:
+        return {}
+    # The others' own models have had more rows than these few, and tell nothing about them.
+    allowed += mine if own.rows >= 5 * LEAST_SHARED else []
+    found = _weights(borrowed, allowed, np.ones(len(g)), PRIOR_ROWS * COIN, LEAST_WEIGHT / 2)
+    shares = {name: share for name, share in zip(own.names, found.tolist(), strict=True) if share}
+    return shares if found[mine].sum() < 1 - LEAST_WEIGHT else {}
 
 
 def own_weights(errors: ErrorSummary, usual: Mapping[str, float], pull: float) -> dict[str, float]:
@@ -88,12 +111,14 @@ def own_weights(errors: ErrorSummary, usual: Mapping[str, float], pull: float) -
     return {name: share for name, share in zip(errors.names, found.tolist(), strict=True) if share}
 
 
-def _weights(g: Matrix, allowed: Sequence[int], usual: Matrix, pull: float) -> Matrix:
+def _weights(
+    g: Matrix, allowed: Sequence[int], usual: Matrix, pull: float, least: float = LEAST_WEIGHT
+) -> Matrix:
     # On the simplex, the squared distance from the usual weights is a' D' D a.
     d = np.eye(len(g)) - (usual / usual.sum())[:, None]
     q = g + pull * np.einsum("ic,id->cd", d, d)
     weights, kept = np.zeros(len(q)), [*allowed] if q.trace() > 0 else [allowed[0]]
-    while (found := _on_simplex(q[np.ix_(kept, kept)])).min() < LEAST_WEIGHT:
+    while (found := _on_simplex(q[np.ix_(kept, kept)])).min() < least:
         del kept[int(found.argmin())]
     weights[kept] = found
     return weights

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from peer.base.rng import Purpose, generator
+from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.partition import PeerData, thinned
+from peer.data.dataset.splits import mixed
 from peer.learning.training.schedule import Indices, units_of
 from peer.plan import Plan
 
@@ -46,3 +47,22 @@ def folds(
     if data.in_time:
         return [(np.sort(order[:cut]), held) for cut, held in zip(cuts, parts[1:], strict=True)]
     return [(np.setdiff1d(order, held), held) for held in parts if len(cuts)]
+
+
+def fold_of_each(plan: Plan, index: int, data: PeerData, count: int) -> Indices:
+    """Return the fold [m] of each training sample of peer `index`, for a model of all peers.
+
+    Samples in time are cut into blocks. Otherwise a unit's fold follows from its hash, so peers
+    that share a subject or a row leave it out alike. Appended samples change no other's fold.
+    """
+    samples = len(data.train_y)
+    units = units_of(plan, Purpose.HELD_OUT, data.ties)
+    if data.in_time:
+        order, sizes = units or (np.arange(samples), np.ones(samples, np.int64))
+        blocks: Indices = np.repeat(sizes.cumsum() - sizes, sizes) * count // samples
+        return blocks[order.argsort()]
+    if units and data.train_unit is not None:
+        keys = mixed(data.train_unit, integer_seed(plan.seed, Purpose.HELD_OUT))
+        return (keys % np.uint64(count)).astype(np.int64)
+    rng = generator(plan.seed, Purpose.HELD_OUT, index=index, t=1)
+    return rng.random((samples // count + 1, count)).argsort(axis=1).ravel()[:samples]

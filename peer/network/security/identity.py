@@ -72,6 +72,8 @@ class SignedPurpose(StrEnum):
     """What the signer asks of a gateway."""
     ANSWER = "answer"
     """What the signer's gateway answers."""
+    OFFER = "offer"
+    """The signer's fresh key for the masks of a fit."""
 
 
 def peer_id(public_key: bytes) -> str:

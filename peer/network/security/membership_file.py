@@ -254,7 +254,7 @@ class Credentials:
 
     def introduction(self, server: bytes) -> str:
         """Return how this peer introduces itself to whoever listens by a CURVE key."""
-        return self._proof(SignedPurpose.CONNECTION, server)
+        return self.proof(SignedPurpose.CONNECTION, server)
 
     def admit(self, client: bytes) -> str | None:
         """Return the User-Id of connections by a CURVE key; None where they are refused."""
@@ -310,7 +310,7 @@ class Credentials:
 
     def sign(self, record: PeerRecord) -> PeerRecord:
         """Return this peer's own record, signed."""
-        proof = self._proof(SignedPurpose.RECORD, _said(record))
+        proof = self.proof(SignedPurpose.RECORD, _said(record))
         return record.model_copy(update={"proof": proof})
 
     def objection(self, record: PeerRecord) -> str:
@@ -323,7 +323,7 @@ class Credentials:
         """Return whether a record, a member's or not, is signed by the peer that it is about."""
         if record in self._genuine:
             return True
-        if self._signer(SignedPurpose.RECORD, _said(record), record.proof) != record.peer:
+        if self.signer(SignedPurpose.RECORD, _said(record), record.proof) != record.peer:
             return False
         if len(self._genuine) >= _REMEMBERED:
             self._genuine.clear()
@@ -334,17 +334,19 @@ class Credentials:
 
     def sign_entry(self, statement: bytes) -> str:
         """Return the proof that this peer has published an entry."""
-        return self._proof(SignedPurpose.ENTRY, statement)
+        return self.proof(SignedPurpose.ENTRY, statement)
 
     def signer_of_entry(self, statement: bytes, proof: str) -> str | None:
         """Return the id of the peer that has signed an entry; None when the proof is wrong."""
-        return self._signer(SignedPurpose.ENTRY, statement, proof)
+        return self.signer(SignedPurpose.ENTRY, statement, proof)
 
-    def _proof(self, purpose: SignedPurpose, payload: bytes) -> str:
+    def proof(self, purpose: SignedPurpose, payload: bytes) -> str:
+        """Return this peer's public key and its signature, in hexadecimal digits."""
         signed = self.key.sign(purpose, self._of_federation(payload))
         return signed.public_key.hex() + signed.signature.hex()
 
-    def _signer(self, purpose: SignedPurpose, payload: bytes, proof: str) -> str | None:
+    def signer(self, purpose: SignedPurpose, payload: bytes, proof: str) -> str | None:
+        """Return the id of the peer that has made a `proof`; None when it is wrong."""
         key, signature = bytes.fromhex(proof[:64]), bytes.fromhex(proof[64:])
         signed = Signed(self._of_federation(payload), key, signature)
         try:

@@ -413,6 +413,7 @@ class Summary(Reply):
     kind: Literal["summary"] = "summary"
     summary: SummaryValues = ()
     named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
+    folds: Annotated[SummaryValues | None, OMITTED_IF_NONE] = None
 
 
 class Consult(Request[Summary]):
@@ -424,6 +425,21 @@ class Consult(Request[Summary]):
     kind: Literal["consult"] = "consult"
     round: Round
     staleness: Annotated[int, Field(ge=0, le=1000)] | None
+    wait: Annotated[float, Field(ge=0, le=60)]
+
+
+class Posted(Reply):
+    """Reply to `Collect`: the chunks are what the sender has posted."""
+
+    kind: Literal["posted"] = "posted"
+
+
+class Collect(Request[Posted]):
+    """Send what you have posted under `topic` for the masked sums, and wait up to `wait` seconds
+    for it. See `peer.rounds.sums.session`. Only plans with sums have it."""
+
+    kind: Literal["collect"] = "collect"
+    topic: Annotated[str, Field(pattern=r"^[a-z]{1,8}( [0-9a-f]{1,64}){0,2}$")]
     wait: Annotated[float, Field(ge=0, le=60)]
 
 
@@ -446,6 +462,7 @@ class _WithSummary(Message):
     # Release 5db6c07 refuses the key, even if it is empty.
     summary: Annotated[SummaryValues, Field(exclude_if=lambda values: not values)] = ()
     named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
+    folds: Annotated[SummaryValues | None, OMITTED_IF_NONE] = None
 
 
 class Assignment(_WithSummary, Reply):

@@ -65,6 +65,11 @@ class FinalPlan(PlanTable):
         description="export a weighted mean of the federated model, its tuned forms and the "
         "peer's own models; as the method has it if not given",
     )
+    sums: bool = Field(
+        default=False,
+        description="with a table or pretrained features, also fit boosted trees and a linear "
+        "model from masked sums, and blend them in; it gives any method a blend",
+    )
     single_network: bool = Field(
         default=False, description="export the best network of the blend's candidates instead"
     )

@@ -46,6 +46,7 @@ from peer.rounds.coordinated_task import TaskResult, Translation, best_model, mo
 from peer.rounds.final_step import final_model
 from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.snapshots import PATIENCE
+from peer.rounds.live.sums import LiveSums
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.rounds.rules import faded
@@ -103,6 +104,7 @@ class Coordinated(LiveRounds):
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
         self._diverged_in = 0
+        self.sums = LiveSums(context, lambda: self.learner)
         self._accepted = self._lost = False
         self._pause = QUICK
         self._rng = generator(plan.seed, Purpose.TOPOLOGY, index=self.index)
@@ -315,6 +317,7 @@ class Coordinated(LiveRounds):
         """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
         before = await self._model_of(task, task.model)
         self.learner = await self._refreshed(self.learner)
+        await self.sums.before(self.status.finished, task.round)
         start = faded(self.plan, task.round, before, self._initial, self.learner.manifest.trainable)
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
         self._clock.lap("train")
@@ -336,6 +339,7 @@ class Coordinated(LiveRounds):
         """Take over the model of this peer's cluster after a round, and write the round down."""
         t = task.round
         model = await self._model_of(task, task.model)
+        await self.sums.before(self.status.finished, t)
         plan = as_finished_by(self.learner, self.plan)
         self._model = await self._in_worker(final_model, plan, t, self.learner, model, self._pooled)
         self._clock.lap("match")

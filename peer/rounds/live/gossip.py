@@ -33,6 +33,7 @@ from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
+from peer.rounds.live.sums import LiveSums
 from peer.rounds.local_work import LocalWork
 from peer.rounds.result import Result
 from peer.storage.checkpoint import Checkpoint
@@ -70,6 +71,7 @@ class GossipRounds(LiveRounds):
             folder=context.state.path,
             credentials=context.credentials,
         )
+        self.sums = LiveSums(context, lambda: self.learner)
         self._notes: dict[str, Any] = {}
 
     @property
@@ -108,6 +110,7 @@ class GossipRounds(LiveRounds):
         while t <= self.plan.last:
             self.learner = self._work.learner = await self._refreshed(self.learner)
             self.exchange.samples = self.learner.samples
+            await self.sums.before(self._work.state.t, t)
             await self._round(t)
             t += 1
             if t <= self.plan.last:

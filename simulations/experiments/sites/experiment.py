@@ -75,7 +75,7 @@ def run_sites(
     `modules` register methods; `notes` about the data go into the report. A pretrained `model`
     computes its features on `device`. Raises UserError.
     """
-    plan, task, _ = planned
+    plan, task = planned.plan, planned.task
     methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
     compute = ComputeOptions(
         True, data=spec, model=model, task=task if plan.task.kind == CUSTOM else None
@@ -89,7 +89,13 @@ def run_sites(
             data = read_sites(spec, seeded, task, model, device)
             dialects = [site.table.dialect for site in data.sites]
             trial = Trial(
-                seeded, data.dataset().in_memory(), compute, out, results is None, dialects
+                seeded,
+                data.dataset().in_memory(),
+                compute,
+                out,
+                results is None,
+                dialects,
+                planned.sums,
             )
             if results is None:
                 results = Results(trial, methods)

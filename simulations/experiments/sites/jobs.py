@@ -24,6 +24,7 @@ from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
+from simulations.experiments.sites.planning import with_sums
 from simulations.experiments.sites.workers import Workers
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
@@ -48,6 +49,8 @@ class Trial:
     exports: bool = False
     dialects: Sequence[Dialect] = ()
     """How each site's file is written: its model reads new rows so."""
+    sums: bool | None = None
+    """See `with_sums`."""
     scores: dict[str, Array] = field(default_factory=dict)
     chosen: list[str] = field(default_factory=list)
 
@@ -59,7 +62,8 @@ class Trial:
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the
         baselines are trained once, not for every method's verdict."""
-        plan = simulated(changed(self.plan, {"method": method, "final.verdict": False}))
+        plan = changed(self.plan, {"method": method, "final.verdict": False})
+        plan = simulated(with_sums(plan, self.sums))
         return plan_alone(plan) if method == ALONE and plan.blends else plan
 
     def folder(self, method: str) -> Path:

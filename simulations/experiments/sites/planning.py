@@ -24,6 +24,7 @@ from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
+from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import TablePlan
 from simulations.running.run import changed
 
@@ -36,11 +37,13 @@ MOST_CLASSES = 1000
 
 
 class Planned(NamedTuple):
-    """A plan, its task as --task names it, and why it is that task."""
+    """A plan, its task as --task names it, and why it is that task. `sums` is final.sums, if the
+    user has set it."""
 
     plan: Plan
     task: str
     reason: str
+    sums: bool | None = None
 
 
 def read_sites(
@@ -107,7 +110,16 @@ def plan_sites(
         keys["central.clusters"] = 2
     if data.targets == "classes":
         keys |= _class_keys(data.sites, plan)
-    return Planned(changed(changed(plan, keys), changes), task, reason)
+    plan, sums = changed(changed(plan, keys), changes), changes.get("final.sums")
+    return Planned(with_sums(plan, sums), task, reason, sums)
+
+
+def with_sums(plan: Plan, wanted: bool | None) -> Plan:
+    """Return the plan with or without models from sums. If nothing is `wanted`, a method gets them
+    that has a blend anyway: the others are compared as their papers have them."""
+    if wanted is None:
+        wanted = changed(plan, {"final.sums": False}).blends and plan.n <= OPEN_PLACES
+    return changed(plan, {"final.sums": wanted})
 
 
 def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:

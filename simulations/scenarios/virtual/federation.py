@@ -21,6 +21,7 @@ from simulations.scenarios.script_runner import ScriptRunner
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.virtual.deferred_training import Backlog, DeferredTraining, Judgement
 from simulations.scenarios.virtual.link_model import LinkModel
+from simulations.scenarios.virtual.masked_sums import VirtualSums
 from simulations.scenarios.virtual.network_view import NetworkView
 
 
@@ -94,6 +95,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         self.clock = world.clock
         self.wire = LinkModel(self.clock, self.conditions, world.n, self.plan.seed)
         self.backlog = Backlog(learning)
+        self.sums = VirtualSums(self.plan, world, self.wire, self.backlog, peers)
         self.lost = 0
         self._evaluate_every = evaluate_every
         self._clusters = [*scenario.people.clusters]

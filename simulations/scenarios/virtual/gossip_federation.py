@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Literal
 
 from peer.learning.blend.access import summary_of
@@ -164,6 +165,9 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         if not self._script.meet(peer.index, t):
             return
         peer.t, peer.began, peer.missing = t, self.clock.now, 0
+        self.sums.before(peer.index, peer.work.state.t, t, partial(self._run_round, peer, t))
+
+    def _run_round(self, peer: VirtualPeer, t: int) -> None:
         known = self.world.known(peer.index, t)
         peer.steps = program.round_of(self.plan, peer.index, peer.work.matcher, t, known)
         self._answer(peer)

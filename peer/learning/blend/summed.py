@@ -1,0 +1,87 @@
+"""A site's part in the models from sums: the rows it gives, and the candidates it gets."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping
+from functools import cached_property
+
+import numpy as np
+
+from peer.data.dataset.dataset import Array
+from peer.data.dataset.partition import PeerData, thinned
+from peer.learning.blend.alone import residuals
+from peer.learning.blend.candidates import FROM_SUMS
+from peer.learning.blend.estimators import Boosted, Estimator, Linear, row_weights, scores_of
+from peer.learning.sums.common import Common
+from peer.learning.sums.personal import linear_forms, tree_forms
+from peer.learning.sums.rows import FOLDS, Rows, Site
+from peer.learning.sums.trees import DEPTH, LEAVES, Trees
+from peer.learning.training.folds import fold_of_each
+from peer.learning.training.schedule import Indices
+from peer.plan import Plan
+
+MOST_ROWS, _MOST_CELLS = 200_000, 20_000_000
+"""A site gives at most so many rows, and so many inputs and outputs of rows in all."""
+_HEAVIEST = 100.0
+"""Class weights are cut off here, so that no sum wraps around."""
+
+
+def site_of(plan: Plan, index: int, data: PeerData) -> Site:
+    """Return the training rows that peer `index` gives to the sums."""
+    y, classes = data.train_y, 1 if data.train_y.dtype.kind == "f" else data.classes
+    most = min(MOST_ROWS, _MOST_CELLS // (data.shape[0] + FOLDS * classes))
+    kept = thinned(np.arange(len(y)), min(1, most / len(y)))
+    weight = np.ones(len(y)) if (given := row_weights(plan, data)) is None else given
+    x, fold = data.train_x[kept], fold_of_each(plan, index, data, FOLDS)[kept]
+    weight = weight[kept].clip(max=_HEAVIEST)
+    return Site(index, np.asarray(x, np.float32), y[kept], fold, weight, classes, data.pretrained)
+
+
+def checksum_of(site: Site) -> int:
+    """Return a number that changes with a site's rows. It never leaves the site."""
+    return zlib.crc32(site.y.tobytes(), zlib.crc32(np.ascontiguousarray(site.x).data))
+
+
+class SummedModels:
+    """The candidates that peer `index` makes of the `common` models with its `data`."""
+
+    def __init__(self, plan: Plan, index: int, data: PeerData, common: Common) -> None:
+        self._plan, self._index, self._data, self.common = plan, index, data, common
+        self.names = FROM_SUMS[: 2 if common.trees is None else 4]
+
+    def model(self, name: str, folds: slice = slice(None)) -> Estimator:
+        """Return a candidate: the mean of the outputs of all folds' models, or of some."""
+        form = self._forms[name]
+        w = self._widened((form.start if isinstance(form, Trees) else form)[folds].mean(axis=0).T)
+        if not isinstance(form, Trees):
+            return Linear(w[:-1], w[-1])
+        feature, threshold, values = (part[:, folds] for part in form[1:])
+        values = self._widened(values.reshape(-1, values.shape[-1]) / values.shape[1])
+        feature, threshold = feature.reshape(-1, LEAVES), threshold.reshape(-1, LEAVES)
+        return Boosted(w[:-1], w[-1], feature, threshold, values, np.arange(DEPTH))
+
+    def errors(self, rows: Indices) -> dict[str, Array]:
+        """Return each candidate's `residuals` [m, k] on some training rows [m]. A row is scored by
+        the model of the fold that has not seen it."""
+        data, found = self._data, {}
+        fold = fold_of_each(self._plan, self._index, data, FOLDS)[rows]
+        for name in self.names:
+            scores = np.zeros((len(rows), 1 if data.train_y.dtype.kind == "f" else data.classes))
+            for k in np.unique(fold):
+                model = self.model(name, slice(k, k + 1))
+                scores[fold == k] = scores_of(model, data.train_x[rows[fold == k]])
+            found[name] = residuals(self._plan, data, scores, data.train_y[rows])
+        return found
+
+    @cached_property
+    def _forms(self) -> Mapping[str, Array | Trees]:
+        rows = Rows([site_of(self._plan, self._index, self._data)], [self._index], 0, 0)
+        linear, trees = self.common.linear, self.common.trees
+        forms = (*linear_forms(rows, linear), *(() if trees is None else tree_forms(rows, trees)))
+        return dict(zip(self.names, forms, strict=True))
+
+    def _widened(self, outputs: Array) -> Array:
+        """Return outputs [m, q] as [m, k]: of two classes, the first has the logit 0."""
+        is_binary = self._data.train_y.dtype.kind != "f" and self._data.classes == 2
+        return np.ascontiguousarray(np.pad(outputs, ((0, 0), (int(is_binary), 0))))

@@ -1,0 +1,81 @@
+"""The common models of a federation: the program that fits them, and how they are stored."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+
+from peer.learning.sums.linear import linear_model
+from peer.learning.sums.rows import FOLDS, Numbers, Program, Rows, Site, outputs_of
+from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
+
+LEAST_MEMBERS = 3
+"""Of two members, each could subtract its own values from a sum."""
+MOST_MEMBERS = 1000
+MOST_WEIGHTS = 100_000
+"""Inputs times outputs of the largest linear model."""
+MOST_CLASSES = 20
+"""With more classes there are no trees, whose sums grow with the classes."""
+LARGEST = 16 * 2**20
+"""Bytes of the largest common models."""
+
+
+@dataclass(frozen=True, eq=False)
+class Common:
+    """What the `members` have made in the federation's fit number `serial`: the weights
+    [FOLDS, q, inputs + 1] of the `linear` model, and the `trees` if there are any."""
+
+    serial: int
+    members: tuple[int, ...]
+    linear: Numbers
+    trees: Trees | None
+
+    def tensors(self) -> dict[str, Numbers]:
+        """Return all of it as arrays by name."""
+        fit = np.array([self.serial, *self.members], np.int32)
+        trees = {} if self.trees is None else self.trees._asdict()
+        return {"fit": fit, "linear": self.linear, **trees}
+
+    @classmethod
+    def of(cls, tensors: Mapping[str, Numbers], inputs: int, classes: int) -> Self:
+        """Return the models among `tensors`, which may come from another member. Raises ValueError
+        unless they are models of so many inputs and classes (1 for numbers)."""
+        q, nothing = outputs_of(classes), np.zeros(0, np.int32)
+        fit, linear = tensors.get("fit", nothing), (FOLDS, q, inputs + 1)
+        expected = {"fit": ("int32", (fit.size,)), "linear": ("float32", linear)}
+        if "feature" in tensors:
+            nodes = (min(ROUNDS, max((1, *tensors["feature"].shape[:1]))), FOLDS, TREES, LEAVES)
+            expected |= {"feature": ("int16", nodes), "threshold": ("float32", nodes)}
+            expected |= {"start": ("float32", linear), "values": ("float32", (*nodes, q))}
+        if {name: (own.dtype.name, own.shape) for name, own in tensors.items()} != expected:
+            raise ValueError("common models of another shape")
+        feature = tensors.get("feature", nothing)
+        is_sound = all(np.isfinite(own).all() for own in tensors.values()) and all(
+            (np.abs(tensors.get(name, nothing)) <= 1e3).all()
+            for name in ("linear", "start", "values")
+        )
+        if not is_sound or ((feature < 0) | (feature >= inputs)).any():
+            raise ValueError("common models with impossible values")
+        if not LEAST_MEMBERS < fit.size <= 1 + MOST_MEMBERS or fit.min() < 0:
+            raise ValueError("common models of an impossible fit")
+        trees = Trees(*map(tensors.__getitem__, Trees._fields)) if feature.size else None
+        return cls(int(fit[0]), tuple(fit[1:].tolist()), tensors["linear"], trees)
+
+
+def can_fit(inputs: int, classes: int) -> bool:
+    """Tell whether rows of so many inputs and classes get common models."""
+    return (inputs + 1) * outputs_of(classes) <= MOST_WEIGHTS
+
+
+def common_models(
+    sites: list[Site], seed: int, members: tuple[int, ...], serial: int
+) -> Program[Common]:
+    """Fit the common models of the `members`, of whose `sites` this program has the rows."""
+    rows = Rows(sites, members, seed, serial)
+    linear, trees = (yield from linear_model(rows)), None
+    if rows.classes <= MOST_CLASSES and not sites[0].pretrained:
+        trees = yield from boosted_trees(rows, linear)
+    return Common(serial, rows.members, linear, trees)

@@ -1,0 +1,148 @@
+"""Ridge and logistic regression with an intercept for each site, from sums.
+
+One sum gives the inputs' Gram matrix. It preconditions L-BFGS (J. Nocedal and S. Wright, "Numerical
+optimization", 2006, algorithm 7.4), whose steps need only the summed gradient. The penalty is
+lowered for as long as that lowers the error on the rows that the folds leave out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+import numpy as np
+
+from peer.learning.sums.rows import (
+    FOLDS,
+    LARGEST_GRADIENT,
+    LARGEST_W,
+    SITE_ROWS,
+    X_UNIT,
+    Numbers,
+    Program,
+    Rows,
+    Sum,
+)
+
+PENALTIES = (1000.0, 100.0, 10.0, 1.0)
+"""[choice] In rows."""
+STEPS = 8
+"""[choice] Sums for each penalty at most."""
+_UNIT = 2.0**12
+
+
+def linear_model(rows: Rows) -> Program[Numbers]:
+    """Fit the model of each fold, and return the weights [FOLDS, q, inputs + 1]. The last of each
+    row is the common intercept."""
+    problem = _Problem(rows)
+    totals = yield from rows.summed(problem.gram)
+    gram = np.zeros((problem.x.shape[1],) * 2)
+    gram[np.tril_indices(len(gram))] = totals.large / X_UNIT**2
+    values, vectors = np.linalg.eigh(gram)
+    best, least = np.zeros((FOLDS, rows.q, len(gram))), np.inf
+    for penalty in PENALTIES:
+        curvatures = (values.clip(0) + penalty) * rows.curvature
+
+        def newton(gradient: Numbers, curvatures: Numbers = curvatures) -> Numbers:
+            return np.asarray((gradient @ vectors / curvatures) @ vectors.T)
+
+        w, error = yield from _minimised(problem, best, penalty * rows.curvature, newton)
+        if error >= least:
+            break
+        best, least = w, error
+    return best.astype(np.float32)
+
+
+class _Problem:
+    """The sums that a member gives of its `rows`."""
+
+    def __init__(self, rows: Rows) -> None:
+        self.rows, self.x = rows, rows.whole_x
+        self._intercepts: Numbers | None = None
+
+    def gram(self) -> Sum:
+        """Return the lower half of X'X of a fold's share of the rows, less what the sites' own
+        intercepts explain."""
+        rows = self.rows
+        drawn = rows.present & (rows.draw(-2)[0] < 1 - 1 / FOLDS)
+        gram = np.zeros((self.x.shape[1],) * 2)
+        for start, size in zip(rows.starts, rows.sizes, strict=True):
+            x = self.x[start : start + size][drawn[start : start + size]]
+            total = x.sum(axis=0)
+            gram += x.T @ x - np.rint(np.outer(total, total) / (len(x) + SITE_ROWS))
+        return Sum(large=gram[np.tril_indices(len(gram))].astype(np.int64))
+
+    def at(self, w: Numbers) -> Sum:
+        """Return the negative gradient of the loss at `w`, the loss, and the held-out error."""
+        rows = self.rows
+        weight = ~rows.held * (rows.weight * rows.present * (0.5 + rows.draw(-3)))
+        z = rows.outputs(w)
+        steps = 1 if rows.classes == 1 else 3
+        self._intercepts = intercepts = rows.intercepts(z, self._intercepts, weight, steps)
+        z += rows.by_row(intercepts)
+        g = rows.gradients(z, weight, _UNIT)[0].astype(np.float64)
+        shrinkage = SITE_ROWS * rows.curvature / 2 * np.square(intercepts)
+        shrinkage = shrinkage * rows.present[rows.starts]
+        parts = (self._losses(z) * weight[:, None], shrinkage)
+        loss = sum(np.rint(part * _UNIT).sum(dtype=np.float64) for part in parts)
+        gradient = g.reshape(-1, len(self.x)) @ self.x
+        return Sum(large=np.append(gradient, [loss, rows.error(z)]).astype(np.int64))
+
+    def _losses(self, z: Numbers) -> Numbers:
+        """Return the cross-entropy, or for numbers Huber's loss, whose gradient is clipped."""
+        rows = self.rows
+        if rows.classes == 1:
+            size = np.abs(rows.y - z).clip(max=1e4)
+            near = size.clip(max=LARGEST_GRADIENT)
+            return np.asarray(near * (size - near / 2))
+        p = rows.scores(z)
+        p = np.abs(1 - rows.y - p) if rows.q == 1 else (p * rows.y).sum(axis=1, keepdims=True)
+        return np.asarray(-np.log(p.clip(1e-7)))
+
+
+def _minimised(
+    problem: _Problem, w: Numbers, penalty: float, newton: Callable[[Numbers], Numbers]
+) -> Program[tuple[Numbers, int]]:
+    """Return the weights of the least penalised loss, found from `w`, and their held-out error.
+
+    When it ends depends on the totals alone, so members with different processors end alike.
+    """
+    rows, tried = problem.rows, w
+    is_slope = np.arange(w.shape[2]) < w.shape[2] - 1
+    pairs: list[tuple[Numbers, Numbers]] = []
+    members, least, gradient, error, last = None, np.inf, np.zeros_like(w), 2**62, 0
+    for _ in range(STEPS):
+        totals = (yield from rows.summed(partial(problem.at, tried))).large
+        loss = totals[-2] / _UNIT + penalty / 2 * np.square(tried * is_slope).sum()
+        found = penalty * tried * is_slope - totals[:-2].reshape(w.shape) / (_UNIT * X_UNIT)
+        if members != rows.members:  # other rows have another loss
+            members, pairs, least, w = rows.members, [], np.inf, tried
+        if loss > least:
+            tried = (w + tried) / 2
+        else:
+            if np.vdot(tried - w, found - gradient) > 1e-12:
+                pairs.append((tried - w, found - gradient))
+            w, least, gradient = tried, loss, found
+            tried = (w - _direction(gradient, pairs, newton)).clip(-LARGEST_W, LARGEST_W)
+        error = min(error, int(totals[-1]))
+        if abs(last - totals[-2]) * 2000 <= totals[-2]:
+            break
+        last = int(totals[-2])
+    return w, error
+
+
+def _direction(
+    gradient: Numbers, pairs: list[tuple[Numbers, Numbers]], newton: Callable[[Numbers], Numbers]
+) -> Numbers:
+    """Return the step of L-BFGS. `pairs` are the earlier changes of weights and gradient."""
+    shares = []
+    for s, y in reversed(pairs):
+        shares.append(np.vdot(s, gradient) / np.vdot(s, y))
+        gradient = gradient - shares[-1] * y
+    step = newton(gradient)
+    if pairs:
+        s, y = pairs[-1]
+        step = step * np.vdot(s, y) / np.vdot(y, newton(y))
+    for (s, y), share in zip(pairs, reversed(shares), strict=True):
+        step = step + (share - np.vdot(y, step) / np.vdot(s, y)) * s
+    return step

@@ -1,0 +1,181 @@
+"""The rows that a program adds up, and its one request: the sum over all members.
+
+Whatever is added up over rows is an integer. Such a sum does not depend on its order, so a
+simulation, whose program has the rows of all sites, gets the same bits as live peers, whose
+programs have one site each.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Sequence
+from functools import cached_property
+from hashlib import sha256
+from typing import Any, NamedTuple, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.base.rng import Purpose, generator
+
+Numbers = npt.NDArray[Any]
+Result = TypeVar("Result")
+
+FOLDS = 5
+"""Each model is fitted so many times in the same sums, each time without one fold of the rows."""
+LARGEST_GRADIENT = 8.0
+"""A row's gradient is clipped to this, so that no sum wraps around."""
+SITE_ROWS = 10.0
+"""[choice] A site's intercept is shrunk towards 0 as if by so many rows."""
+X_UNIT, _W_UNIT, _LARGEST_X, LARGEST_W = 2.0**8, 2.0**16, 16.0, 64.0
+"""Inputs and weights of a linear model are bounded, and whole multiples of one over their unit. So
+their products add up exactly in float64, in any order."""
+
+
+class Site(NamedTuple):
+    """The training rows of member `index`: inputs `x` [m, inputs], labels `y` [m] (classes or
+    standardised numbers), and each row's `fold` [m] and class `weight` [m]. `classes` is 1 for
+    numbers. `pretrained`: the inputs are the features of a pretrained model."""
+
+    member: int
+    x: Numbers
+    y: Numbers
+    fold: Numbers
+    weight: Numbers
+    classes: int
+    pretrained: bool = False
+
+
+class Sum(NamedTuple):
+    """The request to add up these integers over all members. The totals of `small` must stay below
+    2^31, and those of `large` below 2^50. Answer: a `Sum` of the totals, or `Regrouped`."""
+
+    small: Numbers = np.zeros(0, np.int64)
+    large: Numbers = np.zeros(0, np.int64)
+
+
+class Regrouped(NamedTuple):
+    """The step is lost, and these `members` go on."""
+
+    members: tuple[int, ...]
+
+
+Program = Generator[Sum, Sum | Regrouped, Result]
+
+
+def outputs_of(classes: int) -> int:
+    """Return q, the outputs of a model: one for numbers and for two classes, else one a class."""
+    return classes if classes > 2 else 1
+
+
+class Rows:
+    """The rows [m] of the `sites` that one program has, in fit number `serial` of the `members`.
+
+    Outputs and gradients are [FOLDS, q, m]. `held` [FOLDS, m] marks the rows that each fold leaves
+    out.
+    """
+
+    def __init__(
+        self, sites: Sequence[Site], members: Sequence[int], seed: int, serial: int
+    ) -> None:
+        self.members, self._sites, self._seed, self._serial = tuple(members), sites, seed, serial
+        self.x = np.concatenate([site.x for site in sites])
+        self.sizes = np.array([len(site.y) for site in sites])
+        self.starts = self.sizes.cumsum() - self.sizes
+        self.weight = np.concatenate([site.weight for site in sites]).astype(np.float32)
+        self.held = np.concatenate([site.fold for site in sites]) == np.arange(FOLDS)[:, None]
+        self.classes, y = sites[0].classes, np.concatenate([site.y for site in sites])
+        self.q = outputs_of(self.classes)
+        self.y = (y == np.arange(self.q)[:, None] if self.q > 1 else y[None]).astype(np.float32)
+        self.curvature = 1.0 if self.classes == 1 else 0.25
+        """The Hessian of a typical row, by which penalties are stated in rows."""
+
+    def summed(self, question: Callable[[], Sum]) -> Program[Sum]:
+        """Return the totals of a question. After a lost step it is put anew to those who remain."""
+        while isinstance(answer := (yield question()), Regrouped):
+            self.members = answer.members
+        return answer
+
+    def shared_draws(self, step: int) -> np.random.Generator:
+        """Return a generator that all members have alike."""
+        return generator(self._seed, Purpose.SUMS, t=self._key(step))
+
+    def draw(self, step: int) -> Numbers:
+        """Return a number in [0, 1) for each fold and row, [FOLDS, m], which picks or weighs it.
+
+        Another list of members, or another fit, gives other numbers. Otherwise two totals could
+        differ by exactly the answer of the one member that has gone, or has new rows.
+        """
+        key = self._key(step)
+        draws = [
+            generator(self._seed, Purpose.SUMS, index=own.member, t=key) for own in self._sites
+        ]
+        sizes = zip(draws, self.sizes, strict=True)
+        return np.hstack([rng.random((FOLDS, size), np.float32) for rng, size in sizes])
+
+    def _key(self, step: int) -> int:
+        stated = np.array([self._serial, step, *self.members], "<i8")
+        return int.from_bytes(sha256(stated.tobytes()).digest()[:8])
+
+    @property
+    def present(self) -> Numbers:
+        """Whether the site of each row [m] is still among the members."""
+        return np.repeat(np.isin([site.member for site in self._sites], self.members), self.sizes)
+
+    def outputs(self, w: Numbers) -> Numbers:
+        """Return the outputs of linear models with the weights [FOLDS, q, inputs + 1]."""
+        whole = np.rint(w.astype(np.float64) * _W_UNIT).reshape(-1, w.shape[2])
+        z = whole @ self.whole_x.T / (_W_UNIT * X_UNIT)
+        return np.asarray(z, np.float32).reshape(FOLDS, self.q, -1)
+
+    @cached_property
+    def whole_x(self) -> Numbers:
+        """The inputs and a 1, [m, inputs + 1], in whole multiples of 1 / `X_UNIT`."""
+        x = np.ones((len(self.x), self.x.shape[1] + 1))
+        x[:, :-1] = self.x.clip(-_LARGEST_X, _LARGEST_X)
+        return np.asarray(np.rint(x * X_UNIT))
+
+    def scores(self, z: Numbers) -> Numbers:
+        """Return the numbers or probabilities of outputs `z`."""
+        if self.classes == 1:
+            return z
+        if self.q == 1:
+            return np.asarray(1 / (1 + np.exp(-z.clip(-30, 30))))
+        odds = np.exp(z - z.max(axis=1, keepdims=True))
+        return np.asarray(odds / odds.sum(axis=1, keepdims=True))
+
+    def gradients(self, z: Numbers, weight: Numbers, unit: float) -> tuple[Numbers, Numbers]:
+        """Return the negative gradient of each row's loss at `z`, and the diagonal of its Hessian,
+        times the `weight` [FOLDS, m], as whole multiples of 1 / `unit`."""
+        p, scale = self.scores(z), weight[:, None] * np.float32(unit)
+        g = (self.y - p).clip(-LARGEST_GRADIENT, LARGEST_GRADIENT)
+        h = np.ones_like(p) if self.classes == 1 else p * (1 - p)
+        return np.rint(g * scale), np.rint(h * scale)
+
+    def error(self, z: Numbers) -> int:
+        """Return the summed squared error of outputs `z` on the rows that their folds leave out, in
+        millionths."""
+        fold = self.held.argmax(axis=0)
+        own = np.take_along_axis(z, fold[None, None], axis=0)
+        squares = np.square(self.y - self.scores(own))[0].clip(max=LARGEST_GRADIENT**2)
+        return int(np.rint(squares * self.weight * self.present * 1e6).astype(np.int64).sum())
+
+    def by_row(self, intercepts: Numbers) -> Numbers:
+        """Return the sites' `intercepts` [FOLDS, q, sites] for each of their rows."""
+        return np.repeat(intercepts, self.sizes, axis=2)
+
+    def intercepts(
+        self, z: Numbers, before: Numbers | None, weight: Numbers, steps: int = 1
+    ) -> Numbers:
+        """Return each site's intercept [FOLDS, q, sites] beside outputs `z`, after some Newton
+        `steps` from `before`. It never leaves the site."""
+        found = np.zeros((FOLDS, self.q, len(self.sizes)), np.float32) if before is None else before
+        unit, penalty = 2.0**14, SITE_ROWS * self.curvature
+        for _ in range(steps):
+            g, h = (
+                np.add.reduceat(part, self.starts, axis=2, dtype=np.float64) / unit
+                for part in self.gradients(z + self.by_row(found), weight, unit)
+            )
+            # The classes of a softmax pull at each other, so each takes a shorter step.
+            step = (g - penalty * found) / (h * (1.5 if self.q > 1 else 1) + penalty)
+            found = (found + (step if self.classes == 1 else step.clip(-1, 1))).astype(np.float32)
+        return found

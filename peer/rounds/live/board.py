@@ -1,0 +1,103 @@
+"""The board on which a live member posts for the sums, and how it reads those of the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from peer.base.tasks import wait_at_most
+from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.network.security.offences import Offence
+from peer.network.swarm.swarm import Swarm
+from peer.network.wire.messages import Collect, Posted, Reason, Response, State, split
+from peer.plan import Plan
+from peer.rounds.live.snapshots import MAX_WAITERS, PATIENCE
+from peer.rounds.sums.session import LIST, Post, Read
+
+_KEPT = 6
+"""Posts that stay, beside the lists of a meeting. Nobody is more than a step behind."""
+
+
+class Board:
+    """Posts by topic. `lookup(topic)` answers a topic that is not posted: it returns a content,
+    None if one may still come, or raises RefusedError. `sent` counts the bytes given out."""
+
+    def __init__(self, plan: Plan, swarm: Swarm, lookup: Callable[[str], bytes | None]) -> None:
+        self._swarm, self._lookup = swarm, lookup
+        self._patience = plan.network.request_timeout
+        self._posts: dict[str, bytes] = {}
+        self._lists: dict[str, bytes] = {}
+        self._changed, self._waiters = asyncio.Event(), 0
+        self.key, self.sent = "", 0
+
+    def post(self, post: Post) -> None:
+        """Answer a `Post`, and wake those who wait."""
+        self.key, lists = post.key, dict[str, bytes]()
+        for topic, content in post.contents.items():
+            self._posts.pop(topic, None)
+            if content is not None:
+                (lists if topic.startswith(LIST) else self._posts)[topic] = content
+        self._lists = lists or self._lists
+        self._posts = dict([*self._posts.items()][-_KEPT:])
+        self._changed.set()
+        self._changed = asyncio.Event()
+
+    async def answer(self, request: Collect) -> Response:
+        """Return the reply with a post, once it is there. Raises RefusedError."""
+        loop, topic = asyncio.get_running_loop(), request.topic
+        end = loop.time() + (min(request.wait, PATIENCE) if self._waiters < MAX_WAITERS else 0)
+        self._waiters += 1
+        try:
+            while True:
+                content = self._posts.get(topic, self._lists.get(topic))
+                if content is not None or (content := self._lookup(topic)) is not None:
+                    self.sent += len(content)
+                    return Posted(), split(content)
+                if loop.time() >= end:
+                    raise RefusedError(Reason.NOT_YET, "not posted")
+                await wait_at_most(self._changed, end - loop.time())
+        finally:
+            self._waiters -= 1
+
+    async def read(self, read: Read) -> dict[int, bytes | None]:
+        """Answer a `Read`."""
+        found: dict[int, bytes | None] = dict.fromkeys(read.topics)
+
+        async def ask(member: int) -> None:
+            if (content := await self._ask(member, read.topics[member], read.size)) is None:
+                del found[member]
+            else:
+                found[member] = content
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(read.turns * self._patience), asyncio.TaskGroup() as group:
+                for member in read.topics:
+                    group.create_task(ask(member), name=f"collect-{member}")
+        return found
+
+    async def _ask(self, index: int, topic: str, size: int) -> bytes | None:
+        """Return a member's post, however long that takes; None if it will never come."""
+        swarm = self._swarm
+        request = Collect(topic=topic, wait=min(PATIENCE, self._patience / 2))
+        while (member := swarm.member(index)) is None or (
+            member.state not in (State.DEAD, State.LEFT) and not swarm.is_unreachable(index)
+        ):
+            if member is not None:
+                record = member.record
+                try:
+                    _, chunks = await swarm.transport.request(
+                        record.data, request, timeout=self._patience, max_payload=size,
+                        of=record.peer,
+                    )  # fmt: skip
+                    return b"".join(chunks)
+                except ProtocolError as error:
+                    swarm.misbehaved(index, str(error), Offence.MALFORMED)
+                    return b""  # it fits no request, so the member is left out from now on
+                except RefusedError as refusal:
+                    if refusal.reason not in (Reason.NOT_YET, Reason.BUSY):
+                        return None
+                except UnreachableError as error:
+                    swarm.unreachable(index, record.data, error)
+            await asyncio.sleep(0.2)
+        return None

@@ -1,0 +1,226 @@
+"""How a live peer comes by its common models: it fetches them, or fits them with the others.
+
+A fit needs only the rows, so it runs beside the rounds. The first member that needs one asks for
+the list, and thereby wakes all others, wherever they are in their rounds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import safetensors.numpy
+from safetensors import SafetensorError
+
+from peer.errors import RefusedError
+from peer.learning.blend.access import finishing_in
+from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.summed import checksum_of
+from peer.learning.learner import Learner
+from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common, common_models
+from peer.learning.sums.rows import Site
+from peer.network.security.identity import SignedPurpose
+from peer.network.security.offences import Offence
+from peer.network.wire.messages import Collect, Reason
+from peer.rounds.live.board import Board
+from peer.rounds.live.context import PeerContext
+from peer.rounds.program import resume
+from peer.rounds.sums.roster import Offer
+from peer.rounds.sums.session import LIST, OFFER, Post, Read, Session
+
+log = logging.getLogger(__name__)
+
+COMMON = "common"
+_ASKED = 3
+"""[choice] Members that are asked for newer common models."""
+_TOLD_EVERY = 15.0
+"""Seconds between two lines on a long fit."""
+
+
+class LiveSums:
+    """The common models of the peer of a `context`, whose current learner `learner()` returns."""
+
+    def __init__(self, context: PeerContext, learner: Callable[[], Learner]) -> None:
+        self._context, self._learner = context, learner
+        self._plan, self._swarm = context.plan, context.swarm
+        self._board = Board(context.plan, context.swarm, self._lookup)
+        self._woken, self._idle = asyncio.Event(), asyncio.Event()
+        self._idle.set()
+        self._newest: tuple[Common, int] | None = None
+        self._round = self._serial = 0
+        self._may_join = True
+
+    def serve(self) -> None:
+        """Answer the other members from now on."""
+        self._context.transport.router.add(Collect, self._board.answer)
+
+    async def run(self) -> None:
+        """Take part in a fit whenever this peer or another one needs it; never returns."""
+        while True:
+            await self._woken.wait()
+            try:
+                await self._fit()
+            finally:
+                # [choice] A member joins one fit a round, so that nobody makes it fit forever.
+                self._may_join = False
+                self._woken.clear()
+                self._idle.set()
+                self._board.post(Post("", {OFFER: None}))
+
+    async def before(self, after: int, t: int) -> None:
+        """Bring the common models up to date if they are due in round t; see `Plan.renews_sums`."""
+        is_new, self._round = t > self._round, t
+        self._may_join |= is_new
+        if not is_new or not self._plan.renews_sums(after, t) or (own := self._finishing) is None:
+            return
+        if (site := await self._context.in_worker(own.site)) is None:
+            return
+        await self._idle.wait()
+        await self._fetch(site)
+        await self._idle.wait()
+        # Models that have just arrived serve for now, also if they were made without this peer.
+        if self._common is own.progress.common and self._is_outdated(own, site):
+            if len(self._swarm.trusted(self._plan.horizon)) + 1 >= LEAST_MEMBERS:
+                self._wake()
+                await self._idle.wait()
+                await self._fetch(site)
+            elif self._common is None:
+                log.info("no models from sums: they need %d members", LEAST_MEMBERS)
+        if self._newest is not None:
+            newest, self._newest = self._newest, None
+            own.progress.common = newest[0]  # others may ask for it at any moment
+            await self._context.in_worker(own.take, *newest)
+        self._may_join &= t < self._plan.last
+
+    @property
+    def _finishing(self) -> Finishing | None:
+        return finishing_in(self._learner())
+
+    @property
+    def _common(self) -> Common | None:
+        if self._newest is not None:
+            return self._newest[0]
+        return None if (own := self._finishing) is None else own.progress.common
+
+    def _is_outdated(self, own: Finishing, site: Site) -> bool:
+        """Tell whether the common models lack this peer's present rows, or have a revoked member's.
+        [choice] A member that is merely absent is no reason: its rows still serve the others."""
+        if not own.has_common_of(site) or (common := own.progress.common) is None:
+            return True
+        keys, known = self._context.credentials, map(self._swarm.member, common.members)
+        return keys is not None and any(m and not keys.is_member(m.record.peer) for m in known)
+
+    def _wake(self) -> None:
+        self._idle.clear()
+        self._woken.set()
+
+    def _lookup(self, topic: str) -> bytes | None:
+        """Answer a topic that is not on the board: see `Board`."""
+        kind, *words = topic.split()
+        is_fitting = not self._idle.is_set()
+        if kind == COMMON and words:
+            if is_fitting:
+                return None
+            if (common := self._common) is not None and common.serial > int(words[0], 16):
+                return safetensors.numpy.save(common.tensors())
+        elif kind in (OFFER, LIST) and (is_fitting or self._may_join):
+            self._wake()
+            return None
+        elif words[:1] == [self._board.key]:
+            return None
+        raise RefusedError(Reason.GONE, f"no such {kind}")
+
+    async def _fetch(self, site: Site) -> None:
+        """Ask a few members for newer common models, and wait for a fit that they are in."""
+        others = sorted(
+            self._swarm.trusted(self._plan.horizon), key=lambda other: (other < site.member, other)
+        )
+        turns = round(self._plan.network.round_timeout / self._plan.network.request_timeout) or 1
+        for member in others[:_ASKED]:
+            serial = 0 if self._common is None else self._common.serial
+            read = Read({member: f"{COMMON} {serial:x}"}, LARGEST, turns)
+            content = (await self._board.read(read)).get(member)
+            if self._newest is not None:
+                return
+            if not content:
+                continue
+            try:
+                common = Common.of(safetensors.numpy.load(content), site.x.shape[1], site.classes)
+            except (SafetensorError, ValueError, KeyError, TypeError):
+                self._swarm.misbehaved(member, "common models that fit nothing", Offence.MALFORMED)
+                continue
+            log.info("got the common models of %d members", len(common.members))
+            self._newest = common, checksum_of(site)
+            return
+
+    async def _fit(self) -> None:
+        own, loop = self._finishing, asyncio.get_running_loop()
+        if own is None or (site := await asyncio.to_thread(own.site)) is None:
+            return
+        last = max(self._serial, 0 if self._common is None else self._common.serial)
+        company = _Company(self._context, loop)
+        session = Session(site.member, company, last % (2**31 - 1) + 1)
+        steps = session.run(partial(common_models, [site], self._plan.seed))
+        sent, told = self._board.sent, loop.time()
+        answer: Any = None
+        while isinstance(request := await asyncio.to_thread(resume, steps, answer), Post | Read):
+            if isinstance(request, Post):
+                self._board.post(request)
+            else:
+                answer = await self._board.read(request)
+            company.look()
+            if loop.time() > told + _TOLD_EVERY:
+                log.info("fitting the common models: %d sums so far", session.steps)
+                told = loop.time()
+        self._serial = session.serial if session.steps else self._serial
+        if request is None:
+            log.warning(
+                "no fit of the common models with this peer; it ended after %d sums", session.steps
+            )
+            return
+        self._newest = request, checksum_of(site)
+        log.info(
+            "fitted the common models among %d members, in %d masked sums; %.1f MB sent",
+            len(request.members), session.steps, (self._board.sent - sent) / 1e6,
+        )  # fmt: skip
+
+
+class _Company:
+    """The `Company` of a session. That runs in a thread, and the swarm belongs to the `loop`."""
+
+    def __init__(self, context: PeerContext, loop: asyncio.AbstractEventLoop) -> None:
+        self._swarm, self._keys, self._loop = context.swarm, context.credentials, loop
+        self._plan = context.plan
+        self.look()
+
+    def look(self) -> None:
+        """Note what the swarm believes now. It is called on the loop."""
+        self._present = self._swarm.trusted(self._plan.horizon)
+        self._peers = {own.record.index: own.record.peer for own in self._swarm.members()}
+
+    def present(self) -> Sequence[int]:
+        return self._present
+
+    def signed(self, offer: Offer) -> Offer:
+        if self._keys is None:
+            return offer
+        proof = self._keys.proof(SignedPurpose.OFFER, offer.statement(self._plan.digest))
+        return offer.model_copy(update={"proof": proof})
+
+    def are_genuine(self, offers: Sequence[Offer]) -> bool:
+        if self._keys is None:
+            return True
+        signers = set()
+        for offer in offers:
+            statement = offer.statement(self._plan.digest)
+            signer = self._keys.signer(SignedPurpose.OFFER, statement, offer.proof)
+            if signer is None or self._peers.get(offer.member, signer) != signer:
+                return False
+            signers.add(signer)
+        return len(signers) == len(offers) and all(map(self._keys.is_member, signers))
+
+    def blame(self, member: int, mistake: str) -> None:
+        self._loop.call_soon_threadsafe(self._swarm.misbehaved, member, mistake, Offence.MALFORMED)

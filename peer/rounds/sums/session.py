@@ -1,0 +1,242 @@
+"""One member's side of a fit, without I/O: it answers a program's `Sum` requests with the others.
+
+Members post bytes under topics, and read each other's. A fit begins with a meeting, in which the
+lowest member lists everybody's offer. In each step a collector then adds up the masked answers of
+its group, and all read the total from it. Whatever goes wrong, the members meet again with fresh
+keys, and go on from the last total.
+
+A topic that names the poster's key can only come while that key is in use. So whoever waits for a
+member that has gone to the next meeting is told at once, and follows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Mapping, Sequence
+from hashlib import sha256
+from typing import Any, NamedTuple, Protocol, TypeVar
+
+import numpy as np
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from peer.errors import ProtocolError
+from peer.learning.sums.rows import Program, Regrouped, Sum
+from peer.rounds.sums.masks import Masks, opened, size_of, words_of
+from peer.rounds.sums.roster import (
+    LARGEST_GROUP,
+    LIST_BYTES,
+    OFFER_BYTES,
+    Offer,
+    Roster,
+    collectors_of,
+    groups_of,
+    is_enough,
+    list_of,
+)
+
+Item = TypeVar("Item")
+OFFER, LIST = "offer", "list"
+MEETINGS = 6
+"""[choice] Meetings without a new total after which a member gives up."""
+
+
+class Post(NamedTuple):
+    """Let the others read these contents by topic; None withdraws one. `key` is the one in use."""
+
+    key: str
+    contents: Mapping[str, bytes | None]
+
+
+class Read(NamedTuple):
+    """Read a topic of at most `size` bytes at each of some members, and wait for `turns` times the
+    plan's patience. Answer: the contents by member, with None for one that lives but was too slow.
+    A member that is dead, or will never post it, is left out."""
+
+    topics: Mapping[int, str]
+    size: int
+    turns: int = 1
+
+
+Steps = Generator[Post | Read, Any, Item]
+
+
+class Company(Protocol):
+    """What a member knows of its federation."""
+
+    def present(self) -> Sequence[int]:
+        """Return the other members that seem alive."""
+        ...
+
+    def signed(self, offer: Offer) -> Offer:
+        """Return this member's offer with its proof."""
+        ...
+
+    def are_genuine(self, offers: Sequence[Offer]) -> bool:
+        """Tell whether each offer is signed by another member, the one that it names."""
+        ...
+
+    def blame(self, member: int, mistake: str) -> None:
+        """Count what no honest member sends."""
+        ...
+
+
+class Session:
+    """A fit as `member` takes part in it. `serial` is above that of every fit that it knows of."""
+
+    def __init__(self, member: int, company: Company, serial: int) -> None:
+        self._member, self._company, self.serial = member, company, serial
+        self.steps, self._total = 0, b""
+        self._history, self._before = sha256(b"panmesh").digest(), bytes(32)
+        self._missed: set[int] = set()
+        self._key = ""
+
+    def run(self, begin: Callable[[tuple[int, ...], int], Program[Item]]) -> Steps[Item | None]:
+        """Return the result of the program that `begin(members, serial)` makes. Return None if too
+        few take part, if the others go on without this member, or if no total opens."""
+        program: Program[Item] | None = None
+        asked_of: tuple[int, ...] = ()
+        question, fruitless = Sum(), 0
+        while fruitless < MEETINGS and (met := (yield from self._meet())) is not None:
+            (roster, masks), fruitless = met, fruitless + 1
+            members = tuple(roster.offers)
+            if program is None:
+                self.serial = max(offer.serial for offer in roster.offers.values())
+                program, asked_of = begin(members, self.serial), members
+                question = next(program)
+            ahead = max(roster.offers.values(), key=lambda offer: offer.steps)
+            groups = groups_of(members, roster.digest)
+            while True:
+                if self.steps < ahead.steps:
+                    total = yield from self._catch_up(ahead, question)
+                elif asked_of != members:
+                    question, asked_of = program.send(Regrouped(members)), members
+                    continue
+                else:
+                    total = yield from self._step(roster, groups, masks, question)
+                if total is None or (totals := opened(total, question)) is None:
+                    break
+                self._before, self._history = self._history, self._after(total)
+                self.steps, self._total, fruitless = self.steps + 1, total, 0
+                try:
+                    question = program.send(totals)
+                except StopIteration as end:
+                    result: Item = end.value
+                    return result
+        return None
+
+    def _after(self, total: bytes) -> bytes:
+        return sha256(self._history + total).digest()
+
+    def _meet(self) -> Steps[tuple[Roster, Masks] | None]:
+        """Offer a fresh key, and return the list that has it, with this member's masks."""
+        secret = X25519PrivateKey.generate()  # it is never stored, so no restart can use it again
+        self._key = key = secret.public_key().public_bytes_raw().hex()
+        offer = Offer(
+            member=self._member, key=key, serial=self.serial, steps=self.steps,
+            history=self._history.hex(), before=self._before.hex(),
+            missed=tuple(sorted(self._missed))[:LARGEST_GROUP],
+        )  # fmt: skip
+        offer = self._company.signed(offer)
+        yield Post(key, {f"last {key}": self._total, OFFER: offer.content})
+        for leader in sorted({self._member, *self._company.present()} - self._missed):
+            content: bytes | None
+            if leader == self._member:
+                content = yield from self._lead(offer)
+            else:
+                content = (yield Read({leader: f"{LIST} {key}"}, LIST_BYTES, 2)).get(leader)
+            if content is None:
+                continue
+            try:
+                met = self._joined(Roster.read(content), offer, secret)
+            except ProtocolError as error:
+                self._company.blame(leader, str(error))
+                continue
+            yield Post(key, {OFFER: None})
+            return met
+        return None
+
+    def _lead(self, own: Offer) -> Steps[bytes]:
+        """Gather the offers, and post their list for each member that has made one."""
+        offers = [own]
+        others = [member for member in self._company.present() if member not in self._missed]
+        for member, content in (yield Read(dict.fromkeys(others, OFFER), OFFER_BYTES)).items():
+            if content is None:
+                continue
+            try:
+                offer = Offer.read(content)
+                is_new = all(offer.key != other.key for other in offers)
+                if offer.member != member or not is_new or not self._company.are_genuine([offer]):
+                    raise ProtocolError("an offer for the sums in another's name")
+                Masks(X25519PrivateKey.generate(), {member: bytes.fromhex(offer.key)}, b"")
+                offers.append(offer)
+            except ProtocolError as error:
+                self._company.blame(member, str(error))
+        content = list_of(offers)
+        yield Post(own.key, {f"{LIST} {offer.key}": content for offer in offers})
+        return content
+
+    def _joined(
+        self, roster: Roster, own: Offer, secret: X25519PrivateKey
+    ) -> tuple[Roster, Masks] | None:
+        """Return the list and the masks, unless it lacks this member or is too short for it.
+        Raises ProtocolError for a list that no honest leader makes."""
+        offers = roster.offers
+        if not self._company.are_genuine([*offers.values()]):
+            raise ProtocolError("a list for the sums with a forged offer")
+        present = 1 + len(self._company.present())
+        if offers.get(self._member) != own or not is_enough(len(offers), present):
+            return None
+        group = next(own for own in groups_of([*offers], roster.digest) if self._member in own)
+        keys = {member: bytes.fromhex(offers[member].key) for member in group}
+        return roster, Masks(secret, keys, roster.digest)
+
+    def _catch_up(self, ahead: Offer, question: Sum) -> Steps[bytes | None]:
+        """Return the total that a collector gave only to some before it failed."""
+        read = Read({ahead.member: f"last {ahead.key}"}, size_of(question))
+        total: bytes | None = (yield read).get(ahead.member)
+        if total is not None and self._after(total).hex() == ahead.history:
+            return total
+        self._missed.add(ahead.member)
+        return None
+
+    def _step(
+        self, roster: Roster, groups: list[list[int]], masks: Masks, question: Sum
+    ) -> Steps[bytes | None]:
+        """Return the sum of all members' masked answers; None if one is missing."""
+        collectors = collectors_of(groups, self.steps)
+        below = [member for member, own in collectors.items() if own == self._member]
+        above = collectors.get(self._member)
+        content = masks.masked(words_of(question), self.steps, self._history)
+        # Each level waits longer than the one below, so only the member at fault counts as slow.
+        turns = 2 if above is None and len(groups) > 1 else 1
+        parts = yield from self._read(roster, below, "part", len(content), turns)
+        if parts is None:
+            return None
+        words = np.frombuffer(content, "<u4").copy()
+        for part in parts:
+            words += np.frombuffer(part, "<u4")
+        total = words.tobytes()
+        if above is not None:
+            yield Post(self._key, {f"part {self._key} {self.steps:x}": total})
+            parts = yield from self._read(roster, [above], "total", len(total), 3 if below else 4)
+            if parts is None:
+                return None
+            total = parts[0]
+        if below:
+            yield Post(self._key, {f"total {self._key} {self.steps:x}": total})
+        return total
+
+    def _read(
+        self, roster: Roster, members: Sequence[int], kind: str, size: int, turns: int
+    ) -> Steps[list[bytes] | None]:
+        """Return what all these members have posted in this step; None if one has not."""
+        topics = {j: f"{kind} {roster.offers[j].key} {self.steps:x}" for j in members}
+        found: dict[int, bytes | None] = (yield Read(topics, size, turns)) if topics else {}
+        whole = []
+        for member, content in found.items():
+            if content is not None and len(content) == size:
+                whole.append(content)
+                continue
+            self._missed.add(member)
+            if content is not None:
+                self._company.blame(member, f"a sum of {len(content)} bytes, not {size}")
+        return whole if len(whole) == len(members) else None
