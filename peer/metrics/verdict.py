@@ -76,6 +76,11 @@ class Verdict(BaseModel):
         return bool(used) and used <= self.own_parts
 
     @property
+    def has_sums(self) -> bool:
+        """Whether the exported model has a part that all members have fitted from sums."""
+        return any(w > 0 and n.startswith(("common-", "personal-")) for n, w in self.parts.items())
+
+    @property
     def is_apart(self) -> bool:
         """Whether the federation has no merit in the exported model, however good it is."""
         return self.is_own_only or self.isolated

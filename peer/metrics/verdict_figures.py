@@ -53,7 +53,8 @@ class PeerVerdict:
 
 def with_partners(verdict: Verdict, partners: tuple[int, ...] | None) -> Verdict:
     """Return the verdict, marked if its peer is known to have learned with nobody."""
-    return verdict.model_copy(update={"isolated": True}) if partners == () else verdict
+    is_isolated = partners == () and not verdict.has_sums
+    return verdict.model_copy(update={"isolated": True}) if is_isolated else verdict
 
 
 def partners_in(plan: Plan, choice: TopologyRow) -> tuple[int, ...]:

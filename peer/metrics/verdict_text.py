@@ -266,7 +266,9 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
         return (
             f"{count:,} peer{'s' * (count > 1)}" if count > 0 else "peers that are not known here"
         )
-    return peer_names(plan, told.partners, NAMED) or "nobody"
+    return peer_names(plan, told.partners, NAMED) or (
+        "all, by sums only" if told.verdict.has_sums else "nobody"
+    )
 
 
 def _blend(verdict: Verdict) -> str:

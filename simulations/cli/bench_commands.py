@@ -72,6 +72,9 @@ def bench(
         bool,
         typer.Option("--tables", help="Instead, compare the reading of CSV files with pandas."),
     ] = False,
+    trees: Annotated[
+        bool, typer.Option("--trees", help="Instead, compare the trees from sums with LightGBM.")
+    ] = False,
     relay: Annotated[
         bool, typer.Option("--relay", help="Instead, compare relayed with direct throughput.")
     ] = False,
@@ -109,11 +112,12 @@ def bench(
     from simulations.experiments.bench import end_to_end, operations, peer_needs, table_speed
     from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table
     from simulations.experiments.bench.relay_speed import relay_table, run_relay
+    from simulations.experiments.bench.tree_speed import run_trees, trees_table
 
     modes = {
         "--tables": tables, "--relay": relay, "--images": images, "--large": large,
         "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
-        "--profile": profile,
+        "--profile": profile, "--trees": trees,
     }  # fmt: skip
     asked = [flag for flag, given in modes.items() if given not in (None, False)]
     if len(asked) > 1:
@@ -124,8 +128,7 @@ def bench(
     elif relay:
         print(relay_table(_measured(partial(run_relay, repeats=repeats), table)))
     elif images is not None:
-        for row in _recorded(peer_needs.measure_images(images, _built_in(models)), table):
-            print(peer_needs.images_line(row), flush=True)
+        _bench_images(images, _built_in(models), table)
     elif large is not None:
         ks = _numbers("--large-k", large_k, "1,2", least=1)
         rows = peer_needs.run_peers(large, ks, method=large_method)
@@ -144,6 +147,8 @@ def bench(
         names = _built_in(models)
         shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
         print(operations.shares_text(shares))
+    elif trees:
+        print(trees_table(_recorded(run_trees(), table)))
     else:
         _bench_engine(
             models, sizes, precisions,
@@ -170,6 +175,13 @@ def _recorded(rows: Iterable[Row], file: Path | None) -> Iterator[Row]:
         if file is not None:
             write_json(file, found)
         yield row
+
+
+def _bench_images(images: int, models: list[str], table: Path | None) -> None:
+    from simulations.experiments.bench import peer_needs
+
+    for row in _recorded(peer_needs.measure_images(images, models), table):
+        print(peer_needs.images_line(row), flush=True)
 
 
 def _bench_engine(

@@ -234,7 +234,7 @@ class OwnModels:
         for name, entry in self.estimators.items():
             parts = []
             for fitted, held in self._folds:
-                model = entry.fit(plan, index, _part_of(data, fitted))
+                model = (entry.trial or entry.fit)(plan, index, _part_of(data, fitted))
                 scores = scores_of(model, data.train_x[held])
                 parts.append(residuals(plan, data, scores, data.train_y[held]))
                 if held is self.validation:
@@ -249,7 +249,8 @@ class OwnModels:
             entry: Any = CANDIDATES[name]
             data = self._view if entry.is_own else self._data
             data = _part_of(data, self._unvalidated) if track == TRIAL else data
-            self._fitted[key] = entry.fit(self._plan, self._index, data)
+            fit = (entry.trial or entry.fit) if track == TRIAL else entry.fit
+            self._fitted[key] = fit(self._plan, self._index, data)
         return self._fitted[key]
 
     def forget(self) -> None:

@@ -19,6 +19,7 @@ from peer.learning.blend.estimators import (
     fit_forest,
     fit_linear,
     fit_mean,
+    try_forest,
 )
 from peer.plan import Plan
 
@@ -45,10 +46,11 @@ class NetworkCandidate(_Candidate):
 class EstimatorCandidate(_Candidate):
     """A model of a table. `fit(plan, index, data)` fits it to the training rows of peer `index`,
     and returns a `model`, whose class says how it is scored, stored and exported. An own one gets
-    the rows by the site's own encoding."""
+    the rows by the site's own encoding. `trial` fits a quicker one, which is only weighed."""
 
     model: type[Estimator]
     fit: Callable[[Plan, int, PeerData], Estimator]
+    trial: Callable[[Plan, int, PeerData], Estimator] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -71,7 +73,7 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] =
     NETWORK: NetworkCandidate(is_own=True, applies=_always),
     "tuned-heavily": NetworkCandidate(tuning=8),
     "linear": EstimatorCandidate(model=Linear, fit=fit_linear, is_own=True),
-    "trees": EstimatorCandidate(model=Forest, fit=fit_forest, is_own=True),
+    "trees": EstimatorCandidate(model=Forest, fit=fit_forest, trial=try_forest, is_own=True),
     MEAN: EstimatorCandidate(model=Linear, fit=fit_mean, is_own=True),
     "common-linear": SummedCandidate(model=Linear),
     "personal-linear": SummedCandidate(model=Linear),

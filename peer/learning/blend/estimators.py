@@ -205,8 +205,8 @@ def fit_linear(plan: Plan, _index: int, data: PeerData) -> Linear:
 
 
 @_quietly()
-def fit_forest(plan: Plan, index: int, data: PeerData) -> Forest:
-    """Return 100 extra trees of the training rows of peer `index`."""
+def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Forest:
+    """Return `count` extra trees of the training rows of peer `index`."""
     from sklearn.ensemble import ExtraTreesClassifier, ExtraTreesRegressor
 
     classifies = data.train_y.dtype.kind != "f"
@@ -215,10 +215,10 @@ def fit_forest(plan: Plan, index: int, data: PeerData) -> Forest:
     options: dict[str, Any] = {"bootstrap": True, "max_samples": most} if rows > most else {}
     if rows > _WHOLE_ROWS:  # a leaf brings two nodes of 20 bytes, and k values
         options["min_samples_leaf"] = -(-min(rows, most) * 100 * (40 + 8 * k) // _MOST_BYTES)
-    if plan.final.sums:  # [choice] better than scikit-learn's defaults, which older plans keep
+    if plan.final.sums and classifies:  # [choice] better than the default, which older plans keep
         options["max_features"] = 0.5
     model = (ExtraTreesClassifier if classifies else ExtraTreesRegressor)(
-        random_state=integer_seed(plan.seed, Purpose.ESTIMATOR, index=index), **options
+        count, random_state=integer_seed(plan.seed, Purpose.ESTIMATOR, index=index), **options
     ).fit(data.train_x, data.train_y, sample_weight=row_weights(plan, data))
     trees = [own.tree_ for own in model.estimators_]
     sizes = [tree.node_count for tree in trees]
@@ -248,3 +248,9 @@ def fit_forest(plan: Plan, index: int, data: PeerData) -> Forest:
     levels = np.arange(max(1, *(tree.max_depth for tree in trees)))
     found = Forest(roots, joined("feature").clip(0), threshold, left, right, leaf, values, levels)
     return Forest(*(part.astype(np.int32) if part.dtype.kind == "i" else part for part in found))
+
+
+def try_forest(plan: Plan, index: int, data: PeerData) -> Forest:
+    """Return trees that are only weighed. [choice] A quarter of them tells nearly as much; plans
+    without sums keep all, and so their results."""
+    return fit_forest(plan, index, data, 25 if plan.final.sums else 100)

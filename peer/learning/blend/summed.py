@@ -29,7 +29,7 @@ _HEAVIEST = 100.0
 
 def site_of(plan: Plan, index: int, data: PeerData) -> Site:
     """Return the training rows that peer `index` gives to the sums."""
-    y, classes = data.train_y, 1 if data.train_y.dtype.kind == "f" else data.classes
+    y, classes = data.train_y, _classes_of(data)
     most = min(MOST_ROWS, _MOST_CELLS // (data.shape[0] + FOLDS * classes))
     kept = thinned(np.arange(len(y)), min(1, most / len(y)))
     weight = np.ones(len(y)) if (given := row_weights(plan, data)) is None else given
@@ -43,23 +43,36 @@ def checksum_of(site: Site) -> int:
     return zlib.crc32(site.y.tobytes(), zlib.crc32(np.ascontiguousarray(site.x).data))
 
 
+def _classes_of(data: PeerData) -> int:
+    return 1 if data.train_y.dtype.kind == "f" else data.classes
+
+
+def estimator_of(form: Array | Trees, classes: int, folds: slice = slice(None)) -> Estimator:
+    """Return the mean of some folds' linear weights or trees, as one model."""
+
+    def widened(outputs: Array) -> Array:  # of two classes, the first has the logit 0
+        return np.ascontiguousarray(np.pad(outputs, ((0, 0), (int(classes == 2), 0))))
+
+    w = widened((form.start if isinstance(form, Trees) else form)[folds].mean(axis=0).T)
+    if not isinstance(form, Trees):
+        return Linear(w[:-1], w[-1])
+    feature, threshold, values = (part[:, folds] for part in form[1:])
+    values = widened(values.reshape(-1, values.shape[-1]) / values.shape[1])
+    feature, threshold = feature.reshape(-1, LEAVES), threshold.reshape(-1, LEAVES)
+    return Boosted(w[:-1], w[-1], feature, threshold, values, np.arange(DEPTH))
+
+
 class SummedModels:
     """The candidates that peer `index` makes of the `common` models with its `data`."""
 
     def __init__(self, plan: Plan, index: int, data: PeerData, common: Common) -> None:
         self._plan, self._index, self._data, self.common = plan, index, data, common
+        self._classes = _classes_of(data)
         self.names = FROM_SUMS[: 2 if common.trees is None else 4]
 
     def model(self, name: str, folds: slice = slice(None)) -> Estimator:
         """Return a candidate: the mean of the outputs of all folds' models, or of some."""
-        form = self._forms[name]
-        w = self._widened((form.start if isinstance(form, Trees) else form)[folds].mean(axis=0).T)
-        if not isinstance(form, Trees):
-            return Linear(w[:-1], w[-1])
-        feature, threshold, values = (part[:, folds] for part in form[1:])
-        values = self._widened(values.reshape(-1, values.shape[-1]) / values.shape[1])
-        feature, threshold = feature.reshape(-1, LEAVES), threshold.reshape(-1, LEAVES)
-        return Boosted(w[:-1], w[-1], feature, threshold, values, np.arange(DEPTH))
+        return estimator_of(self._forms[name], self._classes, folds)
 
     def errors(self, rows: Indices) -> dict[str, Array]:
         """Return each candidate's `residuals` [m, k] on some training rows [m]. A row is scored by
@@ -67,7 +80,7 @@ class SummedModels:
         data, found = self._data, {}
         fold = fold_of_each(self._plan, self._index, data, FOLDS)[rows]
         for name in self.names:
-            scores = np.zeros((len(rows), 1 if data.train_y.dtype.kind == "f" else data.classes))
+            scores = np.zeros((len(rows), self._classes))
             for k in np.unique(fold):
                 model = self.model(name, slice(k, k + 1))
                 scores[fold == k] = scores_of(model, data.train_x[rows[fold == k]])
@@ -80,8 +93,3 @@ class SummedModels:
         linear, trees = self.common.linear, self.common.trees
         forms = (*linear_forms(rows, linear), *(() if trees is None else tree_forms(rows, trees)))
         return dict(zip(self.names, forms, strict=True))
-
-    def _widened(self, outputs: Array) -> Array:
-        """Return outputs [m, q] as [m, k]: of two classes, the first has the logit 0."""
-        is_binary = self._data.train_y.dtype.kind != "f" and self._data.classes == 2
-        return np.ascontiguousarray(np.pad(outputs, ((0, 0), (int(is_binary), 0))))

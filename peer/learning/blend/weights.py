@@ -34,6 +34,11 @@ LEAST_WEIGHT = 0.1
 """[choice] A part with less is not worth its size."""
 SUMS = "sums"
 """The name under which the mean by `fold_weights` meets the networks and the blend alone."""
+SUMS_SHARE, SUMS_ROWS, LEAST_SUMMED = 0.8, 10.0, 0.05
+"""[choice] Its usual weight, the pull towards that in rows' errors, and the least weight in and
+beside it."""
+BORROWED_FOLDS = 100
+"""[choice] As `BORROWED`, on the folds. A site has five times as many rows of its own there."""
 
 
 class Advice(NamedTuple):
@@ -69,13 +74,16 @@ def blend_weights(
     and its weight is mostly chance. So a site whose data do not fit gets exactly its model alone.
     """
     g, borrowed = _evidence(own, None), _evidence(own, pooled)
-    trusted = SUMS if SUMS in own.names else NETWORK
-    usual = np.array([n == trusted if wary else CANDIDATES[n].is_default for n in own.names], float)
+    usual = np.array([n == NETWORK if wary else CANDIDATES[n].is_default for n in own.names], float)
+    pull, least = PRIOR_ROWS * COIN, LEAST_WEIGHT
+    if SUMS in own.names:
+        usual = np.array([SUMS_SHARE if n == SUMS else LEAST_SUMMED for n in own.names])
+        pull, least = SUMS_ROWS * COIN, LEAST_SUMMED
     if wary and (at := own.names.index(NETWORK)) in allowed:
         near = (c for c in allowed if not is_worse(borrowed[c, c], borrowed[at, at]))
         allowed = [c for c in near if not is_far_worse(g[c, c], g[at, at])]
     alone, advised = (
-        _weights(q, allowed, usual, PRIOR_ROWS * COIN if wary else RIDGE * q.diagonal().min())
+        _weights(q, allowed, usual, pull if wary else RIDGE * q.diagonal().min(), least)
         for q in (g, borrowed)
     )
     return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised
@@ -88,7 +96,7 @@ def fold_weights(own: ErrorSummary, pooled: ErrorSummary | None) -> dict[str, fl
     Those that are clearly worse on the site's own rows than its own models get no weight, whatever
     the others say. Nobody can see a liar in a masked sum, but every site can see what came of it.
     """
-    g, borrowed = _evidence(own, None), _evidence(own, pooled)
+    g, borrowed = _evidence(own, None), _evidence(own, pooled, BORROWED_FOLDS)
     mine = [at for at, name in enumerate(own.names) if name not in FROM_SUMS]
     best = g.diagonal()[mine].min()
     allowed = [at for at in range(len(g)) if at not in mine and not is_worse(g[at, at], best)]
@@ -96,7 +104,7 @@ def fold_weights(own: ErrorSummary, pooled: ErrorSummary | None) -> dict[str, fl
         return {}
     # The others' own models have had more rows than these few, and tell nothing about them.
     allowed += mine if own.rows >= 5 * LEAST_SHARED else []
-    found = _weights(borrowed, allowed, np.ones(len(g)), PRIOR_ROWS * COIN, LEAST_WEIGHT / 2)
+    found = _weights(borrowed, allowed, np.ones(len(g)), PRIOR_ROWS * COIN, LEAST_SUMMED)
     shares = {name: share for name, share in zip(own.names, found.tolist(), strict=True) if share}
     return shares if found[mine].sum() < 1 - LEAST_WEIGHT else {}
 
@@ -142,10 +150,10 @@ def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[in
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
 
 
-def _evidence(own: ErrorSummary, pooled: ErrorSummary | None) -> Matrix:
+def _evidence(own: ErrorSummary, pooled: ErrorSummary | None, rows: int = BORROWED) -> Matrix:
     q = own.rows * own.products
     if pooled is not None and pooled.unnamed == own.unnamed:
-        q += min(BORROWED, pooled.rows) * _completed(pooled, own)
+        q += min(rows, pooled.rows) * _completed(pooled, own)
     return q
 
 

@@ -22,7 +22,7 @@ TREES, DEPTH, ROUNDS = 4, 6, 60
 LEAVES = 2**DEPTH
 RATE = 0.4
 """[choice] The learning rate, which the trees of a round share."""
-START = 0.75
+START = 0.5
 """[choice] The trees begin so far on the way from a constant to the linear model."""
 PATIENCE = 5
 """[choice] Rounds without a lower held-out error after which the fit ends."""

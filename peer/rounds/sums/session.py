@@ -137,12 +137,15 @@ class Session:
         )  # fmt: skip
         offer = self._company.signed(offer)
         yield Post(key, {f"last {key}": self._total, OFFER: offer.content})
-        for leader in sorted({self._member, *self._company.present()} - self._missed):
+        # All try the same leaders, also one that was slow before, so that they stay in step.
+        for leader in sorted({self._member, *self._company.present()}):
             content: bytes | None
             if leader == self._member:
                 content = yield from self._lead(offer)
             else:
-                content = (yield Read({leader: f"{LIST} {key}"}, LIST_BYTES, 2)).get(leader)
+                found = yield Read({leader: f"{LIST} {key}"}, LIST_BYTES, 3)
+                self._missed |= {slow for slow, posted in found.items() if posted is None}
+                content = found.get(leader)
             if content is None:
                 continue
             try:
@@ -158,7 +161,8 @@ class Session:
         """Gather the offers, and post their list for each member that has made one."""
         offers = [own]
         others = [member for member in self._company.present() if member not in self._missed]
-        for member, content in (yield Read(dict.fromkeys(others, OFFER), OFFER_BYTES)).items():
+        # Members notice a failure up to one turn apart.
+        for member, content in (yield Read(dict.fromkeys(others, OFFER), OFFER_BYTES, 2)).items():
             if content is None:
                 continue
             try:

@@ -221,12 +221,14 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
     def _carry(self, exchange: Exchange) -> None:
         """Give peers their tasks. Their trainings are computed together when the first result is
         needed: models and data (except for the script) do not change until then. Personal tensors
-        do, so with them a training is noted only when its peer begins it."""
+        do, so with them a training is noted only when its peer begins it. So is one that may have
+        to wait for the models from sums."""
         self._trainings = {}
         if exchange.work is Work.TRAIN and not self.learning.manifest.personal:
             self._trainings = {
                 i: self.backlog.train(i, task.round, self._offer(task, task.model))
                 for i, task in exchange.tasks.items()
+                if not self.plan.renews_sums(self.peers[i].finished, task.round)
             }
         opened = self._decisions.open(exchange, self.clock.now)
         self.clock.at(opened.deadline, self._check)
