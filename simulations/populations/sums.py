@@ -10,7 +10,6 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.blend.access import at_finishing, common_of
-from peer.learning.blend.summed import checksum_of
 from peer.learning.learner import Learner
 from peer.learning.sums.common import LEAST_MEMBERS, Common, common_models
 from peer.learning.sums.rows import Program, Site, Sum
@@ -40,7 +39,7 @@ def renew_sums(plan: Plan, t: int, at_learner: AtLearner, threat: Threat | None 
     liars = () if threat is None else threat.attackers(plan)
     common = fitted(common_models(as_told(sites, liars), plan.seed, tuple(range(plan.n)), 1))
     for i, site in enumerate(sites):
-        at_learner(i, at_finishing, methodcaller("take", common, checksum_of(site)))
+        at_learner(i, at_finishing, methodcaller("take", common, site.secret))
 
 
 def fitted(program: Program[Common]) -> Common:

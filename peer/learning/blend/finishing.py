@@ -38,7 +38,7 @@ from peer.learning.blend.candidates import (
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
-from peer.learning.blend.summed import SummedModels, checksum_of, site_of
+from peer.learning.blend.summed import SummedModels, site_of
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
 from peer.learning.sums.common import Common, can_fit
 from peer.learning.sums.rows import Site
@@ -133,12 +133,10 @@ class Finishing(Wrapper):
     def has_common_of(self, site: Site) -> bool:
         """Tell whether this peer's common models were fitted with the very rows of its `site`."""
         common, checksum = self.progress.common, self.progress.checksum
-        return (
-            common is not None and site.member in common.members and checksum == checksum_of(site)
-        )
+        return common is not None and site.member in common.members and checksum == site.secret
 
     def take(self, common: Common, checksum: int) -> None:
-        """Take over new common models. `checksum` is that of the `site` which they go with."""
+        """Take over new common models. `checksum` is the secret of the `site` that they go with."""
         progress = self.progress
         progress.common, progress.checksum = common, checksum
         if progress.summary is not None:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Mapping
 from functools import cached_property
+from hashlib import sha256
 
 import numpy as np
 
@@ -33,14 +33,11 @@ def site_of(plan: Plan, index: int, data: PeerData) -> Site:
     most = min(MOST_ROWS, _MOST_CELLS // (data.shape[0] + FOLDS * classes))
     kept = thinned(np.arange(len(y)), min(1, most / len(y)))
     weight = np.ones(len(y)) if (given := row_weights(plan, data)) is None else given
-    x, fold = data.train_x[kept], fold_of_each(plan, index, data, FOLDS)[kept]
-    weight = weight[kept].clip(max=_HEAVIEST)
-    return Site(index, np.asarray(x, np.float32), y[kept], fold, weight, classes, data.pretrained)
-
-
-def checksum_of(site: Site) -> int:
-    """Return a number that changes with a site's rows. It never leaves the site."""
-    return zlib.crc32(site.y.tobytes(), zlib.crc32(np.ascontiguousarray(site.x).data))
+    x, y = np.ascontiguousarray(data.train_x[kept], np.float32), y[kept]
+    fold, weight = fold_of_each(plan, index, data, FOLDS)[kept], weight[kept].clip(max=_HEAVIEST)
+    # A hash of the rows is unknown to others, and yet the same live and in the laboratory.
+    secret = int.from_bytes(sha256(x.tobytes() + y.tobytes()).digest()[:8], signed=True)
+    return Site(index, x, y, fold, weight, classes, data.pretrained, secret)
 
 
 def _classes_of(data: PeerData) -> int:

@@ -34,7 +34,8 @@ their products add up exactly in float64, in any order."""
 class Site(NamedTuple):
     """The training rows of member `index`: inputs `x` [m, inputs], labels `y` [m] (classes or
     standardised numbers), and each row's `fold` [m] and class `weight` [m]. `classes` is 1 for
-    numbers. `pretrained`: the inputs are the features of a pretrained model."""
+    numbers. `pretrained`: the inputs are the features of a pretrained model. The `secret` decides
+    which rows a sum is of, so that nobody else knows it."""
 
     member: int
     x: Numbers
@@ -43,6 +44,7 @@ class Site(NamedTuple):
     weight: Numbers
     classes: int
     pretrained: bool = False
+    secret: int = 0
 
 
 class Sum(NamedTuple):
@@ -105,15 +107,13 @@ class Rows:
         Another list of members, or another fit, gives other numbers. Otherwise two totals could
         differ by exactly the answer of the one member that has gone, or has new rows.
         """
-        key = self._key(step)
-        draws = [
-            generator(self._seed, Purpose.SUMS, index=own.member, t=key) for own in self._sites
-        ]
+        keys = (self._key(step, self._serial, own.member, own.secret) for own in self._sites)
+        draws = [generator(self._seed, Purpose.SUMS, t=key) for key in keys]
         sizes = zip(draws, self.sizes, strict=True)
         return np.hstack([rng.random((FOLDS, size), np.float32) for rng, size in sizes])
 
-    def _key(self, step: int) -> int:
-        stated = np.array([self._serial, step, *self.members], "<i8")
+    def _key(self, *numbers: int) -> int:
+        stated = np.array([*numbers, *self.members], "<i8")
         return int.from_bytes(sha256(stated.tobytes()).digest()[:8])
 
     @property

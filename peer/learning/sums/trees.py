@@ -32,8 +32,9 @@ LEAF_ROWS = 5.0
 """[choice] A leaf is shrunk towards 0 as if by so many rows."""
 DRAWN = 0.8
 """[choice] The share of the rows that a round draws."""
-CUT_ROWS = 12_000
-"""[choice] About so many rows of the whole federation choose a round's cuts."""
+CUT_ROWS, SITE_CUT_ROWS = 12_000, 100
+"""[choice] About so many rows of the whole federation choose a round's cuts, and at least so many
+of each site. So a liar who claims a billion rows does not get sums of single ones."""
 CUTS = 2, 24, 96
 """[choice] The cuts that a level tries: so many for each input, at least and at most."""
 _MOST_SUMS = 400
@@ -71,7 +72,8 @@ def boosted_trees(rows: Rows, linear: Numbers) -> Program[Trees | None]:
         mean = mean.clip(1e-4, 1 - 1e-4)
         mean = np.log(mean if rows.q > 1 else mean / (1 - mean))
     start[:, :, -1] += (1 - START) * mean.clip(-LARGEST_W, LARGEST_W)
-    growth = _Growth(rows, start, cuts, DRAWN * min(1, CUT_ROWS / count))
+    shares = np.maximum(CUT_ROWS / count, SITE_CUT_ROWS / rows.sizes).clip(max=1)
+    growth = _Growth(rows, start, cuts, DRAWN * np.repeat(shares, rows.sizes))
     errors: list[int] = []
     for t in range(DEPTH + ROUNDS + 1):
         totals = yield from rows.summed(partial(growth.question, t))
@@ -117,10 +119,10 @@ def _quantiles(totals: Numbers) -> tuple[_Cuts, int]:
 
 
 class _Growth:
-    """The growing trees, and the outputs of the finished ones. Cuts are chosen on a `share` of
-    the rows."""
+    """The growing trees, and the outputs of the finished ones. `share` [m] is each row's chance to
+    help choose a round's cuts."""
 
-    def __init__(self, rows: Rows, start: Numbers, cuts: _Cuts, share: float) -> None:
+    def __init__(self, rows: Rows, start: Numbers, cuts: _Cuts, share: Numbers) -> None:
         self._rows, self._cuts, self._share = rows, cuts, share
         m, places = len(rows.x), (FOLDS, TREES)
         self._columns = np.ascontiguousarray(rows.x.T)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -18,7 +19,6 @@ from safetensors import SafetensorError
 from peer.errors import RefusedError
 from peer.learning.blend.access import finishing_in
 from peer.learning.blend.finishing import Finishing
-from peer.learning.blend.summed import checksum_of
 from peer.learning.learner import Learner
 from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common, common_models
 from peer.learning.sums.rows import Site
@@ -50,8 +50,7 @@ class LiveSums:
         self._woken, self._idle = asyncio.Event(), asyncio.Event()
         self._idle.set()
         self._newest: tuple[Common, int] | None = None
-        self._round = self._serial = 0
-        self._may_join = True
+        self._round, self._may_join, self._has_fitted = 0, True, False
 
     def serve(self) -> None:
         """Answer the other members from now on."""
@@ -153,17 +152,21 @@ class LiveSums:
                 self._swarm.misbehaved(member, "common models that fit nothing", Offence.MALFORMED)
                 continue
             log.info("got the common models of %d members", len(common.members))
-            self._newest = common, checksum_of(site)
+            self._newest = common, site.secret
             return
 
     async def _fit(self) -> None:
         own, loop = self._finishing, asyncio.get_running_loop()
         if own is None or (site := await asyncio.to_thread(own.site)) is None:
             return
-        last = max(self._serial, 0 if self._common is None else self._common.serial)
+        last = 0 if self._common is None else self._common.serial
         company = _Company(self._context, loop)
         session = Session(site.member, company, last % (2**31 - 1) + 1)
-        steps = session.run(partial(common_models, [site], self._plan.seed))
+        # Only a first fit is repeatable. If a later one drew the same rows, the difference of two
+        # totals would be exactly the new rows of another member.
+        is_first, self._has_fitted = not (last or self._has_fitted), True
+        drawn = site if is_first else site._replace(secret=secrets.randbits(63))
+        steps = session.run(partial(common_models, [drawn], self._plan.seed))
         sent, told = self._board.sent, loop.time()
         answer: Any = None
         while isinstance(request := await asyncio.to_thread(resume, steps, answer), Post | Read):
@@ -175,13 +178,12 @@ class LiveSums:
             if loop.time() > told + _TOLD_EVERY:
                 log.info("fitting the common models: %d sums so far", session.steps)
                 told = loop.time()
-        self._serial = session.serial if session.steps else self._serial
         if request is None:
             log.warning(
                 "no fit of the common models with this peer; it ended after %d sums", session.steps
             )
             return
-        self._newest = request, checksum_of(site)
+        self._newest = request, site.secret
         log.info(
             "fitted the common models among %d members, in %d masked sums; %.1f MB sent",
             len(request.members), session.steps, (self._board.sent - sent) / 1e6,

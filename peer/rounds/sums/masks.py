@@ -42,9 +42,9 @@ def words_of(answer: Sum) -> Words:
 
 def opened(total: bytes, question: Sum) -> Sum | None:
     """Return the totals in the sum of all members' words; None if that sum is noise."""
-    words = np.frombuffer(total, "<i4").astype(np.int64)
-    if len(total) != size_of(question) or words[-_CHECK:].any():
+    if len(total) != size_of(question) or any(total[-4 * _CHECK :]):
         return None
+    words = np.frombuffer(total, "<i4").astype(np.int64)
     low, high = np.split(words[len(question.small) : -_CHECK], 2)
     return Sum(words[: len(question.small)], (high << _LOW) + low)
 
@@ -58,13 +58,13 @@ class Masks:
 
     def __init__(self, key: X25519PrivateKey, keys: Mapping[int, bytes], listed: bytes) -> None:
         self._listed, self._step = listed, -1
-        own = key.public_key().public_bytes_raw()
+        self._own = key.public_key().public_bytes_raw()
         try:
-            self._secrets = [
-                (own < other, key.exchange(X25519PublicKey.from_public_bytes(other)))
+            self._secrets = {
+                other: key.exchange(X25519PublicKey.from_public_bytes(other))
                 for other in keys.values()
-                if other != own
-            ]
+                if other != self._own
+            }
         except ValueError:
             raise ProtocolError("a key of low order") from None
 
@@ -80,9 +80,12 @@ class Masks:
             raise ValueError(f"the masks of step {step} are spent")
         self._step, total, zeros = step, words.copy(), bytes(words.nbytes)
         use = b"panmesh sum 1" + self._listed + step.to_bytes(8) + history + len(words).to_bytes(8)
-        for adds, secret in self._secrets:
-            key = HKDF(hashes.SHA256(), 32, salt=None, info=use).derive(secret)
+        for other, secret in self._secrets.items():
+            # Different public keys can give one secret, so both enter the stream's key. Otherwise a
+            # member could offer the twin of another's key, and make two masks of a third cancel.
+            pair = b"".join(sorted([self._own, other]))
+            key = HKDF(hashes.SHA256(), 32, salt=None, info=use + pair).derive(secret)
             cipher = Cipher(algorithms.ChaCha20(key, bytes(16)), mode=None)
             stream = np.frombuffer(cipher.encryptor().update(zeros), "<u4")
-            (np.add if adds else np.subtract)(total, stream, out=total)
+            (np.add if self._own < other else np.subtract)(total, stream, out=total)
         return total.tobytes()

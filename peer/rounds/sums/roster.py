@@ -61,7 +61,12 @@ def list_of(offers: Iterable[Offer]) -> bytes:
     that was restarted. A member that only lacks the last total stays, and fetches it.
     """
     given = sorted(offers, key=lambda offer: offer.member)
-    missed = {member for offer in given for member in offer.missed}
+    offering = {offer.member for offer in given}
+    missed: set[int] = set()
+    for offer in given:
+        accused = offering.intersection(offer.missed)
+        # One who finds many others slow is more likely slow itself, or lying.
+        missed |= accused if len(accused) <= max(1, len(given) // 4) else {offer.member}
     given = [offer for offer in given if offer.member not in missed]
     at = Counter(offer.history for offer in given)
     best = max(given, key=lambda own: (at[own.history] + at[own.before], own.steps), default=None)

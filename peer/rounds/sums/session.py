@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping, Sequence
 from hashlib import sha256
+from statistics import median_high
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 import numpy as np
@@ -99,7 +100,7 @@ class Session:
             (roster, masks), fruitless = met, fruitless + 1
             members = tuple(roster.offers)
             if program is None:
-                self.serial = max(offer.serial for offer in roster.offers.values())
+                self.serial = median_high(offer.serial for offer in roster.offers.values())
                 program, asked_of = begin(members, self.serial), members
                 question = next(program)
             ahead = max(roster.offers.values(), key=lambda offer: offer.steps)
@@ -149,7 +150,10 @@ class Session:
             if content is None:
                 continue
             try:
-                met = self._joined(Roster.read(content), offer, secret)
+                roster = Roster.read(content)
+                if not self._is_sound(roster):
+                    continue
+                met = self._joined(roster, secret) if offer in roster.offers.values() else None
             except ProtocolError as error:
                 self._company.blame(leader, str(error))
                 continue
@@ -178,26 +182,30 @@ class Session:
         yield Post(own.key, {f"{LIST} {offer.key}": content for offer in offers})
         return content
 
-    def _joined(
-        self, roster: Roster, own: Offer, secret: X25519PrivateKey
-    ) -> tuple[Roster, Masks] | None:
-        """Return the list and the masks, unless it lacks this member or is too short for it.
-        Raises ProtocolError for a list that no honest leader makes."""
-        offers = roster.offers
-        if not self._company.are_genuine([*offers.values()]):
+    def _is_sound(self, roster: Roster) -> bool:
+        """Tell whether a list is long enough, by the members that this one knows itself: a leader
+        may have invented the others. Raises ProtocolError for a forged one."""
+        if not self._company.are_genuine([*roster.offers.values()]):
             raise ProtocolError("a list for the sums with a forged offer")
-        present = 1 + len(self._company.present())
-        if offers.get(self._member) != own or not is_enough(len(offers), present):
+        known = {self._member, *self._company.present()}
+        return is_enough(len(known.intersection(roster.offers)), len(known))
+
+    def _joined(self, roster: Roster, secret: X25519PrivateKey) -> tuple[Roster, Masks] | None:
+        """Return the list and this member's masks, unless its group is mostly unknown to it.
+        Raises ProtocolError for a key that makes no secret."""
+        groups = groups_of([*roster.offers], roster.digest)
+        group = next(own for own in groups if self._member in own)
+        known = {self._member, *self._company.present()}.intersection(group)
+        if not is_enough(len(known), len(group)):
             return None
-        group = next(own for own in groups_of([*offers], roster.digest) if self._member in own)
-        keys = {member: bytes.fromhex(offers[member].key) for member in group}
+        keys = {member: bytes.fromhex(roster.offers[member].key) for member in group}
         return roster, Masks(secret, keys, roster.digest)
 
     def _catch_up(self, ahead: Offer, question: Sum) -> Steps[bytes | None]:
         """Return the total that a collector gave only to some before it failed."""
         read = Read({ahead.member: f"last {ahead.key}"}, size_of(question))
         total: bytes | None = (yield read).get(ahead.member)
-        if total is not None and self._after(total).hex() == ahead.history:
+        if total and self._after(total).hex() == ahead.history and opened(total, question):
             return total
         self._missed.add(ahead.member)
         return None

@@ -13,7 +13,6 @@ from operator import methodcaller
 from typing import Any
 
 from peer.learning.blend.access import at_finishing, common_of
-from peer.learning.blend.summed import checksum_of
 from peer.learning.sums.common import Common, common_models
 from peer.learning.sums.rows import Regrouped, Site, Sum
 from peer.plan import Plan
@@ -55,7 +54,7 @@ class VirtualSums:
         # As live, models that a peer has not had yet serve for now.
         had = common_of(self._backlog.learning.learners[i])
         is_news = self._newest is not None and (had is None or had.serial < self._newest.serial)
-        if is_news or self._checksums.get(i) == checksum_of(site):
+        if is_news or self._checksums.get(i) == site.secret:
             return self._end()
         return self._begin([j for j in self._alive() if j == i or self._world.reaches(i, j)])
 
@@ -83,9 +82,7 @@ class VirtualSums:
         request = resume(self._program, answer)
         if isinstance(request, Common):
             self._newest = request
-            self._checksums = {
-                s.member: checksum_of(s) for s in self._sites if s.member in self._lives
-            }
+            self._checksums = {s.member: s.secret for s in self._sites if s.member in self._lives}
             return self._end()
         collectors = collectors_of(groups_of([*self._lives], b""), self._steps)
         awaited, arrivals = Counter(collectors.values()), iter(reversed(range(len(collectors))))
@@ -154,7 +151,7 @@ class VirtualSums:
         if common is None or not holders or (had is not None and had.serial >= common.serial):
             return go_on()
         self._backlog.clear()  # earlier trainings have not seen these models
-        at_finishing(learner, methodcaller("take", common, checksum_of(site)))
+        at_finishing(learner, methodcaller("take", common, site.secret))
         if i in holders:
             return go_on()
         return self._carry(holders[0], i, sum(v.nbytes for v in common.tensors().values()), go_on)

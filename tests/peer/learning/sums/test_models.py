@@ -104,7 +104,9 @@ def test_no_question_is_put_again_to_a_list_that_differs_by_one(step):
     assert (before != after)[before != 0].mean() > 0.8
 
 
-def test_another_fit_draws_other_rows():
+def test_another_fit_or_another_secret_draws_other_rows():
+    usual, other = (next(program_of([site(0)._replace(secret=own)])).large for own in (1, 2))
+    assert (usual != other).mean() > 0.8
     first, second = (next(program_of([site(0)], serial)).large for serial in (1, 2))
     assert (first != second).mean() > 0.8
 

@@ -108,3 +108,12 @@ def test_a_key_that_makes_no_secret_is_refused():
     own, keys = secrets(3)
     with pytest.raises(ProtocolError, match="low order"):
         Masks(own[0], keys | {1: bytes(32)}, b"list")
+
+
+def test_the_twin_of_a_key_cancels_no_mask():
+    """X25519 gives u and 1 / u the same secret with everybody."""
+    for _ in range(20):
+        (own, _), keys = secrets(2)
+        twin = pow(int.from_bytes(keys[1], "little"), -1, 2**255 - 19).to_bytes(32, "little")
+        masked = Masks(own, keys | {2: twin}, b"list").masked(words_of(ANSWER), 0, b"")
+        assert is_uniform(masked)

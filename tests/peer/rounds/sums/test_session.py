@@ -1,5 +1,7 @@
 """Members finish a fit together, whoever dies, lags or lies."""
 
+from hashlib import sha256
+
 import numpy as np
 import pytest
 
@@ -165,7 +167,35 @@ def test_nobody_answers_in_a_list_of_the_leader_and_a_few():
 
     room = Room(7, counting, fault)
     room.run()
-    assert not any(topic.startswith("part") for j, topic, _ in room.posted if j < 3)
+    short = [Roster.read(own) for j, topic, own in room.posted if j == 0 and "list" in topic]
+    keys = {offer.key for offer in short[0].offers.values()}
+    assert len(keys) == 3
+    assert all(len(members) > 3 for own in room.results.values() for members in own or ())
+
+
+def test_members_that_a_leader_has_invented_do_not_count():
+    def told(reader, poster, topic, content):
+        if poster == 0 and topic.startswith("list"):
+            own = Roster.read(content).offers[reader]
+            made = [own.model_copy(update={"member": j, "key": f"{j:064x}"}) for j in range(9, 20)]
+            return b"\n".join(offer.content for offer in (own, *made))
+        return content
+
+    room = Room(5, counting, told=told)
+    assert_the_others_finish(room.run(), [0], 5)
+
+
+@pytest.mark.parametrize("lie", ["accuses all", "is ahead by three bytes"])
+def test_one_false_offer_ends_no_fit(lie):
+    def act(_room, _member, request):
+        own = Offer.read(request.contents["offer"])
+        history = sha256(bytes.fromhex(own.history) + b"odd").hexdigest()
+        ahead = {"steps": 1, "before": own.history, "history": history}
+        told = own.model_copy(update={"missed": (0, 1, 2, 3, 5)} if lie == "accuses all" else ahead)
+        return Post(own.key, {"offer": told.content, f"last {own.key}": b"odd"})
+
+    room, struck = once("offer", None, act, who=4)
+    assert_the_others_finish(room.run(), struck)
 
 
 def test_every_meeting_has_fresh_keys():
