@@ -99,6 +99,8 @@ class Finishing(Wrapper):
         ]
         self._last_summed: SummedModels | None = None
         self._is_rolling = False
+        # Beside models from sums the own network is seldom used, so it waits until that is known.
+        self._tracks = [TRIAL] if plan.has_sums and not plan.has_verdict else [*self.alone.tracks]
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
@@ -106,12 +108,12 @@ class Finishing(Wrapper):
             self.weigh(model)
         self._is_rolling = self._plan.rolls and t > self._plan.rounds
         if not self._is_rolling:
-            self.alone.train(t)
+            self.alone.train(t, *self._tracks)
         return self.whole.fit(model, t)
 
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
-        self.alone.train(self._plan.validated_until)
+        self.alone.train(self._plan.validated_until, *self._tracks)
         federated, rows = self._networks.current(model), self.alone.validation
         summed = self._summed
         names = [*self._candidates, *(ON_FOLDS[:2] if summed else ())]
@@ -174,12 +176,15 @@ class Finishing(Wrapper):
         t = t or plan.rounds
         if plan.blends and progress.summary is None:
             self.weigh(model)
-        self.alone.train(t + plan.training.fine_tune)
+        self.alone.train(t + plan.training.fine_tune, *self._tracks)
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
             federated = self._networks.current(model.copy())
             made = cache(partial(self._candidate, federated=federated, track=OWN))
-            blend = self._blend(made, self._shares(made, advice))
+            shares = self._shares(made, advice)
+            if NETWORK in shares:
+                self.alone.train(t + plan.training.fine_tune)
+            blend = self._blend(made, shares)
             model, shares = self._keep(blend, federated), {**blend.weights}
         if plan.has_verdict:
             progress.verdict = comparison.with_parts(self._verdict(model), shares)
