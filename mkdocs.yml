@@ -62,6 +62,7 @@ nav:
   - Tutorial: tutorial.md
   - One peer per site: sites.md
   - auto: auto.md
+  - Models from masked sums: sums.md
   - The verdict: verdict.md
   - Algorithms: algorithms.md
   - kith: kith.md

@@ -109,4 +109,5 @@ def sites(
             notes=notes,
             model=model,
             device=device.resolved,
+            sums=planned.plan.final.sums if "final.sums" in changes else None,
         )

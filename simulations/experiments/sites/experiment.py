@@ -69,13 +69,15 @@ def run_sites(
     notes: Sequence[str] = (),
     model: str | None = None,
     device: str = "cpu",
+    sums: bool | None = None,
 ) -> None:
     """Run methods and baselines on the sites of `spec` into `out`, which `check_out` has allowed.
 
     `modules` register methods; `notes` about the data go into the report. A pretrained `model`
-    computes its features on `device`. Raises UserError.
+    computes its features on `device`. `sums` is final.sums, if the user has set it.
+    Raises UserError.
     """
-    plan, task = planned.plan, planned.task
+    plan, task, _ = planned
     methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
     compute = ComputeOptions(
         True, data=spec, model=model, task=task if plan.task.kind == CUSTOM else None
@@ -89,13 +91,7 @@ def run_sites(
             data = read_sites(spec, seeded, task, model, device)
             dialects = [site.table.dialect for site in data.sites]
             trial = Trial(
-                seeded,
-                data.dataset().in_memory(),
-                compute,
-                out,
-                results is None,
-                dialects,
-                planned.sums,
+                seeded, data.dataset().in_memory(), compute, out, results is None, dialects, sums
             )
             if results is None:
                 results = Results(trial, methods)

@@ -37,13 +37,11 @@ MOST_CLASSES = 1000
 
 
 class Planned(NamedTuple):
-    """A plan, its task as --task names it, and why it is that task. `sums` is final.sums, if the
-    user has set it."""
+    """A plan, its task as --task names it, and why it is that task."""
 
     plan: Plan
     task: str
     reason: str
-    sums: bool | None = None
 
 
 def read_sites(
@@ -110,8 +108,8 @@ def plan_sites(
         keys["central.clusters"] = 2
     if data.targets == "classes":
         keys |= _class_keys(data.sites, plan)
-    plan, sums = changed(changed(plan, keys), changes), changes.get("final.sums")
-    return Planned(with_sums(plan, sums), task, reason, sums)
+    plan = changed(changed(plan, keys), changes)
+    return Planned(with_sums(plan, changes.get("final.sums")), task, reason)
 
 
 def with_sums(plan: Plan, wanted: bool | None) -> Plan:
