@@ -341,7 +341,8 @@ class TorchLearner:
         cuda = self._device.type == "cuda"
         with GLOBAL_RNG, torch.random.fork_rng(devices=[self._device] if cuda else []):
             seed = integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t)
-            torch.manual_seed(seed)
+            # Seeding every kind of device takes longer than a small round's training.
+            (torch.manual_seed if cuda else torch.default_generator.manual_seed)(seed)
             before = torch.get_rng_state()
             yield
             self._draws = cuda or not torch.equal(before, torch.get_rng_state())
