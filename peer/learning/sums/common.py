@@ -18,7 +18,7 @@ MOST_MEMBERS = 1000
 MOST_WEIGHTS = 100_000
 """Inputs times outputs of the largest linear model."""
 MOST_CLASSES = 20
-"""With more classes there are no trees, whose sums grow with the classes."""
+"""[choice] With more classes there are no trees, whose sums grow with the classes."""
 LARGEST = 16 * 2**20
 """Bytes of the largest common models."""
 

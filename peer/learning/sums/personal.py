@@ -24,7 +24,7 @@ def linear_forms(rows: Rows, w: Numbers) -> tuple[Numbers, Numbers]:
     x, slopes = rows.whole_x / X_UNIT, []
     for fold in range(FOLDS):
         # One Newton step, with a curvature of each row that holds for all classes.
-        root = np.sqrt(h[fold].max(axis=0) * (1.5 if rows.q > 1 else 1) / _UNIT)
+        root = np.sqrt(h[fold].max(axis=0) * rows.damping / _UNIT)
         scaled = np.rint(x * root[:, None] * X_UNIT)  # whole numbers: threads change no bit
         hessian = scaled.T @ scaled / X_UNIT**2 + SLOPE_ROWS * rows.curvature * np.eye(x.shape[1])
         slopes.append(np.linalg.solve(hessian, x.T @ g[fold].T / _UNIT).T)

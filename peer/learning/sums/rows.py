@@ -32,7 +32,7 @@ their products add up exactly in float64, in any order."""
 
 
 class Site(NamedTuple):
-    """The training rows of member `index`: inputs `x` [m, inputs], labels `y` [m] (classes or
+    """The training rows of a `member`: inputs `x` [m, inputs], labels `y` [m] (classes or
     standardised numbers), and each row's `fold` [m] and class `weight` [m]. `classes` is 1 for
     numbers. `pretrained`: the inputs are the features of a pretrained model. The `secret` decides
     which rows a sum is of, so that nobody else knows it."""
@@ -90,6 +90,8 @@ class Rows:
         self.y = (y == np.arange(self.q)[:, None] if self.q > 1 else y[None]).astype(np.float32)
         self.curvature = 1.0 if self.classes == 1 else 0.25
         """The Hessian of a typical row, by which penalties are stated in rows."""
+        self.damping = 1.5 if self.q > 1 else 1
+        """[choice] The classes of a softmax pull at each other, so each takes a shorter step."""
 
     def summed(self, question: Callable[[], Sum]) -> Program[Sum]:
         """Return the totals of a question. After a lost step it is put anew to those who remain."""
@@ -175,7 +177,6 @@ class Rows:
                 np.add.reduceat(part, self.starts, axis=2, dtype=np.float64) / unit
                 for part in self.gradients(z + self.by_row(found), weight, unit)
             )
-            # The classes of a softmax pull at each other, so each takes a shorter step.
-            step = (g - penalty * found) / (h * (1.5 if self.q > 1 else 1) + penalty)
+            step = (g - penalty * found) / (h * self.damping + penalty)
             found = (found + (step if self.classes == 1 else step.clip(-1, 1))).astype(np.float32)
         return found

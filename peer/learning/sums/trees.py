@@ -19,6 +19,7 @@ import numpy as np
 from peer.learning.sums.rows import FOLDS, LARGEST_W, Numbers, Program, Rows, Sum
 
 TREES, DEPTH, ROUNDS = 4, 6, 60
+"""[choice] The trees that a round starts, their levels, and the most rounds."""
 LEAVES = 2**DEPTH
 RATE = 0.4
 """[choice] The learning rate, which the trees of a round share."""
@@ -40,6 +41,7 @@ CUTS = 2, 24, 96
 _MOST_SUMS = 400
 """Of one node. Many classes get fewer cuts, so that a round stays below 2 MB."""
 BINS = 64
+"""[choice] The most thresholds of one input."""
 _UNIT = 2.0**10
 _BLOCK = 2048
 """Rows that are added up at once."""
