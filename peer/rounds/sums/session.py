@@ -229,12 +229,14 @@ class Session:
         total = words.tobytes()
         if above is not None:
             yield Post(self._key, {f"part {self._key} {self.steps:x}": total})
-            parts = yield from self._read(roster, [above], "total", len(total), 3 if below else 4)
-            if parts is None:
+            size = len(total) + len(roster.digest)
+            parts = yield from self._read(roster, [above], "total", size, 3 if below else 4)
+            # The collector may have joined another list with the same key, and so add up others.
+            if parts is None or not parts[0].endswith(roster.digest):
                 return None
-            total = parts[0]
+            total = parts[0][: len(total)]
         if below:
-            yield Post(self._key, {f"total {self._key} {self.steps:x}": total})
+            yield Post(self._key, {f"total {self._key} {self.steps:x}": total + roster.digest})
         return total
 
     def _read(

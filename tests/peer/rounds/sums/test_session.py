@@ -80,7 +80,7 @@ def test_masked_members_get_the_bits_of_one_program_with_all_rows(classes):
 
 @pytest.mark.parametrize("fault", ["dead", "slow", "restarted"])
 @pytest.mark.parametrize(
-    ("kind", "step"), [("part", 2), ("total", 2), ("list", None), ("offer", None)]
+    ("kind", "step"), [("part", 3), ("total", 2), ("list", None), ("offer", None)]
 )
 def test_a_member_a_collector_or_the_leader_costs_a_step_at_most(fault, kind, step):
     acts = {
@@ -90,6 +90,7 @@ def test_a_member_a_collector_or_the_leader_costs_a_step_at_most(fault, kind, st
     }
     room, struck = once(kind, step, acts[fault])
     results = room.run()
+    # A restarted member comes back only while the others have at most one total.
     is_back = fault == "restarted" and step is None
     assert_the_others_finish(results, () if is_back else struck)
     assert not room.blamed
@@ -153,6 +154,7 @@ def test_a_collector_who_tells_one_member_another_total_gets_noise():
     room = Room(5, asking, told=told)
     results = room.run()
     totals = [own for _, t, own in room.posted if t.startswith("total") and t.endswith(" 1")]
+    totals = [own[:-32] for own in totals]  # each ends with the digest of its list
     question = Sum(np.zeros(1))
     assert opened(totals[0], question) is None
     assert opened(totals[-1], question).small == 15 - (victim[0] + 1)
@@ -173,7 +175,8 @@ def test_nobody_answers_in_a_list_of_the_leader_and_a_few():
     assert all(len(members) > 3 for own in room.results.values() for members in own or ())
 
 
-def test_members_that_a_leader_has_invented_do_not_count():
+@pytest.mark.parametrize("_draw", range(20))  # fresh keys decide who collects first
+def test_members_that_a_leader_has_invented_do_not_count(_draw):
     def told(reader, poster, topic, content):
         if poster == 0 and topic.startswith("list"):
             own = Roster.read(content).offers[reader]
