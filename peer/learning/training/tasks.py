@@ -157,16 +157,16 @@ class Regression(Task):
 
     def metrics(self, labels: Array, scores: Array) -> Metrics:
         """Return rmse and mae in the label's unit, and r2, which needs labels that differ."""
-        from sklearn.metrics import mean_absolute_error, mean_squared_error, r2_score
-
         if not len(labels) or not np.isfinite(scores).all():
             return dict.fromkeys(TASK_METRICS["regression"])
-        with _unchecked():
-            return {
-                "rmse": float(np.sqrt(mean_squared_error(labels, scores))),
-                "mae": float(mean_absolute_error(labels, scores)),
-                "r2": float(r2_score(labels, scores)) if np.ptp(labels) else None,
-            }
+        # scikit-learn's functions take twenty times as long, and a verdict asks hundreds of times.
+        labels = labels.astype(np.float64)
+        squares = np.square(labels - scores).mean()
+        return {
+            "rmse": float(np.sqrt(squares)),
+            "mae": float(np.abs(labels - scores).mean()),
+            "r2": float(1 - squares / labels.var()) if np.ptp(labels) else None,
+        }
 
 
 class LanguageModel(Task):

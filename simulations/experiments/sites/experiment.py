@@ -70,12 +70,13 @@ def run_sites(
     model: str | None = None,
     device: str = "cpu",
     sums: bool | None = None,
+    workers: Workers | None = None,
 ) -> None:
     """Run methods and baselines on the sites of `spec` into `out`, which `check_out` has allowed.
 
     `modules` register methods; `notes` about the data go into the report. A pretrained `model`
-    computes its features on `device`. `sums` is final.sums, if the user has set it.
-    Raises UserError.
+    computes its features on `device`. `sums` is final.sums, if the user has set it. `workers`
+    that were started beforehand save time. Raises UserError.
     """
     plan, task, _ = planned
     methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
@@ -85,7 +86,7 @@ def run_sites(
     for method in methods:
         compute.check(changed(plan, {"method": method}))
     console, results = make_console(), None
-    with Workers(modules) as workers:
+    with workers or Workers(modules) as pool:
         for seed in seeds:
             seeded = changed(plan, {"seed": seed})
             data = read_sites(spec, seeded, task, model, device)
@@ -97,7 +98,7 @@ def run_sites(
                 results = Results(trial, methods)
                 print(*_introduction(planned, trial), sep="\n", flush=True)
                 _begin(trial, {site.name: site.table.source for site in data.sites})
-            _run(trial, methods, workers, console)
+            _run(trial, methods, pool, console)
             results.add(trial, data)
             write_output(out / PREDICTIONS, csv_text(results.predictions))
             write_output(out / SCORES, csv_text(results.records()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 import multiprocessing
 import os
@@ -10,6 +11,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, as_completed
+from contextlib import contextmanager
 from typing import Any, Self
 
 from peer.base.user_code import import_module
@@ -24,19 +26,19 @@ MOST_WORKERS = 8
 class Workers:
     """A process for each core, or this process on a single core. Use it in a `with`.
 
-    Every worker imports `modules`, which register the user's methods.
+    Every worker imports `modules`, which register the user's methods. The first one starts at once
+    and loads the libraries, which takes seconds, while the command reads the data.
     """
 
     def __init__(self, modules: Sequence[str]) -> None:
         count = min(cores(), MOST_WORKERS)
-        self._pool = None
+        self._pool, self._others = None, set(multiprocessing.active_children())
         if count > 1:
-            # Libraries read these when a worker imports them.
-            os.environ.update(ONE_THREAD)
             sys.path[:] = search_path()  # workers get a copy
             context = multiprocessing.get_context("spawn")
             self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
-        self._others = set(multiprocessing.active_children())
+            with _starting_workers():
+                self._pool.submit(int)  # a pool starts a process only for a job
 
     def __enter__(self) -> Self:
         return self
@@ -47,7 +49,8 @@ class Workers:
         if kind is not None:  # a job may take minutes
             for worker in set(multiprocessing.active_children()) - self._others:
                 worker.kill()
-        self._pool.shutdown()
+        # Idle workers need a second to end, in which the command can go on.
+        self._pool.shutdown(wait=kind is not None)
 
     def run(self, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
         """Yield each job's name and result as it finishes.
@@ -57,17 +60,28 @@ class Workers:
         if self._pool is None:
             yield from ((name, job()) for name, job in jobs.items())
             return
-        # Workers inherit the mask, so Ctrl-C reaches the command alone.
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
         try:
-            names = {self._pool.submit(job): name for name, job in jobs.items()}
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        try:
+            with _starting_workers():
+                names = {self._pool.submit(job): name for name, job in jobs.items()}
             for future in as_completed(names):
                 yield names[future], future.result()
         except BrokenExecutor:
             raise FederationError("a worker process died, most likely for lack of memory") from None
+
+
+@contextmanager
+def _starting_workers() -> Iterator[None]:
+    """Give new workers one thread each, and a mask by which Ctrl-C reaches the command alone."""
+    before = {name: os.environ[name] for name in ONE_THREAD if name in os.environ}
+    os.environ.update(ONE_THREAD)
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    try:
+        yield
+    finally:
+        for name in ONE_THREAD:
+            del os.environ[name]
+        os.environ.update(before)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _start(modules: Sequence[str]) -> None:
@@ -75,6 +89,9 @@ def _start(modules: Sequence[str]) -> None:
     threading.Thread(target=_follow_parent, daemon=True).start()
     for module in modules:
         import_module(module, "--import")
+    # A worker takes no job before it is ready, so the first and longest goes to the first worker.
+    for module in ("simulations.experiments.sites.jobs", "peer.learning.training.torch_learner"):
+        importlib.import_module(module)
 
 
 def _follow_parent() -> None:

@@ -78,6 +78,19 @@ def test_class_metrics_are_scikit_learns(classes: int) -> None:
 
 # What an earlier test left open may be collected during this one.
 @pytest.mark.filterwarnings("error", "ignore::ResourceWarning")
+@pytest.mark.parametrize("rows", [2, 9, 5000])
+def test_regression_metrics_are_scikit_learns(rows: int) -> None:
+    labels, scores = np.random.default_rng(rows).normal(1e6, 30, (2, rows))
+    assert REGRESSION.metrics(labels, scores) == pytest.approx(
+        {
+            "rmse": metrics.root_mean_squared_error(labels, scores),
+            "mae": metrics.mean_absolute_error(labels, scores),
+            "r2": metrics.r2_score(labels, scores),
+        },
+        rel=1e-12,
+    )
+
+
 def test_undefined_metrics_are_none_without_a_warning() -> None:
     found = CLASSIFICATION.metrics(np.array([0]), np.array([[0.9, 0.1]]))
     undefined = dict.fromkeys(("auc", "f1", "sensitivity"))
