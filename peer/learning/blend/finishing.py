@@ -132,10 +132,14 @@ class Finishing(Wrapper):
         can = self._plan.has_sums and self._is_table and can_fit(self._data.shape[0], k)
         return site_of(self._plan, self._index, self._data) if can else None
 
-    def has_common_of(self, site: Site) -> bool:
-        """Tell whether this peer's common models were fitted with the very rows of its `site`."""
-        common, checksum = self.progress.common, self.progress.checksum
-        return common is not None and site.member in common.members and checksum == site.secret
+    def needs_fit(self, site: Site, newest: Common | None) -> bool:
+        """Tell whether this peer must call for a fit, given the `newest` common models that it can
+        get. Those that are new to it serve for now, also if they were made without it. Others must
+        have been fitted with the very rows of its `site`."""
+        had, checksum = self.progress.common, self.progress.checksum
+        if newest is not None and (had is None or had.serial != newest.serial):
+            return False
+        return had is None or site.member not in had.members or checksum != site.secret
 
     def take(self, common: Common, checksum: int) -> None:
         """Take over new common models. `checksum` is the secret of the `site` that they go with."""

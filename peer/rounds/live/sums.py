@@ -80,8 +80,7 @@ class LiveSums:
         await self._idle.wait()
         await self._fetch(site)
         await self._idle.wait()
-        # Models that have just arrived serve for now, also if they were made without this peer.
-        if self._common is own.progress.common and self._is_outdated(own, site):
+        if own.needs_fit(site, self._common) or self._has_revoked_rows():
             if len(self._swarm.trusted(self._plan.horizon)) + 1 >= LEAST_MEMBERS:
                 self._wake()
                 await self._idle.wait()
@@ -104,11 +103,11 @@ class LiveSums:
             return self._newest[0]
         return None if (own := self._finishing) is None else own.progress.common
 
-    def _is_outdated(self, own: Finishing, site: Site) -> bool:
-        """Tell whether the common models lack this peer's present rows, or have a revoked member's.
-        [choice] A member that is merely absent is no reason: its rows still serve the others."""
-        if not own.has_common_of(site) or (common := own.progress.common) is None:
-            return True
+    def _has_revoked_rows(self) -> bool:
+        """Tell whether the common models in use have a revoked member's rows, and no others have
+        come. [choice] The rows of a member that is merely absent still serve the others."""
+        if self._newest is not None or (common := self._common) is None:
+            return False
         keys, known = self._context.credentials, map(self._swarm.member, common.members)
         return keys is not None and any(m and not keys.is_member(m.record.peer) for m in known)
 

@@ -51,10 +51,8 @@ class VirtualSums:
         self._waiting.append(partial(self._take, site, self._world.incarnation[i], then))
         if self._lives:
             return None
-        # As live, models that a peer has not had yet serve for now.
-        had = common_of(self._backlog.learning.learners[i])
-        is_news = self._newest is not None and (had is None or had.serial < self._newest.serial)
-        if is_news or self._checksums.get(i) == site.secret:
+        learner = self._backlog.learning.learners[i]
+        if not at_finishing(learner, methodcaller("needs_fit", site, self._newest)):
             return self._end()
         return self._begin([j for j in self._alive() if j == i or self._world.reaches(i, j)])
 
@@ -151,7 +149,7 @@ class VirtualSums:
         if common is None or not holders or (had is not None and had.serial >= common.serial):
             return go_on()
         self._backlog.clear()  # earlier trainings have not seen these models
-        at_finishing(learner, methodcaller("take", common, site.secret))
+        at_finishing(learner, methodcaller("take", common, self._checksums.get(i, site.secret)))
         if i in holders:
             return go_on()
         return self._carry(holders[0], i, sum(v.nbytes for v in common.tensors().values()), go_on)
