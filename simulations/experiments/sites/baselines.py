@@ -11,12 +11,12 @@ from typing import Any
 import numpy as np
 from sklearn import ensemble
 
-from peer.base.rng import Purpose, integer_seed
+from peer.base.rng import Purpose, generator, integer_seed
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.access import finishing_in
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
-from peer.learning.blend.estimators import fit_linear, scores_of
+from peer.learning.blend.estimators import Linear, fit_linear, scores_of
 from peer.learning.build import prepare
 from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import unscaled
@@ -27,6 +27,7 @@ OWN_ESTIMATORS = [
     name for name, entry in CANDIDATES.items() if entry.is_own and name not in (NETWORK, MEAN)
 ]
 _MOST_BINS = 255
+_FACTORS = 1.0, 0.5, 0.25, 0.125
 
 
 def alone(
@@ -54,9 +55,7 @@ def pooled(plan: Plan, dataset: Dataset) -> Array:
     get the linear model instead: they were made for one.
     """
     if dataset.base is not None:
-        x, y = dataset.train_x, dataset.train_y
-        rows = PeerData(x, y, x[:0], y[:0], dataset.classes, dataset.shape, dataset.class_names)
-        scores = scores_of(fit_linear(plan, 0, rows), dataset.test_x)
+        scores = _tuned_linear(plan, dataset)
         return scores if dataset.target is None else unscaled(scores[:, 0], dataset.target)
     assert dataset.train_group is not None and dataset.test_group is not None
     x = np.column_stack([dataset.train_group, dataset.train_x])
@@ -95,3 +94,26 @@ def _fitted(model: Any, plan: Plan, data: PeerData, x: Array) -> Array:
     probabilities = np.zeros((len(x), data.classes))
     probabilities[:, model.classes_] = model.predict_proba(x)
     return probabilities
+
+
+def _tuned_linear(plan: Plan, dataset: Dataset) -> Array:
+    """Return the scores of all test rows by a linear model of all training rows. Its penalty has
+    the least squared error on three folds of them."""
+
+    def fitted(rows: Array, factor: float) -> Linear:
+        x, y = dataset.train_x[rows] * factor, dataset.train_y[rows]
+        data = PeerData(x, y, x[:0], y[:0], dataset.classes, dataset.shape, dataset.class_names)
+        return fit_linear(plan, 0, data)
+
+    def error(factor: float) -> float:
+        total = 0.0
+        for held in np.array_split(every, 3):
+            model = fitted(np.setdiff1d(every, held), factor)
+            scores = scores_of(model, dataset.train_x[held] * factor)
+            total += np.square(scores - np.eye(dataset.classes)[dataset.train_y[held]]).sum()
+        return total
+
+    every = generator(plan.seed, Purpose.HELD_OUT).permutation(len(dataset.train_y))
+    # Shrinking the inputs raises the penalty by the square. Ridge regression chooses its own.
+    factor = min(_FACTORS, key=error) if dataset.target is None else 1.0
+    return scores_of(fitted(np.sort(every), factor), dataset.test_x * factor)

@@ -29,6 +29,7 @@ from simulations.running.ray_shards import sharded_engine
 from simulations.running.run import run_population
 from simulations.running.study import Study, StudySetting, Variant, run_study
 from simulations.scenarios.spec.scenario import Scenario
+from tests.simulations.test_sums import from_sums, last_rows, sites
 
 PLAN = Plan.model_validate(
     {
@@ -220,6 +221,20 @@ def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
                 engine.train(1, go_back=True)
         with pytest.raises(UserError, match="coordinator"):
             sharded_engine(ray, plan.model_copy(update={"method": "cfl"}), compute)
+
+
+@pytest.mark.slow
+def test_two_shards_fit_the_models_from_sums_of_this_machine(cluster: Any, tmp_path: Path) -> None:
+    cluster.add_node(num_cpus=1, object_store_memory=100_000_000)
+    plan, spec = sites(tmp_path, 3)
+    compute = ComputeOptions(exact=True, data=spec)
+    with RayCluster(RayOptions(cluster.address)) as ray:
+        start = partial(sharded_engine, ray, compute=compute)
+        with PopulationMaker(compute, sharded=start) as maker:
+            *_, last = maker.make(plan).run()
+    verdicts = [row["verdict"] for row in last]
+    assert verdicts == [row["verdict"] for row in last_rows(plan, spec)]
+    assert min(map(from_sums, verdicts)) > 0.3
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1:1", "ray://127.0.0.1:1", "nonsense", "a:b"])
