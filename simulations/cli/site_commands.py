@@ -67,7 +67,7 @@ def sites(
     """Run one peer per site of your data, and compare with training alone and with pooling."""
     from peer.data.tables.table import Dialect
     from simulations.experiments.grid import parse_seeds, parse_single
-    from simulations.experiments.sites.planning import plan_sites
+    from simulations.experiments.sites.planning import check_out, plan_sites
     from simulations.experiments.sites.workers import Workers
     from simulations.running.study import check_methods
 
@@ -80,6 +80,7 @@ def sites(
     if model is not None and changes["model"] is None:
         raise UserError(f"--model {model} is no pretrained model", "write hf:NAME or hf:FOLDER")
     changes |= dict(map(parse_single, overrides or []))
+    check_out(out, overwrite=overwrite)
     roles = table.roles_of(
         label, task, group=site, positive=positive, text=text, **columns, **split
     )
@@ -97,9 +98,8 @@ def sites(
             "give --label COLUMN; folders of images need no label, but they need --model hf:NAME",
         )
     with table.in_terms_of_flags() as notes, Workers(modules or ()) as workers:
-        from simulations.experiments.sites.experiment import check_out, run_sites
+        from simulations.experiments.sites.experiment import run_sites
 
-        check_out(out, overwrite=overwrite)
         planned = plan_sites(spec, roles, task, names, changes, model=model)
         run_sites(
             spec,

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pandas as pd
+import psutil
 import pytest
 import torch
 from safetensors import safe_open
@@ -202,6 +203,7 @@ def test_a_folder_of_sites_is_reported_and_not_run_again():
     assert "auto" in Path("sites/report.html").read_text(encoding="utf-8")
     result = CliRunner().invoke(app, [*SITES, "sites"])
     assert "holds a finished experiment" in f"{result.output}{result.exception}"
+    assert psutil.Process().children() == []  # it is refused before a worker starts
     assert files_in(Path("sites")).items() >= runs.items()
 
 

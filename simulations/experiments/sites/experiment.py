@@ -17,7 +17,6 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.names import shown
 from peer.data.loading.checks.notes import INFLATING
-from peer.errors import UserError
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan.catalog import CUSTOM
@@ -25,7 +24,8 @@ from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from peer.views.status_text import verdict_parts
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
-from simulations.experiments.sites.planning import Planned, read_sites
+from simulations.experiments.sites.planning import REPORT, SITES, Planned, read_sites
+from simulations.experiments.sites.planning import check_out as check_out  # noqa: PLC0414
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.collection import read_collection
@@ -42,20 +42,8 @@ from simulations.running.maker import ComputeOptions
 from simulations.running.run import changed
 from simulations.running.study import CELLS
 
-SITES, PREDICTIONS, SCORES, REPORT = "sites.json", "predictions.csv", "scores.csv", "report.html"
-VERDICTS = "verdicts.json"
+PREDICTIONS, SCORES, VERDICTS = "predictions.csv", "scores.csv", "verdicts.json"
 _PRINTED_SITES = 40
-
-
-def check_out(out: Path, *, overwrite: bool) -> None:
-    """Raise UserError unless `out` is new, empty, or an experiment that may be replaced."""
-    if out.exists() and not (out / SITES).is_file() and (out.is_file() or any(out.iterdir())):
-        raise UserError(f"{out} exists and is not of simulate sites", "name another with --out")
-    if (out / REPORT).exists() and not overwrite:
-        raise UserError(
-            f"{out} holds a finished experiment",
-            "name another directory with --out, or replace it with --overwrite",
-        )
 
 
 def run_sites(
@@ -144,7 +132,8 @@ def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Con
         print(f"\nNo method has shown a gain over the sites alone.{untried}")
     else:
         first = "" if best == plan.method else f" Name it first in --methods to get its {PLAN}."
-        print(f"\nFor devices, {best} is recommended: it beat the sites alone.{first}")
+        sums = " with final.sums" if "from_sums" in figures[best]["verdicts"] else ""
+        print(f"\nFor devices, {best} is recommended{sums}: it beat the sites alone.{first}")
 
 
 def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -27,6 +28,8 @@ from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
 from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import TablePlan
 from simulations.running.run import changed
+
+SITES, REPORT = "sites.json", "report.html"
 
 ROUNDS = 30
 BATCH = 32
@@ -53,6 +56,17 @@ def read_sites(
     )
     assert isinstance(data, TableData)
     return data
+
+
+def check_out(out: Path, *, overwrite: bool) -> None:
+    """Raise UserError unless `out` is new, empty, or an experiment that may be replaced."""
+    if out.exists() and not (out / SITES).is_file() and (out.is_file() or any(out.iterdir())):
+        raise UserError(f"{out} exists and is not of simulate sites", "name another with --out")
+    if (out / REPORT).exists() and not overwrite:
+        raise UserError(
+            f"{out} holds a finished experiment",
+            "name another directory with --out, or replace it with --overwrite",
+        )
 
 
 def plan_sites(
