@@ -23,6 +23,7 @@ from peer.learning.learner import Learner
 from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common, common_models
 from peer.learning.sums.rows import Site
 from peer.network.security.identity import SignedPurpose
+from peer.network.security.member_list import ListedCredentials
 from peer.network.security.offences import Offence
 from peer.network.wire.messages import Collect, Reason
 from peer.rounds.live.board import Board
@@ -51,6 +52,7 @@ class LiveSums:
         self._idle.set()
         self._newest: tuple[Common, int] | None = None
         self._round, self._may_join, self._has_fitted = 0, True, False
+        self._givers: dict[int, str] = {}
 
     def serve(self) -> None:
         """Answer the other members from now on."""
@@ -73,6 +75,7 @@ class LiveSums:
         """Bring the common models up to date if they are due in round t; see `Plan.renews_sums`."""
         is_new, self._round = t > self._round, t
         self._may_join |= is_new
+        self._note_givers()
         if not is_new or not self._plan.renews_sums(after, t) or (own := self._finishing) is None:
             return
         if (site := await self._context.in_worker(own.site)) is None:
@@ -87,9 +90,16 @@ class LiveSums:
                 await self._fetch(site)
             elif self._common is None:
                 log.info("no models from sums: they need %d members", LEAST_MEMBERS)
+            elif self._has_revoked_rows():
+                log.warning(
+                    "the common models still hold a revoked member's rows: a fit needs %d members",
+                    LEAST_MEMBERS,
+                )
         if self._newest is not None:
             newest, self._newest = self._newest, None
             own.progress.common = newest[0]  # others may ask for it at any moment
+            self._givers.clear()
+            self._note_givers()
             await self._context.in_worker(own.take, *newest)
         self._may_join &= t < self._plan.last
 
@@ -103,13 +113,23 @@ class LiveSums:
             return self._newest[0]
         return None if (own := self._finishing) is None else own.progress.common
 
+    def _note_givers(self) -> None:
+        """Note the ids of the peers whose rows the common models in use have. The swarm forgets a
+        revoked peer, and its index may go to another one."""
+        if (own := self._finishing) is None or (common := own.progress.common) is None:
+            return
+        keys = self._context.credentials
+        listed = keys.members.devices if isinstance(keys, ListedCredentials) else ()
+        known = {member.record.index: member.record.peer for member in self._swarm.members()}
+        known |= {device.index: device.card.peer for device in listed}
+        self._givers = {i: known[i] for i in common.members if i in known} | self._givers
+
     def _has_revoked_rows(self) -> bool:
         """Tell whether the common models in use have a revoked member's rows, and no others have
         come. [choice] The rows of a member that is merely absent still serve the others."""
-        if self._newest is not None or (common := self._common) is None:
+        if self._newest is not None or (keys := self._context.credentials) is None:
             return False
-        keys, known = self._context.credentials, map(self._swarm.member, common.members)
-        return keys is not None and any(m and not keys.is_member(m.record.peer) for m in known)
+        return not all(map(keys.is_member, self._givers.values()))
 
     def _wake(self) -> None:
         self._idle.clear()
@@ -141,6 +161,7 @@ class LiveSums:
             serial = 0 if self._common is None else self._common.serial
             read = Read({member: f"{COMMON} {serial:x}"}, LARGEST, turns)
             content = (await self._board.read(read)).get(member)
+            await self._idle.wait()  # the answer may be of a fit that this peer is just finishing
             if self._newest is not None:
                 return
             if not content:
@@ -167,9 +188,12 @@ class LiveSums:
         drawn = site if is_first else site._replace(secret=secrets.randbits(63))
         steps = session.run(partial(common_models, [drawn], self._plan.seed))
         sent, told = self._board.sent, loop.time()
+        log.info("meeting the other members to fit the common models")
         answer: Any = None
         while isinstance(request := await asyncio.to_thread(resume, steps, answer), Post | Read):
             if isinstance(request, Post):
+                if request.contents.get(OFFER) and session.steps:
+                    log.info("a sum of the fit was lost; the members meet again")
                 self._board.post(request)
             else:
                 answer = await self._board.read(request)

@@ -9,6 +9,7 @@ import torch
 from safetensors.numpy import load_file
 
 from peer import load_model
+from peer.errors import UserError
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.rounds.live.board import Board
 from peer.storage.run_directory import read_metrics
@@ -145,3 +146,24 @@ async def test_a_living_federation_fits_again_only_for_new_rows_or_members(tmp_p
         await made.until(lambda: said(FITTED) == 10)
         made.peer("3", data=data.format(3))
         await made.until(lambda: said(GOT) == 2)
+
+
+@pytest.mark.system
+async def test_a_revoked_members_rows_are_fitted_out_or_warned_of(tmp_path, said):
+    plan = changed(summed_plan(n=0, min_peers=4, pace=0.2, renew=4), {"until": "open"})
+    data = write(tmp_path, 4)
+
+    async def revoke(name):
+        task = made.stops.pop(name)
+        made.directory.invitations.revoke(name)
+        with pytest.raises(UserError, match="was revoked"):
+            await task
+
+    async with federation(tmp_path, plan) as made:
+        for i in range(4):
+            made.peer(f"{i}", data=data.format(i))
+        await made.until(lambda: all(any(r.verdict for r in rows) for rows in made.rows.values()))
+        await revoke("3")
+        await made.until(lambda: said(f"{FITTED} 3 members") == 3)
+        await revoke("2")
+        await made.until(lambda: said("the common models still hold a revoked member's rows"))
