@@ -75,13 +75,18 @@ def blend_weights(
     """
     g, borrowed = _evidence(own, None), _evidence(own, pooled)
     usual = np.array([n == NETWORK if wary else CANDIDATES[n].is_default for n in own.names], float)
-    pull, least = PRIOR_ROWS * COIN, LEAST_WEIGHT
-    if SUMS in own.names:
-        usual = np.array([SUMS_SHARE if n == SUMS else LEAST_SUMMED for n in own.names])
-        pull, least = SUMS_ROWS * COIN, LEAST_SUMMED
+    pull, least, errors = PRIOR_ROWS * COIN, LEAST_WEIGHT, borrowed.diagonal()
     if wary and (at := own.names.index(NETWORK)) in allowed:
-        near = (c for c in allowed if not is_worse(borrowed[c, c], borrowed[at, at]))
+        near = (c for c in allowed if not is_worse(errors[c], errors[at]))
         allowed = [c for c in near if not is_far_worse(g[c, c], g[at, at])]
+    if SUMS in own.names:
+        best, least = min(allowed, key=errors.__getitem__), LEAST_SUMMED
+        # Sums know no clusters. Where these make a network clearly better, the weights lean to it.
+        if is_worse(errors[own.names.index(SUMS)], errors[best]):
+            usual = np.eye(len(g))[best]
+        else:
+            usual = np.array([SUMS_SHARE if n == SUMS else LEAST_SUMMED for n in own.names])
+            pull = SUMS_ROWS * COIN
     alone, advised = (
         _weights(q, allowed, usual, pull if wary else RIDGE * q.diagonal().min(), least)
         for q in (g, borrowed)

@@ -5,7 +5,7 @@ import pytest
 
 from peer.errors import ProtocolError
 from peer.learning.blend.summary import UNNAMED, ErrorSummary, pool, summarise
-from peer.learning.blend.weights import LEAST_WEIGHT, best_of, blend_weights
+from peer.learning.blend.weights import LEAST_WEIGHT, SUMS, best_of, blend_weights
 from peer.network.wire.messages import Summary
 from peer.rounds.summary_messages import from_wire, to_wire
 from simulations.populations.attacks import false_summary
@@ -49,6 +49,17 @@ def test_a_small_site_borrows_and_a_large_one_decides_itself():
     pooled, unusual = pool(summary(rng, 20) for _ in range(20)), (0.1, 2.0, 1.0, 0.6)
     assert best_of(summary(rng, 3, unusual), pooled, ALL) == 3
     assert best_of(summary(rng, 2000, unusual), pooled, ALL) == 0
+
+
+@pytest.mark.parametrize(("extra", "low", "high"), [(0.0, 0.5, 1.0), (0.3, 0.0, 0.0)])
+def test_weights_lean_to_the_sums_unless_a_network_is_clearly_better(extra, low, high):
+    rng = np.random.default_rng(0)
+    noise = rng.normal(scale=0.35, size=(400, 1))
+    spreads = {"federated": 0.0, "network": 0.3, SUMS: extra}
+    own = summarise({n: noise + rng.normal(scale=s, size=(400, 1)) for n, s in spreads.items()})
+    found = blend_weights(own, None, range(3), wary=True)
+    assert low <= found[2] <= high
+    assert found[0] + found[2] == pytest.approx(1)
 
 
 def test_a_sites_own_rows_have_a_veto():
