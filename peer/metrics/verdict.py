@@ -78,7 +78,12 @@ class Verdict(BaseModel):
     @property
     def has_sums(self) -> bool:
         """Whether the exported model has a part that all members have fitted from sums."""
-        return any(w > 0 and n.startswith(("common-", "personal-")) for n, w in self.parts.items())
+        return self.from_sums > 0
+
+    @property
+    def from_sums(self) -> float:
+        """The weight of those parts."""
+        return sum(w for n, w in self.parts.items() if n.startswith(("common-", "personal-")))
 
     @property
     def is_apart(self) -> bool:

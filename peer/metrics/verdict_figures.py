@@ -109,4 +109,6 @@ def count_verdicts(verdicts: Iterable[Verdict | None]) -> dict[str, Any]:
         "federated_mean": fmean(pair[0] for pair in pairs) if pairs else None,
         "alone_mean": fmean(pair[1] for pair in pairs) if pairs else None,
     }
+    if from_sums := fmean(verdict.from_sums for verdict in found):
+        counts["from_sums"] = from_sums
     return {"verdicts": counts}

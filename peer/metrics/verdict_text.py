@@ -183,6 +183,8 @@ def counts_line(headline: Headline, counts: Mapping[str, Any]) -> str:
         text += f"; mean {headline.text(counts['federated_mean'])}"
         if counts["own_only"] < total:
             text += f" with the federation, {headline.format(counts['alone_mean'])} alone"
+    if share := counts.get("from_sums"):
+        text += f"; models from sums have {_percent(share)} % of the weight in the exported models"
     if counts["own_only"]:
         text += f"; at {counts['own_only']} {OWN_ONLY}"
     if counts.get("warned"):
@@ -261,14 +263,16 @@ def _interval(headline: Headline, verdict: Verdict) -> str:
 
 
 def _partners(plan: Plan, told: PeerVerdict) -> str:
+    verdict = told.verdict
+    own = sum(verdict.parts.get(name, 0) for name in verdict.own_parts)
+    if verdict.has_sums and (told.partners == () or own + verdict.from_sums > 0.999):
+        return "all, by sums only"
     if told.partners is None:
         count = told.bag_size or 0
         return (
             f"{count:,} peer{'s' * (count > 1)}" if count > 0 else "peers that are not known here"
         )
-    return peer_names(plan, told.partners, NAMED) or (
-        "all, by sums only" if told.verdict.has_sums else "nobody"
-    )
+    return peer_names(plan, told.partners, NAMED) or "nobody"
 
 
 def _blend(verdict: Verdict) -> str:

@@ -37,6 +37,16 @@ def test_shares_differ_by_points(
     assert (said["difference"], said["interval"]) == expected[1:]
 
 
+def test_models_from_sums_get_their_credit() -> None:
+    blends = {"common-trees": 0.8, "linear": 0.2}, {"personal-trees": 0.4, "federated": 0.6}
+    scores = {"rows": 9, "federated": 0.9, "alone": 0.8, "alone_model": "blend"}
+    told = [PeerVerdict(i, Verdict(**scores, parts=own), (1 - i,)) for i, own in enumerate(blends)]
+    first, second, counts = lines(Plan(n=4), told)
+    assert first.endswith("learned with all, by sums only")
+    assert "sums" not in second
+    assert "models from sums have 60 % of the weight" in counts
+
+
 def test_a_smaller_error_is_better() -> None:
     assert lines(site_plan(), [PeerVerdict(0, VERDICTS[0], (2, 3))]) == [
         "Verdict of peer 0 (Old Town): gain",
