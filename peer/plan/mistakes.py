@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from pydantic import ValidationError
+from difflib import get_close_matches
+
+from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
 from peer.plan.catalog import HUB, HUB_NAME
@@ -44,3 +46,18 @@ def describe(error: ValidationError) -> str:
             "unknown key " + key if item["type"] == "extra_forbidden" else f"{key}: {message}"
         )
     return "; ".join(parts)
+
+
+def meant_key(error: ValidationError, model: type[BaseModel]) -> str | None:
+    """Return "did you mean KEY?" if an unknown key is one of `model` in the wrong table, or
+    mistyped."""
+    keys = [*model.model_fields]
+    for table, field in model.model_fields.items():
+        keys += [f"{table}.{key}" for key in getattr(field.annotation, "model_fields", ())]
+    for item in error.errors():
+        if item["type"] == "extra_forbidden":
+            given = [*map(str, item["loc"])]
+            near = [key for key in keys if key.rpartition(".")[2] == given[-1]]
+            if near := near or get_close_matches(".".join(given), keys, 1, cutoff=0.9):
+                return f"did you mean {' or '.join(near)}?"
+    return None

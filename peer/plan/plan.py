@@ -19,7 +19,7 @@ from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL, OWN, model_of
 from peer.plan.digests import digest_of, without_new_defaults
 from peer.plan.methods import USUAL_GATE, MethodTraits, traits_of
-from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe
+from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe, meant_key
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
 from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
 from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
@@ -527,6 +527,8 @@ class Plan(PlanTable):
             hint = "docs/reference/plan.md lists every key"
             if any(item["type"] == "extra_forbidden" for item in error.errors()):
                 hint += "; for a key of a newer release, upgrade panmesh on this machine"
+            if meant := meant_key(error, cls):
+                hint = f"{meant} {hint}"
             raise UserError(f"{source}: {describe(error)}", hint) from None
 
     @classmethod

@@ -97,6 +97,11 @@ def _check_final(plan: Plan) -> None:
         warn_once(
             f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or verdict"
         )
+    if plan.final.sums and not plan.traits.is_alone:
+        if not plan.has_sums:
+            warn_once("final.sums does nothing with final.blend = false or final.single_network")
+        elif 0 < plan.n < 3:
+            warn_once(f"no models from sums: they need 3 members, and there are {plan.n}")
     if plan.prior and plan.task.kind != "classification":
         raise UserError("training.prior: only classification has class shares", "leave it out")
     if plan.prior and model_of(plan.model).library == "sklearn":

@@ -19,7 +19,7 @@ from peer.errors import FederationError, UserError
 from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan import Plan
-from peer.plan.mistakes import describe
+from peer.plan.mistakes import describe, meant_key
 from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,
@@ -78,7 +78,7 @@ def changed(plan: Plan, changes: Mapping[str, Any]) -> Plan:
     try:
         return Plan.model_validate(table)
     except ValidationError as error:
-        raise UserError(describe(error)) from None
+        raise UserError(describe(error), meant_key(error, Plan)) from None
 
 
 def check_out(out: Path, *, overwrite: bool = False) -> None:

@@ -5,8 +5,11 @@ import pytest
 from safetensors.numpy import load_file
 
 from peer import Plan
+from peer.base.logs import warn_once
+from peer.errors import UserError
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.metrics.verdict_figures import with_partners
+from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import read_metrics
 from simulations.experiments.bench.tree_speed import run_trees, trees_table
 from simulations.experiments.sites.planning import with_sums
@@ -65,6 +68,25 @@ def test_the_key_changes_no_other_plan():
 )
 def test_which_plans_have_sums(keys, has_sums):
     assert changed(summed_plan(), keys).has_sums == has_sums
+
+
+@pytest.mark.parametrize(
+    ("keys", "told"), [({"n": 2}, "need 3 members"), ({"final.blend": False}, "does nothing")]
+)
+def test_a_plan_whose_sums_cannot_come_is_warned_of(keys, told, caplog):
+    warn_once.cache_clear()
+    check_plan(changed(summed_plan(), keys))
+    assert told in caplog.text
+
+
+@pytest.mark.parametrize("key", ["sums", "final.sum", "training.sums"])
+def test_a_misplaced_key_is_told_its_name(key):
+    with pytest.raises(UserError) as given:
+        changed(Plan(n=3), {key: True})
+    with pytest.raises(UserError) as written:
+        Plan.from_toml(f"n = 3\n{key} = true")
+    assert given.value.hint == "did you mean final.sums?"
+    assert written.value.hint.startswith(given.value.hint)
 
 
 def test_simulate_sites_gives_them_to_methods_with_a_blend_unless_told():
