@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import io
 import json
+import logging
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -222,9 +223,12 @@ class LearnedModel:
             raise UserError("ONNX export needs extra packages", install("onnx")) from None
         module, example, dynamic = self._traceable()
         try:
-            program = torch.onnx.export(
-                module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False
-            )
+            # The exporter names each library that it could support, and warns of its own code.
+            logging.getLogger("torch.onnx._internal.exporter._registration").setLevel(logging.ERROR)
+            with warnings.catch_warnings(action="ignore", category=FutureWarning):
+                program = torch.onnx.export(
+                    module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False
+                )
             assert program is not None
             program.model.metadata_props.update(self._descriptions)
             program.model.doc_string = f"This model {self.inputs_text()}"

@@ -282,7 +282,7 @@ class Agreement:
         log.info(
             "waiting for the start: %d of %d present to agree on the encoding%s",
             contacts.present(),
-            self._plan.quorum,
+            max(contacts.present(), self._plan.quorum),
             f"; no peer of this federation answers at {shown(silent, 3)}" if silent else "",
         )
 
