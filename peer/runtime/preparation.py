@@ -15,6 +15,7 @@ from peer.joining.agreement.protocol import Agreement
 from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
 from peer.joining.task_guess import awaits_task, guess_task, tell_guess
+from peer.learning.blend.access import Proxy
 from peer.learning.learner import Learner
 from peer.learning.personal import with_personal
 from peer.learning.training.budget import Budget
@@ -166,8 +167,9 @@ class Preparation:
                     "privacy: what a learner of your own spends of epsilon cannot be counted",
                     "leave out make_learner, or the plan's [privacy]",
                 )
-            check_own_learner(plan)
             learner = self._make_learner(plan, index)
+            if not isinstance(learner, Proxy):  # which stands for a built-in one, in a scenario
+                check_own_learner(plan)
             try_learner(learner, plan)
             return with_personal(learner, plan), None
         return build_learner(plan, index, self._settings, dataset, budget=budget, start=self._start)

@@ -17,7 +17,7 @@ import safetensors.numpy
 from safetensors import SafetensorError
 
 from peer.errors import RefusedError
-from peer.learning.blend.access import finishing_in
+from peer.learning.blend.access import at_finishing
 from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import Learner
 from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common, common_models
@@ -105,7 +105,7 @@ class LiveSums:
 
     @property
     def _finishing(self) -> Finishing | None:
-        return finishing_in(self._learner())
+        return at_finishing(self._learner(), lambda own: own)
 
     @property
     def _common(self) -> Common | None:

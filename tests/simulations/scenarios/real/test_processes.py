@@ -15,10 +15,12 @@ from peer.errors import UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.cli.main import app
+from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions
 from simulations.scenarios.real.namespaces import TOOLS
 from simulations.scenarios.run_scenario import Isolation, calibrate, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario, load
+from tests.simulations.test_sums import sites, virtual
 
 POSSIBLE = os.geteuid() == 0 and all(map(shutil.which, TOOLS))
 """Whether namespaces can be made here."""
@@ -94,6 +96,19 @@ def test_lockstep_with_a_script_is_the_virtual_network(tmp_path: Path) -> None:
     # No machine is faster than the devices and links of the scenario.
     assert summary["real_s"] > 0.99 * expected["virtual_s"]
     assert load(tmp_path / "real" / "scenario.toml") == scenario
+
+
+@pytest.mark.system
+def test_they_fit_the_models_from_sums_of_the_virtual_network(tmp_path: Path) -> None:
+    plan, spec = sites(tmp_path, 3)
+    scenario = Scenario.model_validate(
+        {"plan": plan.model_dump(exclude_none=True), "peers": {"speed": 1e6}}
+    )
+    run_real(scenario, tmp_path / "real", inputs=ProcessInputs(data=spec))
+    found = {row.index: row.verdict for row in read_metrics(tmp_path / "real")}
+    expected = virtual(plan, spec, tmp_path / "virtual")
+    assert found == {index: row.verdict for index, row in expected.items()}
+    assert min(verdict.from_sums for verdict in found.values()) > 0.3
 
 
 @pytest.mark.slow
