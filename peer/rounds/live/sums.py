@@ -53,6 +53,7 @@ class LiveSums:
         self._newest: tuple[Common, int] | None = None
         self._round, self._may_join, self._has_fitted = 0, True, False
         self._givers: dict[int, str] = {}
+        self._warned_of = 0
 
     def serve(self) -> None:
         """Answer the other members from now on."""
@@ -90,11 +91,12 @@ class LiveSums:
                 await self._fetch(site)
             elif self._common is None:
                 log.info("no models from sums: they need %d members", LEAST_MEMBERS)
-            elif self._has_revoked_rows():
+            elif self._has_revoked_rows() and self._warned_of != self._common.serial:
+                self._warned_of = self._common.serial
                 log.warning(
-                    "the common models still hold a revoked member's rows: a fit needs %d members",
-                    LEAST_MEMBERS,
-                )
+                    "the common models still hold a revoked member's rows; they are fitted again "
+                    "as soon as %d members are present", LEAST_MEMBERS,
+                )  # fmt: skip
         if self._newest is not None:
             newest, self._newest = self._newest, None
             own.progress.common = newest[0]  # others may ask for it at any moment

@@ -132,8 +132,9 @@ def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Con
         print(f"\nNo method has shown a gain over the sites alone.{untried}")
     else:
         first = "" if best == plan.method else f" Name it first in --methods to get its {PLAN}."
-        sums = " with final.sums" if "from_sums" in figures[best]["verdicts"] else ""
-        print(f"\nFor devices, {best} is recommended{sums}: it beat the sites alone.{first}")
+        print(f"\nFor devices, {best} is recommended: it beat the sites alone.{first}")
+        if "from_sums" in figures[best]["verdicts"]:
+            print("Its plan has models from sums. --set final.sums=false shows what they add.")
 
 
 def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:

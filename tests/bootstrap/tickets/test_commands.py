@@ -104,7 +104,7 @@ def test_bad_tickets_and_a_revoked_device_are_each_refused_in_one_line(terminal)
         said.append(terminal.run("peer", "--bootstrap", text, "--state", "x", *data, code=2).stderr)
         (line,) = errors(said[-1])
         assert cause in line
-    terminal.run("bootstrap", "revoke", "west")
+    assert "only if three members remain" in terminal.run("bootstrap", "revoke", "west").stdout
     assert terminal.running.pop("west").wait(10) == 2
     last = "error: west was revoked: it is no longer a member of the federation"
     assert errors(terminal.log("west"))[-1] == last

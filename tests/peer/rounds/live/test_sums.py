@@ -20,6 +20,7 @@ from tests.support.invited import HIDDEN, federation
 from tests.support.summed import frame, summed_plan
 
 FITTED, GOT = "fitted the common models among", "got the common models of"
+HELD = "the common models still hold a revoked member's rows"
 
 
 @pytest.fixture
@@ -166,4 +167,7 @@ async def test_a_revoked_members_rows_are_fitted_out_or_warned_of(tmp_path, said
         await revoke("3")
         await made.until(lambda: said(f"{FITTED} 3 members") == 3)
         await revoke("2")
-        await made.until(lambda: said("the common models still hold a revoked member's rows"))
+        await made.until(lambda: said(HELD) == 2)
+        t = made.round_of("0") + 8
+        await made.until(lambda: made.round_of("0") > t)
+        assert said(HELD) == 2  # each of the two says it once
