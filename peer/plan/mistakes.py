@@ -48,9 +48,9 @@ def describe(error: ValidationError) -> str:
     return "; ".join(parts)
 
 
-def meant_key(error: ValidationError, model: type[BaseModel]) -> str | None:
+def meant_key(error: ValidationError, model: type[BaseModel]) -> str:
     """Return "did you mean KEY?" if an unknown key is one of `model` in the wrong table, or
-    mistyped."""
+    mistyped. Otherwise return the empty hint."""
     keys = [*model.model_fields]
     for table, field in model.model_fields.items():
         keys += [f"{table}.{key}" for key in getattr(field.annotation, "model_fields", ())]
@@ -60,4 +60,4 @@ def meant_key(error: ValidationError, model: type[BaseModel]) -> str | None:
             near = [key for key in keys if key.rpartition(".")[2] == given[-1]]
             if near := near or get_close_matches(".".join(given), keys, 1, cutoff=0.9):
                 return f"did you mean {' or '.join(near)}?"
-    return None
+    return ""
