@@ -37,6 +37,8 @@ log = logging.getLogger(__name__)
 COMMON = "common"
 _ASKED = 3
 """[choice] Members that are asked for newer common models."""
+_ACQUAINTANCE = 10.0
+"""[choice] Seconds for which a peer waits at most to hear of the quorum."""
 _TOLD_EVERY = 15.0
 """Seconds between two lines on a long fit."""
 
@@ -54,6 +56,7 @@ class LiveSums:
         self._round, self._may_join, self._has_fitted = 0, True, False
         self._givers: dict[int, str] = {}
         self._warned_of = 0
+        self._acquainted_at: float | None = None
 
     def serve(self) -> None:
         """Answer the other members from now on."""
@@ -81,6 +84,7 @@ class LiveSums:
             return
         if (site := await self._context.in_worker(own.site)) is None:
             return
+        await self._hear_of_quorum()
         await self._idle.wait()
         await self._fetch(site)
         await self._idle.wait()
@@ -104,6 +108,15 @@ class LiveSums:
             self._note_givers()
             await self._context.in_worker(own.take, *newest)
         self._may_join &= t < self._plan.last
+
+    async def _hear_of_quorum(self) -> None:
+        """Wait, once and briefly, until this peer has heard of the quorum, dead members included.
+        A coordinator can lead through the first rounds faster than news of the members spreads."""
+        now = asyncio.get_running_loop().time
+        patience = min(_ACQUAINTANCE, self._plan.network.request_timeout / 2)
+        end = self._acquainted_at = self._acquainted_at or now() + patience
+        while len(self._swarm.members()) + 1 < self._plan.quorum and now() < end:
+            await self._swarm.changed(0.2)
 
     @property
     def _finishing(self) -> Finishing | None:
@@ -181,6 +194,7 @@ class LiveSums:
         own, loop = self._finishing, asyncio.get_running_loop()
         if own is None or (site := await asyncio.to_thread(own.site)) is None:
             return
+        await self._hear_of_quorum()
         last = 0 if self._common is None else self._common.serial
         company = _Company(self._context, loop)
         session = Session(site.member, company, last % (2**31 - 1) + 1)

@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import math
+import time
 
 import numpy as np
 import pytest
@@ -11,7 +13,9 @@ from safetensors.numpy import load_file
 from peer import load_model
 from peer.errors import UserError
 from peer.learning.blend.candidates import FROM_SUMS
+from peer.network.swarm.swarm import Swarm
 from peer.rounds.live.board import Board
+from peer.rounds.live.sums import LiveSums
 from peer.storage.run_directory import read_metrics
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.run import changed, run_population
@@ -72,6 +76,29 @@ def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path
         session = ReferenceEvaluator(str(path))
         found = session.run(None, {session.input_names[0]: model.cells(new)})[0]
     np.testing.assert_allclose(np.asarray(found), expected, rtol=1e-4, atol=1e-4)
+
+
+def test_a_coordinated_peer_first_learns_of_the_others(tmp_path, said, monkeypatch):
+    plan, before, heard = summed_plan(method="fedavg"), LiveSums.before, math.inf
+
+    async def timed(sums, after, t):
+        nonlocal heard
+        if plan.renews_sums(after, t):
+            heard = min(heard, time.monotonic() + 1)
+        await before(sums, after, t)
+
+    def delayed(method):
+        def view(swarm, *arguments):
+            is_early = swarm.own.record.index == 0 and time.monotonic() < heard
+            return [] if is_early else method(swarm, *arguments)
+
+        return view
+
+    monkeypatch.setattr(LiveSums, "before", timed)
+    for name in ("members", "trusted"):
+        monkeypatch.setattr(Swarm, name, delayed(getattr(Swarm, name)))
+    federate(plan, tmp_path / "live", write(tmp_path, 3))
+    assert (said(FITTED), said("no ")) == (3, 0)
 
 
 @pytest.mark.system
