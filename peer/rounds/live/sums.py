@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 COMMON = "common"
 _ASKED = 3
 """[choice] Members that are asked for newer common models."""
-_ACQUAINTANCE = 10.0
+_QUORUM_WAIT = 10.0
 """[choice] Seconds for which a peer waits at most to hear of the quorum."""
 _TOLD_EVERY = 15.0
 """Seconds between two lines on a long fit."""
@@ -56,7 +56,7 @@ class LiveSums:
         self._round, self._may_join, self._has_fitted = 0, True, False
         self._givers: dict[int, str] = {}
         self._warned_of = 0
-        self._acquainted_at: float | None = None
+        self._quorum_deadline: float | None = None
 
     def serve(self) -> None:
         """Answer the other members from now on."""
@@ -113,8 +113,8 @@ class LiveSums:
         """Wait, once and briefly, until this peer has heard of the quorum, dead members included.
         A coordinator can lead through the first rounds faster than news of the members spreads."""
         now = asyncio.get_running_loop().time
-        patience = min(_ACQUAINTANCE, self._plan.network.request_timeout / 2)
-        end = self._acquainted_at = self._acquainted_at or now() + patience
+        patience = min(_QUORUM_WAIT, self._plan.network.request_timeout / 2)
+        end = self._quorum_deadline = self._quorum_deadline or now() + patience
         while len(self._swarm.members()) + 1 < self._plan.quorum and now() < end:
             await self._swarm.changed(0.2)
 
