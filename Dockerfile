@@ -17,7 +17,7 @@ COPY panmesh.py ./
 COPY peer peer
 COPY bootstrap bootstrap
 COPY simulations simulations
-ARG EXTRAS=prometheus,web
+ARG EXTRAS=dp,prometheus,web
 RUN /opt/panmesh/bin/pip install --no-cache-dir --constraint constraints.txt ".[$EXTRAS]" \
     && /opt/panmesh/bin/pip uninstall --yes --quiet setuptools pip
 

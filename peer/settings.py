@@ -98,6 +98,15 @@ class PeerSettings(BaseSettings):
     data: str | None = Field(
         default=None, description="this peer's own data; the plan's if not given"
     )
+    share: Literal["models", "sums"] | None = Field(
+        default=None,
+        description="sums: refuse a plan that sends more than masked sums; the state remembers it",
+    )
+    epsilon: float | None = Field(
+        default=None,
+        gt=0,
+        description="refuse a plan with less privacy than this; the state remembers it; inf: any",
+    )
     dealt: bool = Field(
         default=False,
         description="whether all peers have the same data, which the plan divides among them",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from pathlib import Path
@@ -9,9 +10,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from peer.base.files.user_files import text_of
+from peer.base.files.atomic import OWNER_ONLY
+from peer.base.files.user_files import text_of, write_output
 from peer.cli import table_options as table
-from peer.errors import UserError
+from peer.errors import UserError, install
 from peer.plan import Plan
 from peer.plan.catalog import HUB, OWN
 from peer.plan.periods import OPEN, seconds_of
@@ -68,6 +70,15 @@ def init(
         str | None, typer.Option(help="Time from round to round; 10m with open rounds.")
     ] = None,
     min_peers: Annotated[int, typer.Option(help="Devices that must be present to begin.")] = 2,
+    share: table.Share = None,
+    epsilon: table.Epsilon = None,
+    example: Annotated[
+        Path | None,
+        typer.Option(
+            help="A public table with the devices' columns, for ranges and category names.",
+            metavar="FILE",
+        ),
+    ] = None,
     start_from: Annotated[
         Path | None, typer.Option(help="A safetensors export to start from.", metavar="FILE")
     ] = None,
@@ -85,7 +96,7 @@ def init(
 ) -> None:
     """Found a federation: write a commented plan and the node's key into DIR."""
     from bootstrap.tickets.directory import Addresses, FederationDirectory
-    from bootstrap.tickets.first_plan import Wishes, check_labels, plan_text
+    from bootstrap.tickets.first_plan import Wishes, check_labels, example_of, plan_text
 
     if task not in (None, "classification", "regression"):
         raise UserError(f"there is no task {task!r}", "write classification or regression")
@@ -102,7 +113,21 @@ def init(
         content = first.content()
         start = first.card, digest_of(content)
     name, count = directory.resolve().name, OPEN if rounds == OPEN else int(rounds)
-    wishes = Wishes(name, roles, task, count, pace, min_peers, start, model, metric)
+    if example is not None and (start or model):
+        raise UserError("--example goes with neither --start-from nor --model", "leave it out")
+    encoding = None
+    if example is not None:
+        with table.in_terms_of_flags():
+            encoding, task = example_of(example, roles, task)
+    elif epsilon and not (start or model or plan):
+        raise UserError(
+            "with --epsilon, ranges and category names must come from the plan",
+            "give --example FILE: a public or made-up table with the devices' columns",
+        )
+    wishes = Wishes(
+        name, roles, task, count, pace, min_peers, start, model, metric, share and share.value,
+        epsilon, encoding,
+    )  # fmt: skip
     has_own = plan is not None or (directory / PLAN).exists()
     if has_own and not FederationDirectory.is_at(directory) and (
         wishes != Wishes(name) or (plan is not None and (directory / PLAN).exists())
@@ -138,6 +163,14 @@ def tell_of_founding(made: FederationDirectory) -> None:
         print("for tables, name the column to predict there: label, under [table]")
     if plan.task.infer:
         print("the first devices' labels decide between classification and regression")
+    if plan.by_sums:
+        print("only masked sums leave the devices; they need three, and find no clusters")
+    if plan.epsilon:
+        print(
+            f"one fit spends epsilon = {plan.epsilon:g}, among the first {plan.quorum} or more "
+            "devices; raise min_peers there to wait for all"
+        )
+        print(f"the devices need Opacus: {install('dp')}")
     if plan.model.startswith(HUB):
         print(f"each device agrees to the download by --model {plan.model}")
         print("its --data is a table with text, or images:FOLDER")
@@ -149,6 +182,9 @@ def invite(
     name: Name,
     state: State = None,
     expires: Annotated[str, typer.Option(help="How long the ticket is valid: 2h, 7d.")] = "7d",
+    out: Annotated[
+        Path | None, typer.Option(help="Write it to a file that only you can read.", metavar="FILE")
+    ] = None,
 ) -> None:
     """Print a ticket that admits one device by this name."""
     from bootstrap.tickets.directory import FederationDirectory
@@ -157,11 +193,16 @@ def invite(
         seconds = seconds_of(expires)
     except ValueError as error:
         raise UserError(f"--expires {expires}: {error}") from None
-    ticket = FederationDirectory.find(state or context.obj).invite(name, min(seconds, 1e9))
-    print(ticket.text())
+    directory = FederationDirectory.find(state or context.obj)
+    if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
+        raise UserError(f"--out {out} exists, or cannot be written", "name a new file")
+    ticket = directory.invite(name, min(seconds, 1e9))
+    if out is not None:
+        write_output(out, f"{ticket.text()}\n", mode=OWNER_ONLY)
+    print(ticket.text() if out is None else f"wrote {out}")
     print(
         f"This ticket admits one device as {name.strip()}, within {expires}. Keep it secret.\n"
-        "On the device: peer --bootstrap TICKET --data FILE\n"
+        f"On the device: peer --bootstrap {out.name if out else 'TICKET'} --data FILE\n"
         f"The device must reach {' or '.join(map(str, ticket.addresses))}; "
         "bootstrap --advertise HOST changes that.",
         file=sys.stderr,

@@ -73,9 +73,8 @@ class DeviceLog:
         """Take in a peer's verdict."""
         if index in self._reports and conclusion.round >= self._reports[index].verdict_round:
             partners = tuple(j for j in conclusion.partners if j < self._plan.places)
-            self._set(
-                index, verdict=conclusion.verdict, verdict_round=conclusion.round, partners=partners
-            )
+            told = {"verdict": conclusion.verdict, "overall": conclusion.overall}
+            self._set(index, **told, verdict_round=conclusion.round, partners=partners)
             self._due = 0.0
 
     def lose_all_but(self, present: Collection[int]) -> None:

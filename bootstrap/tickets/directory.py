@@ -15,7 +15,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
-from peer.base.files.atomic import write_atomically
+from peer.base.files.atomic import OWNER_ONLY, make_private, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
 from peer.network.security.identity import IdentityKey
@@ -118,10 +118,11 @@ class FederationDirectory:
             )
         _checked(Plan.load(path / PLAN) if (path / PLAN).exists() else Plan.from_toml(plan))
         addresses.advertised()
+        make_private(path)
         if not (path / NODE_KEY).exists():
             IdentityKey.generate().save(path / NODE_KEY)
         if start is not None:
-            write_atomically(path / START, start)
+            write_atomically(path / START, start, mode=OWNER_ONLY)
         if not (path / PLAN).exists():
             write_atomically(path / PLAN, plan)
         Saved().write(path / INVITATIONS)

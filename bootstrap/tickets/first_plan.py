@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import tomli_w
@@ -10,10 +11,11 @@ import tomli_w
 from peer.base.names import name_key, shown
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, task_kind
+from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING
 from peer.plan.periods import OPEN
-from peer.plan.tables.data import TablePlan
+from peer.plan.tables.data import Encoding, TablePlan
 
 if TYPE_CHECKING:
     from peer.data.dataset.card import ModelCard
@@ -29,6 +31,7 @@ _TEXT: Final = """\
 {method}  # each device learns with those whose models fit its data, and is told its gain
 {data}  # every device names its own: peer --data FILE
 {model}
+{share}
 {start}
 # Devices join and leave at any time. n = 4 would fix their number, and wait for all four.
 {min_peers}  # learning begins when so many are present
@@ -57,7 +60,7 @@ sums = true  # from three devices on, also fit trees and a linear model from mas
 probe_timeout = 2.0
 suspicion = 6.0
 request_timeout = 30.0
-"""
+{encoding}"""
 
 
 class Wishes(NamedTuple):
@@ -72,6 +75,9 @@ class Wishes(NamedTuple):
     start: tuple[ModelCard, str] | None = None
     model: str | None = None
     metric: str | None = None
+    share: str | None = None
+    epsilon: float | None = None
+    example: Encoding | None = None
 
 
 def plan_text(wishes: Wishes) -> str:
@@ -85,18 +91,57 @@ def plan_text(wishes: Wishes) -> str:
         "method": AUTO,
         "data": OWN,
         "model": wishes.model or ("mlp" if card is None else card.model),
-        "min_peers": wishes.min_peers,
+        "min_peers": max(wishes.min_peers, 3 if wishes.share == "sums" or wishes.epsilon else 0),
         "rounds": wishes.rounds,
         "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
     }
     return _TEXT.format(
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
+        share=_share_lines(wishes),
+        encoding=_encoding_lines(wishes.example),
         task=_task_lines(wishes, card),
         base=tomli_w.dumps(_tables_of_base(card)),
         roles=tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict',
         training=tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
     )
+
+
+def _share_lines(wishes: Wishes) -> str:
+    share = wishes.share or ("sums" if wishes.epsilon else "models")
+    lines = f'share = "{share}"  # what leaves a device: its models, or only masked sums'
+    if wishes.epsilon is not None:
+        lines += f"\nepsilon = {wishes.epsilon}  # differential privacy for one row or subject"
+    return lines
+
+
+def _encoding_lines(encoding: Encoding | None) -> str:
+    if encoding is None:
+        return ""
+    text = tomli_w.dumps({"encoding": encoding.model_dump(exclude_defaults=True)})
+    return f"\n# Ranges and names of the example table. Every device sees them.\n{text}"
+
+
+def example_of(file: Path, roles: TablePlan, task: str | None) -> tuple[Encoding, str]:
+    """Return the encoding of a public example table, and its task unless one is given. All of its
+    rows and categories count, because they are no secret. Raises UserError."""
+    from peer.cli.table_options import table_spec
+    from peer.data.encoding.summary import merge
+    from peer.data.loading.labels import infer_task
+    from peer.data.loading.loading import read_data
+    from peer.data.loading.table_data import TableData
+    from peer.data.tables.table import Dialect
+
+    if not roles.labels:
+        raise UserError("which column of the example is the label?", "give --label COLUMN")
+    spec = table_spec([file], Dialect())
+    task = task or infer_task(spec, roles)[0]
+    plan = Plan.model_validate({"n": 2, "data": OWN, "task": {"kind": task}, "table": roles})
+    data = read_data(spec, plan, "number" if task == "regression" else "classes")
+    assert isinstance(data, TableData)
+    encoding = merge({0: data.public_summary()}, plan)
+    data.dataset(encoding, quiet=True)  # it refuses what no device could use
+    return encoding, task
 
 
 def _task_lines(wishes: Wishes, card: ModelCard | None) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
+import textwrap
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
@@ -17,8 +18,11 @@ from peer.data.dataset.dataset import Dataset
 from peer.errors import StateError, UserError
 from peer.joining.preview import Preview
 from peer.metrics.formatting import human_bytes
+from peer.network.wire.contents import contents_of
+from peer.plan import Plan
 from peer.runtime.data_source import collected_warnings
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
+from peer.runtime.floors import Floors
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 
@@ -30,11 +34,40 @@ def doctor(settings: PeerSettings) -> bool:
     """Print a line per check, and a hint for each that needs one; return whether none failed."""
     network, preview = asyncio.run(check_network(settings))
     findings = [*check_data(settings, preview), *network, *_disk(settings)]
+    findings += _floors(settings, preview)
     for check, level, text, hint in findings:
         print(harmless(f"{level:<8}{check + ':':<14}{text}"))
         if hint:
             print(harmless(f"{'':<22}hint: {hint}"))
+    with suppress(UserError, StateError):  # the findings have said why
+        if (plan := known_plan(settings, preview)) is not None:
+            print("", *_what_leaves(plan), sep="\n")
     return all(finding.level is not Level.FAILED for finding in findings)
+
+
+def _floors(settings: PeerSettings, preview: Preview) -> Iterator[Finding]:
+    try:
+        if (floors := Floors.of(settings)) != Floors():
+            if (plan := known_plan(settings, preview)) is None:
+                yield Finding("floors", Level.SKIPPED, f"{floors}; the plan is not known")
+                return
+            floors.check(plan)
+            yield Finding("floors", Level.OK, f"{floors}; the plan keeps to that")
+    except (UserError, StateError) as error:
+        yield Finding.of("floors", error)
+
+
+def _what_leaves(plan: Plan) -> Iterator[str]:
+    """Yield in plain words what a plan will send, and to whom."""
+    yield "This plan sends from this device:"
+    for kind, (what, to) in contents_of(plan).items():
+        text = f"{kind + ':':<12}{what[0].upper()}{what[1:]}. To {to}."
+        yield textwrap.fill(text, 100, initial_indent="  ", subsequent_indent=" " * 14)
+    if plan.by_sums:
+        yield "No row leaves, nor a model or score of this site alone. The plan finds no clusters."
+    else:
+        yield "No row leaves, but a network can reveal rows that it was trained on."
+    yield "Once the device has joined, peer audit shows what has left it."
 
 
 def check_data(settings: PeerSettings, preview: Preview) -> list[Finding]:

@@ -68,7 +68,7 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
         f"{sum(map(width_of, encoding.columns)):,} inputs; {len(site.train):,} training rows, "
         f"{len(site.test):,} test rows. In a federation, all sites' summaries decide together.\n"
         f"A number or category that leaves stands for {LEAST_ROWS} rows or more, a class for 2. "
-        "Under [privacy] no summary leaves."
+        "With --share sums only names leave, and with --epsilon or [privacy] no summary does."
     )
 
 

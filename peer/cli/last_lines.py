@@ -16,7 +16,7 @@ from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in, with_partners
 from peer.plan import Plan
-from peer.storage.run_directory import final_rows, read_plan, read_topology
+from peer.storage.run_directory import final_rows, read_metrics, read_plan, read_topology
 from peer.views.terminal import Throttle
 
 if TYPE_CHECKING:
@@ -65,7 +65,10 @@ def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
         partners = partners_in(plan, last[0]) if last else tuple(sorted(result.bag))
         verdicts.append(PeerVerdict(result.index, with_partners(verdict, partners), partners))
     lines = verdict_text.lines(plan, verdicts)
-    if len(verdicts) == 1 and verdicts[0].verdict.error is not None:
+    rows = final_rows(read_metrics(judged[0][0].state)) if plan.by_sums else []
+    if len(verdicts) == 1 and rows and rows[0].overall is not None:
+        lines.append(verdict_text.summed_line(rows[0].overall))
+    elif len(verdicts) == 1 and verdicts[0].verdict.error is not None and not plan.hides_scores:
         lines.append(_ELSEWHERE)
     if form == "json":
         for told in verdicts:

@@ -17,6 +17,10 @@ _HELP = {
         "--data SPEC": "This peer's own data: a file.",
         "--state": "Directory of this peer's state; peer-state if not given.",
     },
+    "What may leave this device; its state remembers both": {
+        "--share models|sums": "With sums, refuse a plan that sends more than masked sums.",
+        "--epsilon E": "Refuse a plan without this much differential privacy; inf lifts that.",
+    },
     "Network": {
         "--listen HOST:PORT": "Address to listen on.",
         "--advertise HOST[:PORT]": "Address that others dial; auto finds it.",

@@ -7,6 +7,7 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -93,6 +94,23 @@ DialectFlags = Annotated[Flags, _DIALECT]
 """The arguments of `Dialect`."""
 ColumnFlags = Annotated[Flags, _COLUMNS]
 SplitFlags = Annotated[Flags, _SPLIT]
+
+
+class Sharing(StrEnum):
+    """The values of --share."""
+
+    MODELS = "models"
+    SUMS = "sums"
+
+
+Share = Annotated[
+    Sharing | None,
+    typer.Option(help="What leaves a site: its models, or only masked sums; models if not given."),
+]
+Epsilon = Annotated[
+    float | None,
+    typer.Option(help="Differential privacy for a row or subject; implies sums.", metavar="E"),
+]
 
 
 def roles_of(label: str | None, task: str | None, **flags: Any) -> TablePlan:

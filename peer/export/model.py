@@ -22,6 +22,7 @@ from pydantic import ValidationError
 from safetensors import SafetensorError, safe_open
 from safetensors.numpy import save
 
+from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import unwritable, user_path, write_output
 from peer.base.names import printable
 from peer.base.progress import counted
@@ -196,7 +197,7 @@ class LearnedModel:
 
     def _write_safetensors(self, out: Path) -> None:
         metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
-        write_output(out, save(self.arrays, metadata=metadata))
+        write_output(out, save(self.arrays, metadata=metadata), mode=OWNER_ONLY)
 
     def _write_torch(self, out: Path) -> None:
         import torch
@@ -212,7 +213,7 @@ class LearnedModel:
                 raise UserError(f"torch.export does not take this model: {_line(error)}") from error
             extra = {f"{name}.json": text for name, text in self._descriptions.items()}
             torch.export.save(program, file, extra_files=extra)
-        write_output(out, file.getvalue())
+        write_output(out, file.getvalue(), mode=OWNER_ONLY)
 
     def _write_onnx(self, out: Path) -> None:
         import torch
@@ -232,6 +233,7 @@ class LearnedModel:
             assert program is not None
             program.model.metadata_props.update(self._descriptions)
             program.model.doc_string = f"This model {self.inputs_text()}"
+            write_output(out, b"", mode=OWNER_ONLY)  # the exporter keeps a file's mode
             program.save(out)
         except OSError as error:
             if out.is_file():

@@ -366,9 +366,7 @@ class Discovery:
 
     def report(self, plan: Plan, row: MetricRow) -> None:
         """Show a finished round to those who watch."""
-        slim = row.model_copy(update={"notes": {}})
-        if plan.privacy.enabled:
-            slim = slim.impersonal()
+        slim = row.for_others(plan).model_copy(update={"notes": {}})
         measured = Measured(plan=plan.digest, row=slim)
         topic = self._topics.of("metrics", self._key.peer)
         self._broker.hold(topic, self._seal(SignedPurpose.METRICS, measured))

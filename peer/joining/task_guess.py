@@ -34,7 +34,7 @@ def with_task(plan: Plan, kind: str) -> Plan:
 
 def awaits_task(plan: Plan) -> bool:
     """Tell whether the devices' labels are to decide the task, since no other key does."""
-    is_fixed = plan.table.positive or plan.start or plan.privacy.enabled or plan.encoding.columns
+    is_fixed = plan.table.positive or plan.start or plan.has_noise or plan.encoding.columns
     if not plan.task.infer or plan.task.kind != "classification" or is_fixed:
         return False
     try:
@@ -67,7 +67,7 @@ def guess_task(spec: str | None, plan: Plan) -> Guess:
     return Guess(
         is_quantity=is_quantity,
         has_names=not is_quantity and any(own.kind == "text" or own.padded for own in labels),
-        rows=sum(map(len, found.tables)),
+        rows=1 if plan.by_sums else sum(map(len, found.tables)),  # then every device counts once
     )
 
 

@@ -52,6 +52,7 @@ class MatcherSettings:
             each other.
         validated_until: the last round that does not train on the validation samples of a blend.
         periods: where rounds go on after T, those that end with a usable model.
+        by_sums: whether only masked sums leave a peer, so that it can choose nobody.
     """
 
     index: int
@@ -70,6 +71,7 @@ class MatcherSettings:
     degrees: Mapping[int, int] | None = None
     validated_until: int = 0
     periods: Periods | None = None
+    by_sums: bool = False
 
     def merges(self, t: int) -> bool:
         """Tell whether round t is one of the `merge_rounds` before a usable model."""
@@ -96,6 +98,7 @@ class MatcherSettings:
             degrees=degrees,
             validated_until=plan.validated_until,
             periods=None if plan.until is None else plan.periods,
+            by_sums=plan.by_sums,
         )
 
 

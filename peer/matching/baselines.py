@@ -118,3 +118,23 @@ class Random(Uniform):
         """Take back N_i^t. Raises ValueError when the state is not of this method."""
         check_keys(state, "neighbours")
         self._neighbours = read_peers(state["neighbours"], self._settings)
+
+
+class Summed(Random):
+    """Chooses nobody, under `share = "sums"`. The bag is the other members of the last mean of all
+    networks, which was taken in round `averaged`."""
+
+    averaged = 0
+
+    def note(self, t: int, members: Sequence[int]) -> None:
+        """Note the members of the mean of round t."""
+        self.averaged, self._neighbours = t, [j for j in members if j != self._settings.index]
+
+    def state(self) -> dict[str, Any]:
+        """Return the bag, and its round."""
+        return super().state() | {"averaged": self.averaged}
+
+    def restore(self, state: Mapping[str, Any]) -> None:
+        """Take back what `state` returned. Raises ValueError when it is not of this method."""
+        check_keys(state, "neighbours", "averaged")
+        self.note(int(state["averaged"]), read_peers(state["neighbours"], self._settings))

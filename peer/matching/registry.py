@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
 from peer.errors import UserError
-from peer.plan.methods import METHODS, traits_of
+from peer.plan.methods import BY_SUMS, METHODS, traits_of
 
 if TYPE_CHECKING:  # not otherwise: whether a method exists can be asked without numpy
     from peer.matching.base import Matcher, MatcherSettings
@@ -56,6 +56,9 @@ def create_matcher(name: str, settings: MatcherSettings) -> Matcher:
 
     Raises UserError when there is no such method or its numbers are out of range.
     """
+    if settings.by_sums and name in BY_SUMS:
+        summed: Matcher = importlib.import_module("peer.matching.baselines").Summed(settings)
+        return summed
     check_method(name)
     if module := traits_of(name).matcher:
         importlib.import_module(f"peer.matching.{module}")

@@ -20,6 +20,9 @@ FULL_UNITS = 30
 """[choice] The same from which on a site counts fully in the federation's verdict."""
 _WORST = 4
 """[choice] The most that a site's two errors add up to in the federation's verdict, in scales."""
+TERMS = 9
+_MAGNIFIED = 8
+"""Deviations are multiplied by this before a masked sum, which would round their powers to 0."""
 _Size = Annotated[float, Field(ge=0, le=MAX_SCORE)]
 Measure = Literal["squared error", "Brier score", "loss"]
 Outcome = Literal["gain", "loss", "unclear", "too few rows"]
@@ -94,15 +97,66 @@ def of_federation(sites: Sequence[Errors]) -> Difference:
     A site's own error is no divisor: on few rows such ratios are biased, and it may be near 0. The
     interval is about these sites and these models, so differences between sites do not widen it.
     """
-    scaled = []
-    for site in sites:
-        scale = max(site.scale, (site.federated + site.alone) / _WORST, 1 / MAX_SCORE)
-        sizes = ("federated", "alone", "standard_error", "surprise")
-        bounded = {name: min(getattr(site, name) / scale, _WORST) for name in sizes}
-        scaled.append(site.model_copy(update=bounded))
     counts = [min(site.units, FULL_UNITS) for site in sites]
     total = sum(counts)
-    return _weighted(scaled, [count / total for count in counts])
+    return _weighted([*map(_scaled, sites)], [count / total for count in counts])
+
+
+def _scaled(site: Errors) -> Errors:
+    scale = max(site.scale, (site.federated + site.alone) / _WORST, 1 / MAX_SCORE)
+    sizes = ("federated", "alone", "standard_error", "surprise")
+    return site.model_copy(update={n: min(getattr(site, n) / scale, _WORST) for n in sizes})
+
+
+def terms_of(site: Errors) -> list[float]:
+    """Return the `TERMS` numbers that a site adds to a masked sum for `Overall.of`."""
+    site, weight = _scaled(site), min(site.units, FULL_UNITS) / FULL_UNITS
+    error, surprise = (_MAGNIFIED * weight * own for own in (site.standard_error, site.surprise))
+    skill = weight * (site.correlation or 0) * math.sqrt(site.units - 1)
+    return [
+        weight, weight**2, weight * site.federated, weight * site.alone,
+        error, error**2, error**4 / site.freedom, surprise**4, skill,
+    ]  # fmt: skip
+
+
+class Overall(BaseModel):
+    """The verdict over so many `sites`, from a masked sum: their `errors` as if of one site."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    sites: int = Field(ge=3, le=2**31)
+    errors: Errors
+
+    @classmethod
+    def of(cls, terms: Sequence[float], sites: int, own: Errors) -> Overall | None:
+        """Return what `of_federation` would, from the sums of the sites' `terms_of`; None if these
+        are impossible. `own` is of any one site, and tells what the errors measure.
+
+        A sum has no maximum, so the 4-norm stands for the largest surprise. The interval is a
+        little wider for that.
+        """
+        weight, squares, federated, alone, linear, variance, kurtic, surprise, skill = terms
+        try:
+            units, size = round(weight * FULL_UNITS), _MAGNIFIED * weight
+            skill /= (weight if own.shared else math.sqrt(squares)) * math.sqrt(units - 1)
+            found = {
+                "federated": federated / weight,
+                "alone": alone / weight,
+                "scale": 1.0,
+                "units": units,
+                "standard_error": (linear if own.shared else math.sqrt(variance)) / size,
+                "freedom": max(1, (linear**4 if own.shared else variance**2) / max(kurtic, 1e-9)),
+                "surprise": math.sqrt(math.sqrt(surprise)) / size,
+                "correlation": None if own.correlation is None else max(-1, min(skill, 1)),
+            }
+            return cls(sites=sites, errors=Errors.model_validate(own.model_dump() | found))
+        except (ValueError, ZeroDivisionError):
+            return None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the figures of the federation's verdict."""
+        found = of_site(self.errors)
+        return {"outcome": found.outcome, "sites": self.sites, **found.to_json()}
 
 
 def _weighted(sites: Sequence[Errors], weights: Sequence[float]) -> Difference:

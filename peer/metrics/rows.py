@@ -9,7 +9,9 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, Verdict
+from peer.plan import Plan
 from peer.plan.methods import traits_of
 
 OwnMetric = Callable[[Any, Any], float]
@@ -84,7 +86,7 @@ class MetricRow(_Row):
     missing: int = Field(default=0, description="peers left out of the round")
     diverged: bool = Field(default=False, description="whether the round's training diverged")
     epsilon: float | None = Field(
-        default=None, description="spent so far of the peer's samples, with DP-SGD"
+        default=None, description="spent so far of the peer's samples, with differential privacy"
     )
     seconds: Seconds = Seconds()
     time: float = Field(default=0.0, description="when the round ended, Unix seconds")
@@ -95,11 +97,21 @@ class MetricRow(_Row):
     verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = Field(
         default=None, description="in the last round, if there is one"
     )
+    overall: Annotated[Overall | None, OMITTED_IF_NONE] = Field(
+        default=None, description="the verdict over all sites, where a masked sum has given one"
+    )
 
     def impersonal(self) -> MetricRow:
         """Return the row without what tells of the peer's samples, for those who may not know."""
         hidden = dict.fromkeys(("accuracy", "loss", "verdict"))
         return self.model_copy(update={**hidden, "metrics": {}})
+
+    def for_others(self, plan: Plan) -> MetricRow:
+        """Return the row as it may leave the device under a plan. The time of a training tells the
+        number of samples, which sums are to hide, too."""
+        row = self.impersonal() if plan.hides_scores else self
+        hidden = {"seconds": Seconds(), "diverged": False, "notes": {}}
+        return row.model_copy(update=hidden) if plan.by_sums else row
 
 
 class TopologyRow(_Row):

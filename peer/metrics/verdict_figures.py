@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Any, get_args
 
-from peer.metrics.difference import of_federation, of_site
+from peer.metrics.difference import Errors, of_federation, of_site
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict import Outcome, Verdict
 from peer.plan import Plan
@@ -73,14 +73,18 @@ def verdict_in(plan: Plan, row: MetricRow, choice: TopologyRow | None) -> PeerVe
     return PeerVerdict(row.index, with_partners(row.verdict, partners), partners, row.bag_size)
 
 
+def counted_errors(verdict: Verdict) -> Errors | None:
+    """Return a site's errors as they enter the verdict over all sites. A site that the federation
+    had no part in can count against it, but not for it."""
+    if (error := verdict.error) is None or not verdict.is_apart:
+        return error
+    return error.model_copy(update={"federated": max(error.federated, error.alone)})
+
+
 def federation_verdict(verdicts: Sequence[Verdict]) -> dict[str, Any] | None:
     """Return the verdict over all sites, of those whose verdicts have errors; None of fewer than
-    two. A site that the federation had no part in can count against it, but not for it."""
-    sites = []
-    for verdict in verdicts:
-        if (error := verdict.error) is not None:
-            counted = max(error.federated, error.alone) if verdict.is_apart else error.federated
-            sites.append(error.model_copy(update={"federated": counted}))
+    two."""
+    sites = [errors for errors in map(counted_errors, verdicts) if errors is not None]
     if len(sites) < 2:
         return None
     found = of_federation(sites)

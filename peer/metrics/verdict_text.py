@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from peer.base.names import printable
-from peer.metrics.difference import of_site
+from peer.metrics.difference import Overall, of_site
 from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import Headline, headline_named, headline_of
 from peer.metrics.verdict import MOST_NEEDED, Outcome, Verdict
@@ -159,16 +159,27 @@ def summary_lines(headline: Headline, counts: Mapping[str, Any]) -> list[str]:
     """Return the `verdicts` of a summary: the federation's, if there is one, and the counts."""
     if (figures := counts.get("federation")) is None:
         return [f"Verdict: {counts_line(headline, counts)}"]
-    text = f"{_outcome(figures['outcome'], figures)}; {_change(figures)}"
-    if figures["difference"]:
-        text += " than alone"
-    if (interval := _range(figures)) != "-":
-        text += f" (95 % interval: {interval})"
+    text = _federation(figures)
     if counts["own_only"] == counts["peers"]:
         text = "no gain (no exported model uses anything of the federation)"
     elif figures["sites"] < counts["peers"]:
         text += f", by the verdicts of {figures['sites']} of {counts['peers']} peers"
     return [f"Verdict of the federation: {text}", f"Site by site: {counts_line(headline, counts)}"]
+
+
+def summed_line(overall: Overall) -> str:
+    """Return the federation's verdict where only a masked sum of the sites' verdicts is known."""
+    text = _federation(overall.to_json())
+    return f"Verdict of the federation: {text}, by a masked sum over {overall.sites} sites"
+
+
+def _federation(figures: Mapping[str, Any]) -> str:
+    text = f"{_outcome(figures['outcome'], figures)}; {_change(figures)}"
+    if figures["difference"]:
+        text += " than alone"
+    if (interval := _range(figures)) != "-":
+        text += f" (95 % interval: {interval})"
+    return text
 
 
 def counts_line(headline: Headline, counts: Mapping[str, Any]) -> str:
@@ -265,6 +276,8 @@ def _interval(headline: Headline, verdict: Verdict) -> str:
 def _partners(plan: Plan, told: PeerVerdict) -> str:
     verdict = told.verdict
     own = sum(verdict.parts.get(name, 0) for name in verdict.own_parts)
+    if plan.by_sums and (verdict.has_sums or told.partners):
+        return "all, by sums only"
     if verdict.has_sums and (told.partners == () or own + verdict.from_sums > 0.999):
         return "all, by sums only"
     if told.partners is None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from peer.metrics.difference import Overall
 from peer.metrics.formatting import clock_time, peer_names
 from peer.metrics.headline import balanced_beside, headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
@@ -48,6 +49,9 @@ class FederationLog:
         self.headline = headline_of(plan)
         self.partial = partial
         self.version = 0
+        self.overall: Overall | None = None
+        """The newest verdict over all sites that a masked sum has given."""
+        self._overall_round = 0
         self.events: deque[Event] = deque(maxlen=EVENTS)
         self.trouble = ""
         """Why the source tells less than it should at the moment; empty if it does not."""
@@ -129,6 +133,7 @@ class FederationLog:
         self.see_round(i, t, self.headline.of(metric))
         # A peer writes its last row twice, the second time with its final traffic.
         self._see_verdict(t, verdict_in(self.plan, metric, topology or self.topology(t).get(i)))
+        self._see_overall(t, metric.overall)
         if t >= self.plan.last:
             self.see(i, Presence.FINISHED, metric.time or None)
         self.version += 1
@@ -177,10 +182,16 @@ class FederationLog:
         seen = self._seen.setdefault(index, Sighting())
         self.version += seen.path != report.path
         seen.path = report.path
+        self._see_overall(report.verdict_round, report.overall)
         if report.verdict is not None and report.verdict_round > seen.verdict_round:
             partners = tuple(j for j in report.partners if j < self.plan.places)
             told = PeerVerdict(index, with_partners(report.verdict, partners), partners)
             self._see_verdict(report.verdict_round, told)
+
+    def _see_overall(self, t: int, overall: Overall | None) -> None:
+        if overall is not None and t > self._overall_round:
+            self.overall, self._overall_round = overall, t
+            self.version += 1
 
     def _see_verdict(self, t: int, told: PeerVerdict | None) -> None:
         if told is not None and t >= (seen := self._seen[told.index]).verdict_round:
@@ -315,6 +326,7 @@ class FederationLog:
             "wire_sent": sum(row.wire_sent for row in self._last.values()),
             "wire_received": sum(row.wire_received for row in self._last.values()),
             **count_verdicts(told.verdict for told in self.verdicts()),
+            **({"overall": self.overall.to_json()} if self.overall else {}),
             "peers": [self.peer_summary(index) for index in self.peers],
         }
 

@@ -87,10 +87,12 @@ def titles(log: FederationLog) -> dict[str, str]:
 
 def gain_lines(log: FederationLog) -> list[str]:
     """Return the federation's verdict and the counts of the peers', or when the first are due."""
+    plan, summed = log.plan, [verdict_text.summed_line(log.overall)] if log.overall else []
     if verdicts := log.verdicts():
-        return verdict_text.overall_lines(log.plan, verdicts)
-    plan = log.plan
-    if not plan.has_verdict or plan.privacy.enabled or log.round >= plan.last:
+        return summed or verdict_text.overall_lines(plan, verdicts)
+    if plan.hides_scores and plan.has_verdict:
+        return [*summed, "Each site's own scores and verdict stay on its device"]
+    if not plan.has_verdict or log.round >= plan.last:
         return []
     return [f"The first verdicts come after round {plan.periods.end_of(log.round + 1)}"]
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Literal
 
-Family = Literal["alone", "gossip", "central"]
-"""No exchange at all; peers among themselves; a coordinator and its peers."""
+Family = Literal["alone", "gossip", "central", "sums"]
+"""No exchange at all; peers among themselves; a coordinator and its peers; masked sums alone."""
 
 _MIX = frozenset({"k", "weighting", "merge", "merge_rounds", "outer_momentum", "ema"})
 _SEARCH = _MIX | {"l", "t1"}
@@ -99,7 +99,7 @@ class MethodTraits:
             case "cfl":
                 return self.sends_updates or self.central is None
             case "defence":
-                return not self.is_alone
+                return self.family not in ("alone", "sums")
             case "network" if name == "quantisation":
                 return self.family == "gossip"
         return True
@@ -166,6 +166,15 @@ METHODS = {
     "cfl": MethodTraits("central", sends_updates=True),
 }
 """The built-in methods by name: those among peers in alphabetical order, then the central ones."""
+
+BY_SUMS = {
+    name: MethodTraits(
+        "sums", matching=frozenset({"weighting"}), central=frozenset(), prior=on, blend=on
+    )
+    for name, on in (("auto", True), ("fedavg", False))
+}
+"""What is left of the methods that can do without single models, under `share = "sums"`: the mean
+of all networks, and their final steps."""
 
 VARIANTS = frozenset({"dac", "ditto", "dpfl", "fedfomo", "pens", "pfedgraph", "pfedgraph-panm"})
 """Rivals that differ from their authors' code, as docs/plans.md lists. Comparisons say so."""

@@ -18,7 +18,7 @@ from peer.base.files.user_files import parse_toml, text_of
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL, OWN, model_of
 from peer.plan.digests import digest_of, without_new_defaults
-from peer.plan.methods import USUAL_GATE, MethodTraits, traits_of
+from peer.plan.methods import AUTO, BY_SUMS, USUAL_GATE, MethodTraits, traits_of
 from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe, meant_key
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
 from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
@@ -73,7 +73,8 @@ class Plan(PlanTable):
     min_peers: int | None = Field(
         default=None,
         ge=2,
-        description="start when so many are present; all n if not given, and 2 without n",
+        description="start when so many are present; all n if not given, and 2 without n; with "
+        'share = "sums" at least 3',
     )
     seed: int = Field(default=0, ge=0, lt=2**63, description="of every random draw")
     rounds: int = Field(
@@ -116,6 +117,18 @@ class Plan(PlanTable):
         description="digest of the model that replaces w_0; bootstrap init --start-from sets it",
     )
     method: Name = Field(default="panm-grad", description="how peers choose whom to learn with")
+    share: Literal["models", "sums"] = Field(
+        default="models",
+        description="what leaves a site: its models, or only masked sums, which find no clusters "
+        "and need three sites; with sums the method is auto if not given",
+    )
+    epsilon: float | None = Field(
+        default=None,
+        ge=0.01,
+        le=100,
+        description="makes all that leaves differentially private for one row or subject, at "
+        'privacy.delta; it implies share = "sums", and a table needs an [encoding]',
+    )
     model: str = Field(
         default="mlp",
         pattern=MODEL,
@@ -162,6 +175,15 @@ class Plan(PlanTable):
             return {key: own for key, own in given.items() if key != "rounds"} | {"until": OPEN}
         return given
 
+    @model_validator(mode="before")
+    @classmethod
+    def _implied(cls, given: object) -> object:
+        if isinstance(given, dict) and given.get("epsilon") is not None:
+            given = {"share": "sums"} | given
+        if isinstance(given, dict) and given.get("share") == "sums":
+            given = {"method": AUTO} | given
+        return given
+
     @field_validator("n")
     @classmethod
     def _several(cls, n: int) -> int:
@@ -184,6 +206,21 @@ class Plan(PlanTable):
             raise ValueError(f"until = {self.until} is less than rounds = {self.rounds}")
         if self.rolls and self.privacy.enabled:
             raise ValueError("[privacy] needs a number of rounds: its epsilon is spent only once")
+        return self
+
+    @model_validator(mode="after")
+    def _can_share(self) -> Self:
+        if self.epsilon and not self.by_sums:
+            raise ValueError('epsilon is the noise of sums: it needs share = "sums"')
+        if self.epsilon and self.privacy.enabled:
+            raise ValueError("epsilon and privacy.noise both add noise: leave out one of them")
+        if self.by_sums and self.method not in BY_SUMS and not self.traits.is_alone:
+            raise ValueError(
+                f'{self.method} needs single models, which share = "sums" does not send: the '
+                f"method must be {' or '.join(BY_SUMS)}"
+            )
+        if self.by_sums and self.n > OPEN_PLACES:
+            raise ValueError(f'share = "sums" is for at most {OPEN_PLACES} peers')
         return self
 
     @model_validator(mode="after")
@@ -257,7 +294,28 @@ class Plan(PlanTable):
     @property
     def traits(self) -> MethodTraits:
         """What the plan's method is."""
-        return traits_of(self.method)
+        own = traits_of(self.method)
+        return BY_SUMS.get(self.method, own) if self.by_sums else own
+
+    @property
+    def by_sums(self) -> bool:
+        """Whether nothing that is computed from a site's rows leaves it but in masked sums."""
+        return self.share == "sums"
+
+    @property
+    def averages(self) -> bool:
+        """Whether all networks are averaged by masked sums. Under `epsilon` they stay at home."""
+        return self.traits.family == "sums" and not self.epsilon
+
+    @property
+    def has_noise(self) -> bool:
+        """Whether all that leaves a site is differentially private."""
+        return bool(self.epsilon) or self.privacy.enabled
+
+    @property
+    def hides_scores(self) -> bool:
+        """Whether a site's scores, verdict and summary of errors stay on the device."""
+        return self.by_sums or self.privacy.enabled
 
     @property
     def c(self) -> int:
@@ -274,7 +332,8 @@ class Plan(PlanTable):
     @property
     def quorum(self) -> int:
         """How many peers must be present before round 1."""
-        return self.min_peers or self.n or 2
+        least = min(3, self.places) if self.by_sums else 2
+        return max(least, self.min_peers or self.n)
 
     @property
     def lockstep(self) -> bool:
@@ -421,13 +480,17 @@ class Plan(PlanTable):
         if self.final.blend is not None:
             return self.final.blend or self.final.single_network
         can = self.task.kind != "custom" and not (self.privacy.enabled or self.adapter)
-        return self.final.single_network or ((self.traits.blend or self.final.sums) and can)
+        return self.final.single_network or ((self.traits.blend or self._wants_sums) and can)
 
     @property
     def has_sums(self) -> bool:
         """Whether peers fit common models from masked sums, if their data are of that kind."""
         is_apart = self.final.single_network or self.traits.is_alone or self.privacy.enabled
-        return self.final.sums and self.blends and not is_apart
+        return (self._wants_sums or self.by_sums) and self.blends and not is_apart
+
+    @property
+    def _wants_sums(self) -> bool:
+        return self.final.sums or bool(self.epsilon)
 
     def renews_sums(self, after: int, t: int) -> bool:
         """Tell whether a peer sees to its common models before it trains in round t; its last round

@@ -63,4 +63,4 @@ def final_model(
 
 def pools(plan: Plan, t: int) -> bool:
     """Tell whether peers pool their summaries in round t."""
-    return plan.periods.ends(t) and plan.blends and not plan.traits.is_alone
+    return plan.periods.ends(t) and plan.blends and not (plan.traits.is_alone or plan.has_noise)

@@ -5,17 +5,35 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import Any
+
+import numpy as np
 
 from peer.aggregation import defence
 from peer.aggregation.mean import with_own_statistics
-from peer.learning.blend.access import can_finish, reopen, summary_of
+from peer.learning.blend.access import at_finishing, can_finish, reopen, summary_of
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
+from peer.metrics.difference import Errors, Overall, terms_of
+from peer.metrics.verdict_figures import counted_errors, with_partners
+from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds import rules
-from peer.rounds.program import Adopt, Finish, Judge, Mix, Personalise, Program, resume
+from peer.rounds.program import (
+    Adopt,
+    Borrow,
+    Conclude,
+    Finish,
+    Judge,
+    Mix,
+    Personalise,
+    Program,
+    Take,
+    resume,
+)
+from peer.rounds.sums.means import VERDICT_SIZES, Mean, Of, Part, errors_part, pooled_errors
 from peer.storage.checkpoint import PeerState
 
 
@@ -71,6 +89,13 @@ class LocalWork:
                     answer = self.learner.held_losses(models) if judges else []
                 case Mix(t, choice):
                     self._mix(t, choice)
+                case Take(t, mean):
+                    answer = self._take(t, mean)
+                case Borrow(errors, folds):
+                    answer = self._borrowed(errors, folds)
+                case Conclude(mean):
+                    if mean is not None and (mine := self._errors()) is not None:
+                        answer = Overall.of((mean.values * mean.givers).tolist(), mean.givers, mine)
                 case Personalise(t, anew):
                     last = None if anew else self.state.personal
                     self.state.personal = rules.personal_model(
@@ -124,6 +149,37 @@ class LocalWork:
         """Return the answer to `Consult`, of the others' summaries."""
         every = {**summaries, self.index: summary_of(self.learner)}
         return [every[j] for j in sorted(every)]
+
+    def part(self, of: Of) -> Part:
+        """Return what this peer gives to an `AddUp`."""
+        if of is Of.NETWORKS:
+            weight = self.learner.samples if self.plan.matching.weighting == "samples" else 1
+            return Part((self.initial.size,), self.state.own, weight)
+        if of is Of.VERDICTS:
+            errors = self._errors()
+            return Part(VERDICT_SIZES, None if errors is None else np.array(terms_of(errors)))
+        own = summary_of(self.learner)
+        return errors_part(own and (own if of is Of.ERRORS else own.folds))
+
+    def _borrowed(self, errors: Mean | None, folds: Mean | None) -> ErrorSummary | None:
+        own = at_finishing(self.learner, attrgetter("progress.summary"))
+        pooled = pooled_errors(errors, own)
+        return pooled and own and replace(pooled, folds=pooled_errors(folds, own.folds))
+
+    def _errors(self) -> Errors | None:
+        """Return the errors of this peer's verdict, as the verdict over all sites counts them."""
+        verdict = at_finishing(self.learner, attrgetter("progress.verdict"))
+        return verdict and counted_errors(with_partners(verdict, tuple(self.matcher.bag)))
+
+    def _take(self, t: int, mean: Mean | None) -> bool:
+        state = self.state
+        state.t, state.model = t, state.own
+        if mean is None or not is_sound(mean.values, self.plan.network.norm_limit):
+            return False
+        state.model = mean.values
+        if self.plan.training.statistics == "local":
+            state.model = with_own_statistics(mean.values.copy(), state.own, self._trainable)
+        return True
 
     def _mix(self, t: int, choice: Choice) -> None:
         plan, state = self.plan, self.state

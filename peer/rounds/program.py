@@ -17,17 +17,21 @@ from peer.learning.blend.summary import pool
 from peer.learning.blend.weights import CONSULTED, Advice
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
-from peer.matching.baselines import Local
+from peer.matching.baselines import Local, Summed
 from peer.matching.selection import draw
+from peer.metrics.difference import Overall
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.final_step import Step, final_steps, pools
+from peer.rounds.sums.means import Mean, Of
 
 Program = Generator[object, Any, object]
 
 
 def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int]) -> Program:
     """Round t of peer i among the peers `known`: Algorithm 1 of PANM (Z. Li et al., 2022)."""
+    if isinstance(matcher, Summed):
+        return (yield from _round_by_sums(plan, matcher, t))
     rng = partial(generator, plan.seed, index=i, t=t)
     candidates = matcher.candidates(t, known, rng(Purpose.CANDIDATES))
     training = yield Train(t)
@@ -52,6 +56,27 @@ def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int])
     return Evaluate(t, [*similarities], arrived, choice.neighbours, training.diverged, notes)
 
 
+def _round_by_sums(plan: Plan, matcher: Summed, t: int) -> Program:
+    """Round t where only masked sums leave a peer: federated averaging without a server (H. B.
+    McMahan et al., 2017). Errors and verdicts have no noise, so a plan with noise sums neither."""
+    training = yield Train(t)
+    yield Publish(t)
+    mean = (yield AddUp(t, Of.NETWORKS)) if plan.averages else None
+    if (yield Take(t, mean)) and mean is not None:
+        matcher.note(t, mean.members)
+    pooled = overall = None
+    if pools(plan, t):
+        errors, folds = (yield AddUp(t, Of.ERRORS)), (yield AddUp(t, Of.FOLDS))
+        pooled = yield Borrow(errors, folds)
+    for step in final_steps(plan, t, Advice(pooled, own_only=not matcher.averaged)):
+        yield Finish(step)
+    if plan.periods.ends(t) and not plan.has_noise:
+        overall = yield Conclude((yield AddUp(t, Of.VERDICTS)))
+    notes = rules.notes_of({}, [], went_back=training.went_back)
+    members = sorted(matcher.bag) if matcher.averaged == t else []
+    return Evaluate(t, [], [], members, training.diverged, notes, overall)
+
+
 def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Program:
     """Find the round that peer i runs next: t, or a later one if it has fallen behind.
 
@@ -61,7 +86,7 @@ def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Progra
     [choice] Neither paper has absences. Models come from the bag, or else from l random peers, and
     the least loss on the peer's training samples decides.
     """
-    if isinstance(matcher, Local) or not rules.has_fallen_behind(plan, t, rumour):
+    if is_unbound(plan, matcher) or not rules.has_fallen_behind(plan, t, rumour):
         return Begin(t, {})
     known, reached = yield AskProgress()
     # [choice] Without n, one peer may be all that newcomers find of a federation that has begun.
@@ -76,6 +101,11 @@ def keep_up(plan: Plan, i: int, matcher: Matcher, t: int, rumour: int) -> Progra
     if t == 1 and not models:
         return Begin(joins, {})
     return Begin(joins, {"caught_up_with": (yield Adopt(joins, models, or_own=t > 1))})
+
+
+def is_unbound(plan: Plan, matcher: Matcher) -> bool:
+    """Tell whether a peer's rounds need nothing of the others' rounds."""
+    return isinstance(matcher, Local) or bool(plan.epsilon)
 
 
 def resume(program: Program, answer: object = None) -> Any:
@@ -127,6 +157,38 @@ class Mix(NamedTuple):
     choice: Choice
 
 
+class AddUp(NamedTuple):
+    """Answer: the `Mean` of what all members' `LocalWork.part` gives, by masked sums; or None."""
+
+    t: int
+    of: Of
+
+    @property
+    def number(self) -> int:
+        """Its place among the means of all rounds."""
+        return len(Of) * self.t + self.of
+
+
+class Take(NamedTuple):
+    """Make the `mean` of the networks w^t, or else w^{t-1/2}. Answer: whether the mean is sound."""
+
+    t: int
+    mean: Mean | None
+
+
+class Borrow(NamedTuple):
+    """Answer: the summary of errors in these means, if it is of this peer's candidates."""
+
+    errors: Mean | None
+    folds: Mean | None
+
+
+class Conclude(NamedTuple):
+    """Answer: the `Overall` verdict in the mean of the sites' verdicts, or None."""
+
+    verdicts: Mean | None
+
+
 class Personalise(NamedTuple):
     """Bring the `rules.personal_model` up to date; `anew`: it forgets its past."""
 
@@ -156,6 +218,7 @@ class Evaluate(NamedTuple):
     neighbours: list[int]
     diverged: bool
     notes: dict[str, Any]
+    overall: Overall | None = None
 
 
 class AskProgress(NamedTuple):

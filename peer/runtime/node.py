@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 import zmq.asyncio
 
+from peer.base.audit import Audit
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background
 from peer.errors import ModelMismatchError, PanmeshError, PlanChanged
@@ -26,12 +27,14 @@ from peer.joining.errands import Conclusions
 from peer.joining.joining import Joining
 from peer.joining.ways import joining_for
 from peer.learning.learner import Learner, digest, local_state, restore
+from peer.learning.training.budget import spent_by
 from peer.learning.trial import other_model
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import verdict_in
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import refuse, refuse_for_now
 from peer.network.wire.address import dial_address
+from peer.network.wire.contents import contents_of
 from peer.network.wire.counters import Counters
 from peer.network.wire.messages import (
     MAX_UPDATES,
@@ -53,9 +56,11 @@ from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.allocator import reuse_memory
 from peer.runtime.data_source import prior_of
+from peer.runtime.floors import Floors
 from peer.runtime.health import Health, report_health, stored_status
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
+from peer.runtime.recipients import Recipients
 from peer.runtime.start_checks import check_start, in_common
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
@@ -124,7 +129,8 @@ class Peer:
         plan or model that does not fit, a state directory that cannot be trusted.
         """
         self._settings.check_addresses()
-        with StateDirectory(self._settings.state) as state:
+        with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
+            Floors.of(self._settings).keep(state.path)
             while True:
                 try:
                     return await self._run(state)
@@ -136,7 +142,9 @@ class Peer:
 
     async def _run(self, state: StateDirectory) -> Result:
         """Listen, get the plan and an index, and take part."""
+        self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
+        names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()
         before_start = stored_status(state, checkpoint)
         self._counters, transport.router.otherwise = transport.counters, refuse_for_now
@@ -149,7 +157,9 @@ class Peer:
             if self._on_listening is not None:
                 self._on_listening(transport.control)
             plan, index = await joining.place(self._plan, checkpoint)
+            Floors.stored(state.path).check(plan)
             check_start(plan, index, joining.settings, checkpoint)
+            self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
             transport.versions.plans = (plan.digest, *former_digests(plan))
             context = await self._prepare(
                 joining, state, plan, index, checkpoint=checkpoint, start=start
@@ -185,6 +195,8 @@ class Peer:
         self._preparation = preparation = Preparation(
             joining, state, plan, own, make_learner=self._make_learner, in_worker=self._in_worker
         )
+        self._audit.spent = partial(spent_by, preparation.budget)
+        self._recipients.plan, self._recipients.contacts = plan, preparation.contacts
         if checkpoint is None:  # a restart while it waits keeps index and ports
             state.keep_identity(identity)
         learner, card = await preparation.run(checkpoint, start)
@@ -216,6 +228,7 @@ class Peer:
         if self._shaper is not None:
             self._shaper.introduce(swarm.index_of)
         joining.join(swarm)
+        self._recipients.swarm = swarm
         self._conclusions = Conclusions(transport, joining.settings.bootstrap)
         make_recorder = partial(
             Recorder,
@@ -308,9 +321,13 @@ class Peer:
         plan = recorder.plan
         if recorder.last and (found := verdict_in(plan, *recorder.last)) is not None:
             partners = (found.partners or ())[:MAX_UPDATES]
-            self._conclusions.add(Conclusion(round=row.t, verdict=found.verdict, partners=partners))
+            if not plan.hides_scores:
+                told = Conclusion(round=row.t, verdict=found.verdict, partners=partners)
+                self._conclusions.add(told)
             # Whoever gets the row alone must know whether the peer has learned with nobody.
             row = row.model_copy(update={"verdict": found.verdict})
+        if row.overall is not None:
+            self._conclusions.add(Conclusion(round=row.t, overall=row.overall))
         if self._on_round is not None:
             self._on_round(plan, row)
         joining.report(plan, row)
@@ -355,7 +372,7 @@ class Peer:
             known=rounds.swarm.known(rounds.plan.horizon),
             left_out=rounds.swarm.left_out(),
             status=rounds.status,
-            row=row.impersonal() if row is not None and rounds.plan.privacy.enabled else row,
+            row=row and row.for_others(rounds.plan),
             traffic=self._counters.snapshot(),
         )
 

@@ -20,7 +20,7 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     `central`: whether methods of a coordinator can be run, too. `data`: what is dealt or used
     instead of the plan's data, which then do not matter. Warns when peers must share samples.
     """
-    if not (central and plan.traits.is_central):
+    if not (central and plan.traits.is_central) and plan.traits.family != "sums":
         check_method(plan.method)
     if plan.traits.is_central and plan.training.statistics == "local":
         raise UserError(
@@ -30,9 +30,10 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         )
     check_clusters(plan, data=data)
     _check_defence(plan)
+    check_sums(plan)
     if plan.privacy.enabled:
         check_privacy(plan)
-    elif plan.privacy != PrivacyPlan():
+    elif plan.privacy != PrivacyPlan() and not plan.epsilon:
         warn_once("privacy: training is not private without privacy.noise")
     l, k = plan.matching.l, plan.matching.k  # noqa: E741
     # NSMC adds the last neighbours to its l candidates; PENS has the l alone to choose k of.
@@ -87,17 +88,12 @@ def _final_keys(plan: Plan) -> list[str]:
 
 def _check_final(plan: Plan) -> None:
     """Raise UserError for a prior, a blend or a verdict that cannot be made."""
-    asked = _final_keys(plan)
-    if asked and plan.privacy.enabled:
-        raise UserError(
-            f"privacy: {asked[0]} uses the samples without noise, which epsilon does not count",
-            f"leave out {asked[0]}",
-        )
-    if plan.privacy.enabled and plan.traits.blend:
+    if plan.privacy.enabled and plan.traits.blend and not (plan.by_sums or plan.blends):
         warn_once(
-            f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or verdict"
+            f"privacy: {plan.method} matches as panm-grad does, and has no prior, blend or "
+            "verdict; final.blend = true gives each site the last two"
         )
-    if plan.final.sums and not plan.traits.is_alone:
+    if plan.final.sums and not (plan.traits.is_alone or plan.by_sums):
         if not plan.has_sums:
             warn_once("final.sums does nothing with final.blend = false or final.single_network")
         elif 0 < plan.n < 3:
@@ -190,12 +186,48 @@ def _check_defence(plan: Plan) -> None:
         )
 
 
+def check_sums(plan: Plan) -> None:
+    """Raise UserError for what cannot be done with masked sums alone, or within `epsilon`."""
+    if plan.traits.family != "sums":
+        return
+    if plan.defence.enabled:
+        raise UserError(
+            'defence: it judges single models, and share = "sums" sends none', "leave out [defence]"
+        )
+    if 0 < plan.n < 3:
+        warn_once(f"sums need three sites, and there are {plan.n}: each site gets its own models")
+    if plan.epsilon and not plan.has_sums:
+        raise UserError(
+            "epsilon: only the models from sums get noise, and this plan has none",
+            "they need a blend, and no LoRA, custom task or final.single_network",
+        )
+    has_classes = plan.class_names or plan.classes or plan.encoding.classes or plan.table.positive
+    is_open = plan.data == OWN and plan.task.kind == "classification" and not plan.start
+    if plan.epsilon and is_open and not has_classes:
+        raise UserError(
+            "epsilon: the classes must come from the plan, not from the sites' rows",
+            "list class_names, or give bootstrap init an --example table",
+        )
+
+
 def check_privacy(plan: Plan) -> None:
     """Raise UserError where more of the samples would be told than epsilon says, or no DP-SGD is.
 
     Whom a peer averages with, or which model it takes, is seen by others; where losses on its
     training samples choose, that is told without any noise.
     """
+    # Personal tensors that a blend has tuned would enter the later rounds.
+    is_tuned = plan.blends and plan.training.personal and plan.until is not None
+    for key, is_on in (
+        ("training.prior", plan.training.prior),
+        ("final.sums", plan.final.sums),
+        ("training.personal", is_tuned),
+    ):
+        if is_on:
+            raise UserError(
+                f"privacy: {key} uses the samples without noise, which epsilon does not count",
+                f"leave out {key}",
+            )
     if plan.traits.chooses_by_loss:
         raise UserError(
             f"privacy: {plan.method} chooses by losses on the training samples, which epsilon does "

@@ -18,11 +18,12 @@ from peer.joining.task_guess import awaits_task, guess_task, tell_guess
 from peer.learning.blend.access import Proxy
 from peer.learning.learner import Learner
 from peer.learning.personal import with_personal
-from peer.learning.training.budget import Budget
+from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
 from peer.network.wire.messages import PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
+from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, DataWatch, NewData, collected_warnings
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
@@ -42,7 +43,7 @@ class Preparation:
     `make_learner` is that of `Peer`. `in_worker` runs a function off the event loop.
 
     Attributes:
-        budget: what may be spent of the samples' privacy; None without [privacy].
+        budget: what may be spent of the samples' privacy; None without noise.
         is_answering: whether the others can ask this peer about the encoding yet.
         newer_learner: see `PeerContext`; set by `run` where the plan takes up changed data.
     """
@@ -61,7 +62,12 @@ class Preparation:
         self._plan, self._index = plan, own.index
         self._make_learner, self._in_worker = make_learner, in_worker
         self._start: StartModel | None = None
-        self.budget = Budget(plan.privacy, state.spent()) if plan.privacy.enabled else None
+        self.budget: Budget | SharedBudget | None = None
+        if plan.privacy.enabled:
+            self.budget = Budget(plan.privacy, state.spent())
+        elif plan.epsilon:
+            self.budget = SharedBudget(plan, own.index, state.spent(), state.keep_spent)
+            state.keep_spent(self.budget.spent)  # from now on, a state without it has lost it
         self.contacts = Contacts(
             joining.transport,
             plan,
@@ -96,12 +102,12 @@ class Preparation:
         summary, watch = None, await self._in_worker(self._watch)
         if self._make_learner is None:
             summary = await self._in_worker(source.read, index, checkpoint)
-        agreement = Agreement(contacts)
+        agreement = (MaskedAgreement if plan.by_sums else Agreement)(contacts)
         if summary is not None:
             agreement.offer(summary)
         elif source.dataset is not None and checkpoint is not None:
             agreement.fix(source.dataset.encoding)
-        planned = plan.privacy.enabled or plan.encoding != Encoding() or plan.start is not None
+        planned = plan.has_noise or plan.encoding != Encoding() or plan.start is not None
         meets = source.is_own and self._make_learner is None and not planned
         if meets:
             agreement.serve()
@@ -165,14 +171,15 @@ class Preparation:
             if budget is not None:
                 raise UserError(
                     "privacy: what a learner of your own spends of epsilon cannot be counted",
-                    "leave out make_learner, or the plan's [privacy]",
+                    "leave out make_learner, or the plan's [privacy] or epsilon",
                 )
             learner = self._make_learner(plan, index)
             if not isinstance(learner, Proxy):  # which stands for a built-in one, in a scenario
                 check_own_learner(plan)
             try_learner(learner, plan)
             return with_personal(learner, plan), None
-        return build_learner(plan, index, self._settings, dataset, budget=budget, start=self._start)
+        own = budget if isinstance(budget, Budget) else None
+        return build_learner(plan, index, self._settings, dataset, budget=own, start=self._start)
 
 
 def build_learner(

@@ -13,7 +13,7 @@ from peer.data.encoding.summary import merge
 from peer.errors import ProtocolError, UserError
 from peer.joining.preview import Preview
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, with_task
-from peer.learning.training.budget import Budget
+from peer.learning.training.budget import Budget, SharedBudget
 from peer.network.wire.description import open_description
 from peer.network.wire.messages import Stage
 from peer.plan import Plan
@@ -73,6 +73,8 @@ def rehearse(settings: PeerSettings, plan: Plan, preview: Preview) -> tuple[Data
         source.encode(agreed)
     dataset, _ = source.take()
     budget = Budget(plan.privacy, []) if plan.privacy.enabled else None
+    if plan.epsilon:
+        SharedBudget(plan, index)  # it needs Opacus
     learner, card = build_learner(plan, index, settings, dataset, budget=budget, start=start)
     fit_to_checkpoint(learner, card, checkpoint, plan, settings)
 

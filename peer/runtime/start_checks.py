@@ -14,7 +14,7 @@ from peer.plan import Plan
 from peer.plan.history import is_digest_of
 from peer.runtime.data_source import AS_BEFORE, check_schema
 from peer.runtime.file_limit import warn_of_few_files
-from peer.runtime.plan_check import check_clusters, check_privacy
+from peer.runtime.plan_check import check_clusters, check_privacy, check_sums
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 
@@ -28,6 +28,7 @@ def check_start(
     warn_of_few_files(plan.n)
     _check_central(plan, settings)
     check_clusters(plan, data=settings.data)
+    check_sums(plan)
     if plan.privacy.enabled:
         check_privacy(plan)
     if checkpoint is not None:

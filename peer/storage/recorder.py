@@ -10,8 +10,9 @@ from typing import Any
 
 from peer.data.dataset.schema import Schema
 from peer.learning.learner import Learner, Manifest, Scores, Vector, columns_of, tensors_of
-from peer.learning.training.budget import Budget
+from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import SCALE_HINT
+from peer.metrics.difference import Overall
 from peer.metrics.headline import ACCURACY, headline_of
 from peer.metrics.rows import (
     MetricRow,
@@ -64,7 +65,7 @@ class Recorder:
         manifest: Manifest,
         state: StateDirectory,
         counters: Counters,
-        budget: Budget | None,
+        budget: Budget | SharedBudget | None,
         on_round: OnRound | None,
         schema: Schema | None = None,
     ) -> None:
@@ -79,7 +80,7 @@ class Recorder:
         self._schema = schema
         self._writer = RunWriter(state.path, plan)
         kept = None if plan.until is None else 2 * KEPT_ROUNDS
-        self.journal = Journal(impersonal=plan.privacy.enabled, kept=kept)
+        self.journal = Journal(impersonal=plan.hides_scores, kept=kept)
         self._had_finished = False
         self._before: Mapping[str, int] = {}
         self.last: tuple[MetricRow, TopologyRow] | None = None
@@ -112,7 +113,7 @@ class Recorder:
     def status(self, t: int, scores: Scores | None, *, published: int | None = None) -> Status:
         """Return the status after round t. It has no scores where the samples are private."""
         headline = headline_of(self.plan)
-        shown = None if self.plan.privacy.enabled else scores
+        shown = None if self.plan.hides_scores else scores
         row = MetricRow(t=t, index=self.index, **columns_of(shown))
         accuracy = ACCURACY.of(row)
         return Status(
@@ -138,7 +139,7 @@ class Recorder:
         rows = {row.t: row for row in read_metrics(self._state.path) if row.t <= checkpoint.t}
         for choice in read_topology(self._state.path):
             if (metric := rows.get(choice.t)) is not None:
-                self.journal.add(metric, choice)
+                self.journal.add(metric.for_others(self.plan), choice)
         for row in rows.values():
             self._count(row)
         summary = self._state.path / SUMMARY
@@ -158,7 +159,7 @@ class Recorder:
 
     def keep_spent(self) -> None:
         """Write what the last training has spent of epsilon, where the plan counts it."""
-        if self._budget is not None:
+        if isinstance(self._budget, Budget):  # a shared one stores each payment itself
             self._state.keep_spent(self._budget.spent)
 
     def save(self, state: PeerState) -> None:
@@ -193,6 +194,7 @@ class Recorder:
         late: int = 0,
         missing: int = 0,
         diverged: bool = False,
+        overall: Overall | None = None,
     ) -> None:
         """Write the rows of round t."""
         place = {"t": t, "index": self.index, "cluster": self.plan.true_cluster(self.index)}
@@ -210,10 +212,11 @@ class Recorder:
             seconds=clock.seconds(),
             time=time.time(),
             notes=notes,
+            overall=overall,
         )
         choice = TopologyRow(**place, neighbours=list(neighbours), bag=sorted(bag))
         self._writer.append(row, choice)
-        self.journal.add(row, choice)
+        self.journal.add(row.for_others(self.plan), choice)
         self.last = row, choice
         self._count(row)
         self.precision = row.precision

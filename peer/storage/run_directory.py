@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from pydantic import ValidationError
 
-from peer.base.files.atomic import write_atomically
+from peer.base.files.atomic import OWNER_ONLY, mode_in, write_atomically
 from peer.base.files.formats import RUN, Format
 from peer.errors import StateError, UserError
 from peer.metrics.headline import headline_of
@@ -108,6 +108,8 @@ class RunWriter:
             raise StateError(f"cannot write the run directory {path}: {error}") from None
 
     def _open(self) -> None:
+        for path in (self.path / METRICS, self.path / TOPOLOGY):
+            os.close(os.open(path, os.O_CREAT | os.O_WRONLY, mode_in(self.path)))
         self._metrics = (self.path / METRICS).open("a", encoding="utf-8")
         self._topology = (self.path / TOPOLOGY).open("a", encoding="utf-8")
 
@@ -171,6 +173,7 @@ class RunWriter:
             write_atomically(
                 path,
                 tensor_file(tensors, RUN.metadata | {"plan": self.plan.digest, **(marks or {})}),
+                mode=OWNER_ONLY,
             )
         except OSError as error:
             raise StateError(f"cannot write {path}: {error.strerror}") from None

@@ -88,7 +88,8 @@ def _gain(log: FederationLog) -> list[RenderableType]:
     """Return the verdicts: all of a single one, else a line each."""
     verdicts = log.verdicts()
     if len(verdicts) == 1:
-        return [Text(), *map(Text, verdict_text.lines(log.plan, verdicts))]
+        summed = overview.gain_lines(log) if log.overall else []
+        return [Text(), *map(Text, [*verdict_text.lines(log.plan, verdicts), *summed])]
     if not (overall := overview.gain_lines(log)):
         return []
     titles, rounds = overview.titles(log), {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -22,6 +22,8 @@ from simulations.cli.options import (
     import_methods,
     model_option,
 )
+
+_METHODS = "auto,panm-loss,panm-grad,cfl,fedavg"
 
 
 @app.command()
@@ -56,7 +58,9 @@ def sites(
     split: table.SplitFlags,
     methods: Annotated[
         str, typer.Option(help="Methods, separated by commas; the written plan has the first.")
-    ] = "auto,panm-loss,panm-grad,cfl,fedavg",
+    ] = _METHODS,
+    share: table.Share = None,
+    epsilon: table.Epsilon = None,
     seeds: Seeds = "0",
     rounds: Annotated[int | None, typer.Option(help="Rounds; 30 if not given.")] = None,
     overrides: Overrides = None,
@@ -75,11 +79,14 @@ def sites(
     names = [name.strip() for name in methods.split(",") if name.strip()]
     check_methods(names)
     numbers = list(dict.fromkeys(parse_seeds(seeds)))
-    changes = {"seed": numbers[0], "rounds": rounds, "task.metric": metric}
+    changes: dict[str, Any] = {"seed": numbers[0], "rounds": rounds, "task.metric": metric}
     changes["model"] = model_option(model)
     if model is not None and changes["model"] is None:
         raise UserError(f"--model {model} is no pretrained model", "write hf:NAME or hf:FOLDER")
+    changes |= {"share": share and share.value, "epsilon": epsilon}
     changes |= dict(map(parse_single, overrides or []))
+    if methods == _METHODS and (changes["share"] == "sums" or changes["epsilon"]):
+        names = names[:1]  # the others need single models
     check_out(out, overwrite=overwrite)
     roles = table.roles_of(
         label, task, group=site, positive=positive, text=text, **columns, **split

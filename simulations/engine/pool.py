@@ -73,7 +73,7 @@ class Commands(ABC):
 
     def epsilon_of(self, i: int) -> float | None:
         """Return what peer i has spent of epsilon in this run, None without privacy."""
-        return self.at_learner(i, spent_by) if self.plan.privacy.enabled else None
+        return self.at_learner(i, spent_by) if self.plan.has_noise else None
 
     @abstractmethod
     def _everyone(self, name: str, *arguments: Any) -> list[Any]:

@@ -270,6 +270,8 @@ def check(plan: Plan) -> None:
             f"{plan.method} has a coordinator, which holds the models of all peers",
             "several nodes share a population of peers among themselves",
         )
+    if plan.by_sums:
+        raise UserError('several nodes share no population with share = "sums"', "run it on one")
     if plan.defence.is_robust:
         raise UserError(
             "several nodes share a population without a defence, or with the gate alone",

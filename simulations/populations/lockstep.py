@@ -109,6 +109,9 @@ class Lockstep(Population):
 
     def _row(self, i: int, end: Evaluate, scores: Scores | None, payload: rules.Payload) -> Row:
         bag = self.matchers[i].bag
+        # In a mean of m networks, m - 1 parts and as many totals of 8 bytes a value travel.
+        count = len(end.neighbours) if self.plan.by_sums else 0
+        summed = 2 * 8 * self.manifest.size * count // (count + 1)
         return {
             "t": end.t,
             "index": i,
@@ -117,7 +120,7 @@ class Lockstep(Population):
             "bag": sorted(bag),
             "neighbours": end.neighbours,
             **precision_and_recall(self.method, bag, end.neighbours, i, self._clusters),
-            "payload_received": payload.received(end.heard, end.arrived, self._quantised),
+            "payload_received": payload.received(end.heard, end.arrived, self._quantised) + summed,
             "diverged": end.diverged,
             "epsilon": self._epsilon(i),
             "notes": end.notes,

@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 from peer.learning.blend.access import summary_of
 from peer.learning.learner import Learner, LocalState, Scores, Vector, digest, tensors_of
+from peer.learning.sums.rows import in_one_place
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
 from peer.plan import Plan
 from peer.rounds.local_work import LocalWork
-from peer.rounds.program import Compare, Consult, Program, Publish, Pull, Train
+from peer.rounds.program import AddUp, Compare, Consult, Program, Publish, Pull, Train
 from peer.rounds.rules import Divergence
+from peer.rounds.sums.means import mean_of
 from simulations.populations.lockstep import Lockstep, Row
 from simulations.populations.snapshots import Rules, SimulatedSnapshot
 from simulations.populations.sums import among, renew_sums
@@ -129,6 +131,13 @@ class ReferencePopulation(Lockstep):
                 pulled = [*map(self._pull, self.peers, requests)]
                 self._honest = self._sent = []
                 return pulled
+            case AddUp(_, of):
+                parts = {peer.index: peer.part(of) for peer in self.peers}
+                for i, sent in enumerate(self._sent):
+                    if sent is not self._honest[i]:
+                        parts[i] = parts[i]._replace(values=sent.model)
+                self._honest = self._sent = []
+                return [in_one_place(mean_of(parts, tuple(parts)))] * self.plan.n
             case Consult():
                 return self._consulted(requests, [*map(summary_of, self.learners)], self.threat)
         return None

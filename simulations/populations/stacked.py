@@ -80,10 +80,10 @@ class StackedPopulation(Lockstep):
         self.seconds = dict.fromkeys(("train", "match", "aggregate", "evaluate"), 0.0)
         self._lapped = 0.0
         self._similarity = StackedSimilarity(plan, self.engine, self.evidence)
-        # The engine mixes by means alone; other rules, and attackers, are the reference's affair.
+        # The engine mixes by means alone; other rules, sums and attackers are the reference's.
         self._reference: ReferencePopulation | None = None
         if isinstance(self.engine, Engine) and (
-            exact or threat is not None or plan.defence.rule != "mean"
+            exact or threat is not None or plan.defence.rule != "mean" or plan.by_sums
         ):
             learners, trained_by = learners_of(self.engine), self.engine.trained_by
             self._reference = ReferencePopulation(

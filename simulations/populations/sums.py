@@ -10,11 +10,12 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.blend.access import at_finishing, common_of
+from peer.learning.blend.summed import common_program
 from peer.learning.learner import Learner
-from peer.learning.sums.common import LEAST_MEMBERS, Common, common_models
-from peer.learning.sums.rows import Program, Site, Sum
+from peer.learning.sums.common import LEAST_MEMBERS
+from peer.learning.sums.rows import Site, in_one_place
+from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
-from peer.rounds.program import resume
 
 if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
@@ -37,18 +38,18 @@ def renew_sums(plan: Plan, t: int, at_learner: AtLearner, threat: Threat | None 
     if any(site is None for site in sites):
         return
     liars = () if threat is None else threat.attackers(plan)
-    common = fitted(common_models(as_told(sites, liars), plan.seed, tuple(range(plan.n)), 1))
+    budgets = budgets_of(plan)
+    common = in_one_place(
+        common_program(plan, as_told(sites, liars), budgets, tuple(range(plan.n)), 1)
+    )
     for i, site in enumerate(sites):
-        at_learner(i, at_finishing, methodcaller("take", common, site.secret))
+        spent = budgets[i].epsilon if budgets else 0.0
+        at_learner(i, at_finishing, methodcaller("take", common, site.secret, spent))
 
 
-def fitted(program: Program[Common]) -> Common:
-    """Return the result of a program that has the rows of all members."""
-    request: object = next(program)
-    while isinstance(request, Sum):
-        request = resume(program, request)
-    assert isinstance(request, Common)
-    return request
+def budgets_of(plan: Plan) -> dict[int, SharedBudget]:
+    """Return every peer's unspent budget; none without `epsilon`."""
+    return {i: SharedBudget(plan, i) for i in range(plan.n)} if plan.epsilon else {}
 
 
 def as_told(sites: list[Site], liars: Collection[int]) -> list[Site]:

@@ -231,6 +231,7 @@ class PopulationMaker:
                 "training": plan.training.model_copy(update={"prior": plan.prior}),
                 "final": FinalPlan(
                     blend=plan.blends,
+                    sums=plan.has_sums,
                     single_network=plan.final.single_network,
                     verdict=plan.has_verdict,
                 ),

@@ -66,6 +66,8 @@ def changed(plan: Plan, changes: Mapping[str, Any]) -> Plan:
         table.pop("min_peers", None)
     if isinstance(plan.until, int) and isinstance(rounds := changes.get("rounds"), int):
         table["until"] = max(plan.until, rounds)
+    if changes.get("epsilon") and not changes.get("share"):
+        del table["share"]  # epsilon implies it
     for key, value in changes.items():
         *path, last = key.split(".")
         part = table

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import stat
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -12,6 +13,27 @@ from typing import IO
 from peer.errors import StateError
 
 Part = bytes | memoryview
+OWNER_ONLY = 0o600
+_LOCK = "lock"
+
+
+def make_private(path: Path) -> None:
+    """Make a directory, or close it to all but its owner. Raises OSError if it cannot be made.
+
+    A directory that has other uses keeps its mode: the current one or one above it, the home
+    directory, and one like /tmp. So does a container's volume that belongs to somebody else.
+    """
+    path.mkdir(0o700, parents=True, exist_ok=True)
+    with suppress(OSError, RuntimeError):
+        mode, place = path.stat().st_mode, path.resolve()
+        is_shared = any(own.is_relative_to(place) for own in (Path.cwd(), Path.home()))
+        if mode & 0o077 and not (is_shared or mode & stat.S_ISVTX):
+            path.chmod(stat.S_IMODE(mode) & ~0o077)
+
+
+def mode_in(directory: Path) -> int:
+    """Return the mode of a new file: in a state directory it is for its owner alone."""
+    return OWNER_ONLY if (directory / _LOCK).exists() else 0o644
 
 
 def hold_directory(path: Path) -> IO[str]:
@@ -22,8 +44,9 @@ def hold_directory(path: Path) -> IO[str]:
     """
     try:
         with ExitStack() as opened:
-            path.mkdir(parents=True, exist_ok=True)
-            lock = opened.enter_context((path / "lock").open("a", encoding="ascii"))
+            make_private(path)
+            (path / _LOCK).touch(OWNER_ONLY)
+            lock = opened.enter_context((path / _LOCK).open("a", encoding="ascii"))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             remove_unfinished(path)
             opened.pop_all()
@@ -38,7 +61,7 @@ def hold_directory(path: Path) -> IO[str]:
 
 
 def write_atomically(
-    path: Path, content: bytes | str | Iterable[Part], *, mode: int = 0o644
+    path: Path, content: bytes | str | Iterable[Part], *, mode: int | None = None
 ) -> None:
     """Replace `path` by `content` (text as UTF-8, or parts of bytes one after the other): after a
     crash the old or the new file is there.
@@ -49,6 +72,7 @@ def write_atomically(
     if isinstance(content, str):
         content = content.encode()
     parts = [content] if isinstance(content, bytes) else content
+    mode = mode or mode_in(path.parent)
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
         with _opened(path.parent) as directory:

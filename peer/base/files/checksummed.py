@@ -10,7 +10,7 @@ from typing import Any, ClassVar, Self
 from pydantic import BaseModel, ConfigDict, ValidationError
 from pydantic_core import from_json
 
-from peer.base.files.atomic import write_atomically
+from peer.base.files.atomic import OWNER_ONLY, write_atomically
 from peer.base.files.formats import STATE, Format
 from peer.errors import StateError
 
@@ -24,7 +24,7 @@ class Checksummed(BaseModel):
 
     FORMAT: ClassVar[Format] = STATE
 
-    def write(self, path: Path, *, mode: int = 0o644) -> None:
+    def write(self, path: Path, *, mode: int = OWNER_ONLY) -> None:
         """Replace `path`, atomically. Raises OSError."""
         fields = self.FORMAT.fields | self.model_dump(mode="json")
         content = {**fields, _CHECKSUM: _checksum(fields)}

@@ -53,7 +53,8 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 8)
+STATE = Format("state", 9)
+AUDIT = Format("audit", 1)
 CARD = Format("model card", 5)
 RUN = Format("run directory", 3)
 TREE = Format("parameter tree", 1, key="version")

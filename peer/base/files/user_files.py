@@ -86,7 +86,7 @@ def text_of(path: Path, kind: str, *, limit: int | None = None) -> str:
     return decode_text(content, f"{kind} {path}")
 
 
-def write_output(path: Path, content: bytes | str) -> None:
+def write_output(path: Path, content: bytes | str, *, mode: int = 0o644) -> None:
     """Write a command's output file completely, or not at all.
 
     Writes to devices and pipes, follows links. Raises UserError.
@@ -98,7 +98,7 @@ def write_output(path: Path, content: bytes | str) -> None:
             with target.open("wb") as file:
                 file.write(raw)
         else:
-            write_atomically(target, raw)
+            write_atomically(target, raw, mode=mode)
     except OSError as error:
         raise unwritable(path, error) from None
 

@@ -18,7 +18,7 @@ from peer.storage.run_directory import HEALTH, replica_states
 HEALTHY_AGE = 15.0
 """Seconds after which a health file is too old: the event loop is stuck, or the process is gone."""
 
-_OF_DATA = ("data", "model", "task", "imports", "dealt")
+_OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon")
 _OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
 _OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
 DoctorFlags = Annotated[Flags, setting_flags(*_OF_DATA, *_OF_JOINING, *_OF_BROKER, "secret_file")]
@@ -65,7 +65,7 @@ def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
 
 
 def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
-    """Check data, keys, version, reachability and disk, and say what to do.
+    """Check data, keys, version, reachability and disk, and list what the plan will send.
 
     Exits with 1 if a check fails. A ticket stays unused.
     """

@@ -31,16 +31,27 @@ def export(
         typer.Option("--format", help="safetensors, torch, onnx or peft; else by --out's suffix."),
     ] = None,
     model: Pretrained = None,
+    *,
+    common: Annotated[
+        bool, typer.Option("--common", help="Write the federation's common model alone.")
+    ] = False,
 ) -> None:
-    """Write the model of a state directory's last finished round for use elsewhere."""
-    from peer.export.model import write_export
+    """Write the newest usable model of a state directory, and say what the file can reveal."""
+    from peer.export.handing_on import common_model, risk_of
+    from peer.export.model import format_of, load_model
 
-    learned, kind = write_export(settings_of(context, state=state).state, out, form, model)
+    path = settings_of(context, state=state).state
+    if out.suffix:  # a mistake here is told before a large model is loaded
+        format_of(out, form)
+    learned = load_model(path, model=model)
+    learned, risk = common_model(learned, path) if common else (learned, risk_of(learned, path))
+    learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
     print(f"wrote {out} ({kind})")
     if kind != "safetensors":
         print(harmless(f"it {learned.inputs_text()}"))
         if learned.columns:
             print("panmesh.load_model(STATE).cells(TABLE) makes these inputs of a table")
+    print(risk)
 
 
 def predict(

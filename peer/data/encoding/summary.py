@@ -52,7 +52,8 @@ class Summary(BaseModel):
     """A site's columns, and its `classes` or the moments of its `target`. It holds no count.
 
     `ordered`: the order of the columns is the user's, as in a data frame. `standardise`: what the
-    peer's option says. `far`: its numbers are far from unit scale.
+    peer's option says. `far`: its numbers are far from unit scale. `offer`: the site's key for the
+    masked sums of `peer.data.encoding.scales`.
     """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
@@ -63,6 +64,7 @@ class Summary(BaseModel):
     ordered: bool = False
     standardise: bool | None = None
     far: bool = False
+    offer: str = Field(default="", max_length=1024)
 
 
 CLIP = 5.0

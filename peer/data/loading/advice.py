@@ -42,7 +42,7 @@ def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
     if source not in SCALES_SEEN and (found := far_from_unit(dataset)):
         SCALES_SEEN.add(source)
         advised = f"{spec}{'&' if '#' in spec else '#'}standardise=yes"
-        if plan.privacy.enabled:
+        if plan.has_noise:
             warn_once(f"{found}: scale them by numbers that do not come from them")
         elif "standardise=" not in spec:
             warn_once(f"{found}: --data {shlex.quote(advised)} is recommended")

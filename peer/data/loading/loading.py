@@ -122,6 +122,7 @@ def data_key(
     return (
         spec, targets, plan.seed, plan.classes, plan.class_names, plan.table, plan.encoding,
         plan.describes_data, plan.model == CUSTOM, plan.privacy.enabled,
+        plan.privacy.enabled and (plan.blends or plan.has_verdict), plan.share, bool(plan.epsilon),
         plan.start, plan.final.single_network,
         partition.kind == "sites", partition.kind == "natural", partition.names,
         base if uses_base(plan, model) else None,

@@ -10,6 +10,7 @@ import numpy as np
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import Statistics
+from peer.data.encoding.scales import encoding_of
 from peer.data.encoding.summary import LEAST_ROWS, Summary, merge
 from peer.data.loading.advice import advise
 from peer.data.sources.spec import Request, flag
@@ -44,8 +45,8 @@ class LocalData(ABC):
         options = reading.request.options
         self.standardise = flag(options, "standardise") if "standardise" in options else None
         self._fixed = reading.request.encoding
-        self._open = self._fixed is None and reading.card is None and not self.plan.privacy.enabled
-        if self.plan.privacy.enabled and self.standardise and not self.plan.encoding.columns:
+        self._open = self._fixed is None and reading.card is None and not self.plan.has_noise
+        if self.plan.has_noise and self.standardise and not self.plan.encoding.columns:
             raise UserError(
                 "privacy: mean and deviation of the training samples would be told without noise",
                 f"leave out #standardise, or {_IN_THE_PLAN}",
@@ -78,13 +79,17 @@ class LocalData(ABC):
         """
         encoding = self._fixed or encoding
         if encoding is None and self._open and self.summaries:
-            encoding = merge(dict(enumerate(self.summaries)), self.plan)
+            summaries = dict(enumerate(self.summaries))
+            # The peers of any other partition have the same data, and so no scale to sum.
+            is_apart = self.reading.dealt and self.plan.partition.kind == "sites"
+            encoding = (encoding_of if is_apart else merge)(summaries, self.plan)
         if encoding is not None:
             dataset = self._encoded(encoding)
         elif self.reading.card is not None:
             dataset = self._by_itself("give the data of before, or another --state")
         else:
-            dataset = self._by_itself(f"under [privacy] no summary is made; {_IN_THE_PLAN}")
+            key = "epsilon" if self.plan.epsilon else "[privacy]"
+            dataset = self._by_itself(f"under {key} no summary is made; {_IN_THE_PLAN}")
         if version := self.reading.request.options.get("version"):
             dataset = replace(dataset, data_version=int(version))
         if not quiet:

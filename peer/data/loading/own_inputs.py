@@ -28,8 +28,9 @@ def with_own_encodings(
     """Return the data set of some sites, whose (training, test) `rows` it holds, with their own
     encodings and cells. `keep` names the columns that the user wants as they are."""
     shared, found = dataset.encoding, []
-    # The peers of a natural partition share one table, and under privacy none trains alone.
-    if shared is None or plan.partition.kind == "natural" or plan.privacy.enabled:
+    # The peers of a natural partition share one table. Under [privacy] few plans train alone.
+    is_unused = plan.privacy.enabled and not (plan.blends or plan.has_verdict)
+    if shared is None or plan.partition.kind == "natural" or is_unused:
         return dataset
     has_network = plan.model != CUSTOM and plan.start is None and not plan.final.single_network
     for site, (train, _) in zip(sites, rows, strict=True):

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from peer.base.names import name_key, printable
+from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import (
     DEFAULT_TEST,
@@ -62,6 +63,8 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     group, content = group[rows], _content(site, rows, roles)
     column, subjects = _subjects(site, rows, roles, content)
     unit, share = tied(content, subjects), roles.test or DEFAULT_TEST
+    if reading.plan.epsilon:
+        unit = _units_apart(site, rows, subjects if roles.subject else None)
     has_ties = unit is not None and count_of(unit) < len(unit)
     if roles.split_column is not None:
         held = _marked(table, roles.split_column, rows).astype(bool)
@@ -70,6 +73,9 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
         held = np.isin(rows, np.concatenate(latest))
     elif len(rows) == 1:
         held = np.zeros(1, dtype=bool)
+    elif reading.plan.epsilon:
+        assert unit is not None
+        held = mixed(unit, integer_seed(reading.plan.seed, Purpose.TEST_SPLIT)) < share * 2**64
     else:
         held = drawn(unit, site.labels.strata[rows], group, share, reading)
         held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
@@ -80,7 +86,8 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     test = np.flatnonzero(held)
     if (times := None if is_former else _times(site, rows, held, roles)) is not None:
         train, test = (own[np.lexsort(times[::-1, own])] for own in (train, test))
-        if unit is not None and subjects is not None and known(held, subjects):
+        is_free = not reading.plan.epsilon
+        if is_free and unit is not None and subjects is not None and known(held, subjects):
             # The test rows ask for the future of known subjects, and so must the validation rows.
             unit = np.where(held, unit, mixed(rows) if content.key is None else content.key)
     units = None
@@ -93,6 +100,18 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     return site._replace(
         train=rows[train], test=rows[test], unit=units, in_time=times is not None, evidence=evidence
     )
+
+
+def _units_apart(site: Site, rows: Rows, subjects: Keys | None) -> Keys:
+    """Return units [m] that no other row has a say in, as epsilon needs them: the named `subjects`,
+    or else each row's cells and its number among its copies."""
+    keys = np.zeros(len(rows), dtype=np.uint64)
+    for column in site.table.columns:
+        keys = mixed(keys + cell_keys(column, rows))
+    order = keys.argsort(kind="stable")
+    ranks = np.arange(len(rows)) - np.searchsorted(keys[order], keys[order])
+    keys[order] += ranks.astype(np.uint64)
+    return keys if subjects is None else np.where(subjects > 0, subjects, keys)
 
 
 def drawn(unit: Keys | None, y: Rows, group: Rows, share: float, reading: Reading) -> Array:

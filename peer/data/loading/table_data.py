@@ -18,7 +18,7 @@ from peer.data.dataset.schema import plan_line
 from peer.data.encoding.columns import Rows, dates_of, is_identifier
 from peer.data.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.data.encoding.summarising import moments_of, summarise
-from peer.data.encoding.summary import ColumnSummary, Summary
+from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.advice import warn_of_lost_values
 from peer.data.loading.checks.check import check_fit, check_tables
 from peer.data.loading.checks.numbers import is_dated
@@ -132,9 +132,7 @@ class TableData(LocalData):
         if self._fixed is not None or self.reading.card is not None:
             return False
         plain = (c.kind == "number" and not np.isnan(c.values).any() for c in features)
-        return plan.privacy.enabled or (
-            plan.model == CUSTOM and not plan.describes_data and all(plain)
-        )
+        return plan.has_noise or (plan.model == CUSTOM and not plan.describes_data and all(plain))
 
     def _parts(self, table: Table, name: str, rows: Rows) -> dict[str, dict[str, Rows]]:
         """Return the rows of each site in a table, by group."""
@@ -164,6 +162,16 @@ class TableData(LocalData):
     def summaries(self) -> list[Summary]:
         """The summary of each site that has training rows."""
         return [self._summary(site) for site in self.sites if len(site.train)]
+
+    def public_summary(self) -> Summary:
+        """Return the summary of a table that is no secret. Each row counts, and so often that no
+        category or class is too rare to be named."""
+        (site,) = self.sites
+        rows = np.sort(np.concatenate([site.train, site.test]))
+        once, often = (self._summary(site._replace(train=rows.repeat(n))) for n in (1, LEAST_ROWS))
+        pairs = zip(once.columns, often.columns, strict=True)
+        columns = tuple(own if own.kind == "identifier" else more for own, more in pairs)
+        return often.model_copy(update={"columns": columns})
 
     def _described(self, site: Site) -> tuple[tuple[ColumnSummary, ...], bool]:
         keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))
@@ -245,7 +253,7 @@ class TableData(LocalData):
             dataset = self._dataset(as_they_are(names), self._classes(labels), complete=True)
         except UserError as error:
             raise UserError(error.message, hint) from None
-        nameless = self.read.frames and not self.plan.privacy.enabled
+        nameless = self.read.frames and not self.plan.has_noise
         if card is not None:
             nameless = card.schema.features is None
         return replace(dataset, encoding=None, features=None if nameless else dataset.features)

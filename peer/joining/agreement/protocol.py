@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import TypeVar
 
@@ -240,10 +240,14 @@ class Agreement:
         if wanted - known.keys() and time.monotonic() < self._last_arrival + PATIENCE:
             raise UnreachableError("a summary is missing")
         valid = {i: s for i, d in sorted(digests.items()) if (s := known.get(d)) is not None}
-        proposal = await asyncio.to_thread(merge, valid, self._plan)
+        proposal = await self._merge(valid, peers)
         await check(proposal)
         self._hold(proposal)
         self._merged = digests
+
+    async def _merge(self, summaries: Mapping[int, Summary], peers: dict[int, Contact]) -> Encoding:  # noqa: ARG002
+        """Return the encoding of the summaries of this peer and of some `peers`, by index."""
+        return await asyncio.to_thread(merge, summaries, self._plan)
 
     def _hold(self, encoding: Encoding | None) -> None:
         if encoding is not self._encoding:

@@ -22,6 +22,7 @@ from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import WIDEST
+from peer.errors import UserError
 from peer.learning.blend import comparison, weights
 from peer.learning.blend.alone import MakeLearner, OwnModels
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
@@ -36,12 +37,13 @@ from peer.learning.blend.candidates import (
     summarised,
 )
 from peer.learning.blend.networks import Network, Networks
-from peer.learning.blend.progress import OWN, TRIAL, Progress
+from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
-from peer.learning.blend.summed import SummedModels, site_of
+from peer.learning.blend.summed import SummedModels, private_site_of, site_of
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
 from peer.learning.sums.common import Common, can_fit
 from peer.learning.sums.rows import Site
+from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
 from peer.metrics.verdict import Verdict
@@ -89,7 +91,8 @@ class Finishing(Wrapper):
         self._is_table = is_table(data.shape, task, text=self._scorer.text) and not (
             data.coded or unread(data.train_x)
         )
-        self._networks = Networks(whole)
+        # What stays on the device needs no noise, and must not spend the budget of `whole`.
+        self._networks = Networks(make(plan_alone(plan), data) if plan.privacy.enabled else whole)
         self.alone = OwnModels(
             plan, index, data, self._networks, make=make, progress=self.progress,
             is_table=self._is_table, classifies=self._classifies,
@@ -101,6 +104,13 @@ class Finishing(Wrapper):
         self._is_rolling = False
         # Beside models from sums the own network is seldom used, so it waits until that is known.
         self._tracks = [TRIAL] if plan.has_sums and not plan.has_verdict else [*self.alone.tracks]
+        self._spent = 0.0
+        if plan.epsilon and plan.has_sums and not self._gives_rows:
+            raise UserError(
+                f"epsilon is for tables and pretrained features of up to {WIDEST:,} inputs, and "
+                "these data are neither",
+                'a network is private by privacy.noise, which also goes with share = "sums"',
+            )
 
     def fit(self, model: Vector, t: int) -> Vector:
         """Return `model` [e] after the training of round t, and keep up what goes beside it."""
@@ -128,22 +138,37 @@ class Finishing(Wrapper):
 
     def site(self) -> Site | None:
         """Return the rows that this peer gives to the sums; None if its data get no such models."""
+        if not self._gives_rows:
+            return None
+        if self._plan.epsilon:
+            return private_site_of(self._index, self._data)
+        return site_of(self._plan, self._index, self._data)
+
+    @property
+    def _gives_rows(self) -> bool:
         k = output_count(self._scorer.task, self._data.classes)
-        can = self._plan.has_sums and self._is_table and can_fit(self._data.shape[0], k)
-        return site_of(self._plan, self._index, self._data) if can else None
+        return self._plan.has_sums and self._is_table and can_fit(self._data.shape[0], k)
+
+    @property
+    def epsilon(self) -> float | None:
+        """What a simulated peer has spent of epsilon, None without noise."""
+        return self._spent if self._plan.epsilon else spent_by(self.whole)
 
     def needs_fit(self, site: Site, newest: Common | None) -> bool:
         """Tell whether this peer must call for a fit, given the `newest` common models that it can
         get. Those that are new to it serve for now, also if they were made without it. Others must
-        have been fitted with the very rows of its `site`."""
+        have been fitted with the very rows of its `site`, unless they have spent the budget."""
         had, checksum = self.progress.common, self.progress.checksum
+        if self._plan.epsilon:
+            return had is None and newest is None
         if newest is not None and (had is None or had.serial != newest.serial):
             return False
         return had is None or site.member not in had.members or checksum != site.secret
 
-    def take(self, common: Common, checksum: int) -> None:
-        """Take over new common models. `checksum` is the secret of the `site` that they go with."""
-        progress = self.progress
+    def take(self, common: Common, checksum: int, spent: float = 0.0) -> None:
+        """Take over new common models. `checksum` is the secret of the `site` that they go with,
+        and `spent` the epsilon that they have cost it in a simulation."""
+        progress, self._spent = self.progress, spent
         progress.common, progress.checksum = common, checksum
         if progress.summary is not None:
             progress.summary = replace(progress.summary, folds=self._folds())
@@ -167,9 +192,10 @@ class Finishing(Wrapper):
         )
 
     def summary(self) -> ErrorSummary | None:
-        """Return the summary that other peers may have; None before `weigh`, and of few rows."""
+        """Return the summary that other peers may have; None before `weigh`, of few rows, and
+        where all that leaves must have noise."""
         own = self.progress.summary
-        return own if own is not None and own.rows >= LEAST_SHARED else None
+        return own if own and own.rows >= LEAST_SHARED and not self._plan.has_noise else None
 
     def conclude(self, model: Vector, advice: weights.Advice, t: int | None = None) -> Vector:
         """Make the blend and the verdict, as far as the plan asks for them, of the federated
@@ -221,7 +247,7 @@ class Finishing(Wrapper):
         allowed = [*range(len(names))]
         if advice.own_only or self._is_spoiled(made(FEDERATED), own):
             allowed = [at for at in allowed if names[at] in (NETWORK, weights.SUMS)]
-        elif self.summary() is None:
+        elif own.rows < LEAST_SHARED:
             # The others' own models have had more rows: their errors tell nothing of this peer's.
             allowed.remove(alone)
         if self._plan.final.single_network:

@@ -14,7 +14,7 @@ from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import MAKING, LocalState
 from peer.learning.sums.common import Common
 from peer.metrics.verdict import Verdict
-from peer.plan import FinalPlan, Plan
+from peer.plan import FinalPlan, Plan, PrivacyPlan
 from peer.plan.methods import ALONE
 
 OWN, TRIAL = "own", "trial"
@@ -34,8 +34,10 @@ class Track(NamedTuple):
 
 
 def plan_alone(plan: Plan) -> Plan:
-    """Return the plan by which a peer trains the same network alone, on all its samples."""
-    return plan.model_copy(update={"method": ALONE, "final": FinalPlan(blend=False)})
+    """Return the plan by which a peer trains the same network alone, on all its samples and
+    without noise."""
+    update = {"method": ALONE, "final": FinalPlan(blend=False), "privacy": PrivacyPlan()}
+    return plan.model_copy(update=update)
 
 
 def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:

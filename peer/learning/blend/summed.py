@@ -13,10 +13,12 @@ from peer.data.dataset.partition import PeerData, thinned
 from peer.learning.blend.alone import residuals
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.learning.blend.estimators import Boosted, Estimator, Linear, row_weights, scores_of
-from peer.learning.sums.common import Common
+from peer.learning.sums.common import Common, common_models
 from peer.learning.sums.personal import linear_forms, tree_forms
-from peer.learning.sums.rows import FOLDS, Rows, Site
+from peer.learning.sums.private import private_models
+from peer.learning.sums.rows import FOLDS, Program, Rows, Site
 from peer.learning.sums.trees import DEPTH, LEAVES, Trees
+from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each
 from peer.learning.training.schedule import Indices
 from peer.plan import Plan
@@ -38,6 +40,32 @@ def site_of(plan: Plan, index: int, data: PeerData) -> Site:
     # A hash of the rows is unknown to others, and yet the same live and in the laboratory.
     secret = int.from_bytes(sha256(x.tobytes() + y.tobytes()).digest()[:8], signed=True)
     return Site(index, x, y, fold, weight, classes, data.pretrained, secret)
+
+
+def private_site_of(index: int, data: PeerData) -> Site:
+    """Return all training rows of peer `index`, each weighed by one over its subject's rows.
+
+    No row may decide whether another one counts, or how much. So none is left out, and classes have
+    no weights.
+    """
+    x, y = np.ascontiguousarray(data.train_x, np.float32), data.train_y
+    unit = np.arange(len(y)) if data.train_unit is None else data.train_unit
+    _, subject, rows = np.unique(unit, return_inverse=True, return_counts=True)
+    fold = np.zeros(len(y), np.int64)
+    return Site(index, x, y, fold, 1 / rows[subject], _classes_of(data), data.pretrained)
+
+
+def common_program(
+    plan: Plan,
+    sites: list[Site],
+    budgets: Mapping[int, SharedBudget],
+    members: tuple[int, ...],
+    serial: int,
+) -> Program[Common | None]:
+    """Fit the plan's common models: see `common_models`, or `private_models` under `epsilon`."""
+    if plan.epsilon:
+        return private_models(plan, sites, budgets, members, serial)
+    return common_models(sites, plan.seed, members, serial)
 
 
 def _classes_of(data: PeerData) -> int:

@@ -18,6 +18,7 @@ from typing import Any, Final, Self, cast
 import torch
 from torch import Tensor, nn
 
+from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import unwritable, write_output
 from peer.base.rng import GLOBAL_RNG, Purpose, generator
 from peer.base.user_code import user_code_errors
@@ -191,7 +192,7 @@ class Adapted(InParts):
         except OSError as error:
             raise unwritable(out, error) from None
         for name, content in (files | {"card.json": card.encode()}).items():
-            write_output(out / name, content)
+            write_output(out / name, content, mode=OWNER_ONLY)
 
 
 def _usual_targets(model: Any, heads: list[str]) -> list[str] | None:

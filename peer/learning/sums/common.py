@@ -10,10 +10,9 @@ import numpy as np
 
 from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rows import FOLDS, Numbers, Program, Rows, Site, outputs_of
+from peer.learning.sums.rows import LEAST_MEMBERS as LEAST_MEMBERS  # noqa: PLC0414
 from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
 
-LEAST_MEMBERS = 3
-"""Of two members, each could subtract its own values from a sum."""
 MOST_MEMBERS = 1000
 MOST_WEIGHTS = 100_000
 """Inputs times outputs of the largest linear model."""

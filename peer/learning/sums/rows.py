@@ -20,6 +20,10 @@ from peer.base.rng import Purpose, generator
 Numbers = npt.NDArray[Any]
 Result = TypeVar("Result")
 
+LEAST_MEMBERS = 3
+"""Of two members, each could subtract its own values from a sum."""
+LARGEST_GROUP = 64
+"""A member masks its values once for each other member of its group."""
 FOLDS = 5
 """Each model is fitted so many times in the same sums, each time without one fold of the rows."""
 LARGEST_GRADIENT = 8.0
@@ -64,6 +68,18 @@ class Regrouped(NamedTuple):
 Program = Generator[Sum, Sum | Regrouped, Result]
 
 
+def in_one_place(program: Program[Result]) -> Result:
+    """Return the result of a program that has the values of all members: its requests are the
+    totals already."""
+    try:
+        request = next(program)
+        while True:
+            request = program.send(request)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
+
+
 def outputs_of(classes: int) -> int:
     """Return q, the outputs of a model: one for numbers and for two classes, else one a class."""
     return classes if classes > 2 else 1
@@ -79,7 +95,7 @@ class Rows:
     def __init__(
         self, sites: Sequence[Site], members: Sequence[int], seed: int, serial: int
     ) -> None:
-        self.members, self._sites, self._seed, self._serial = tuple(members), sites, seed, serial
+        self.members, self.sites, self._seed, self._serial = tuple(members), sites, seed, serial
         self.x = np.concatenate([site.x for site in sites])
         self.sizes = np.array([len(site.y) for site in sites])
         self.starts = self.sizes.cumsum() - self.sizes
@@ -109,7 +125,7 @@ class Rows:
         Another list of members, or another fit, gives other numbers. Otherwise two totals could
         differ by exactly the answer of the one member that has gone, or has new rows.
         """
-        keys = (self._key(step, self._serial, own.member, own.secret) for own in self._sites)
+        keys = (self._key(step, self._serial, own.member, own.secret) for own in self.sites)
         draws = [generator(self._seed, Purpose.SUMS, t=key) for key in keys]
         sizes = zip(draws, self.sizes, strict=True)
         return np.hstack([rng.random((FOLDS, size), np.float32) for rng, size in sizes])
@@ -121,13 +137,13 @@ class Rows:
     @property
     def present(self) -> Numbers:
         """Whether the site of each row [m] is still among the members."""
-        return np.repeat(np.isin([site.member for site in self._sites], self.members), self.sizes)
+        return np.repeat(np.isin([site.member for site in self.sites], self.members), self.sizes)
 
     def outputs(self, w: Numbers) -> Numbers:
         """Return the outputs of linear models with the weights [FOLDS, q, inputs + 1]."""
         whole = np.rint(w.astype(np.float64) * _W_UNIT).reshape(-1, w.shape[2])
         z = whole @ self.whole_x.T / (_W_UNIT * X_UNIT)
-        return np.asarray(z, np.float32).reshape(FOLDS, self.q, -1)
+        return np.asarray(z, np.float32).reshape(len(w), self.q, -1)
 
     @cached_property
     def whole_x(self) -> Numbers:

@@ -47,7 +47,7 @@ _BLOCK = 2048
 """Rows that are added up at once."""
 _GRID = (np.sinh(np.linspace(-3, 3, 511)) * 1024).round().astype(np.float32) / 1024
 """The thresholds that there are: standardised inputs from -10 to 10, finest around 0."""
-_NEVER = np.finfo(np.float32).max
+NEVER = np.finfo(np.float32).max
 """The threshold of a node that parts nothing."""
 
 
@@ -133,7 +133,7 @@ class _Growth:
         # By level: where each row is in the tree of that level, and that tree's nodes.
         self._node = np.ones((*places, DEPTH + 1, m), np.uint8)
         self._feature = np.zeros((*places, DEPTH + 1, LEAVES), np.int16)
-        self._threshold = np.full((*places, DEPTH + 1, LEAVES), _NEVER, np.float32)
+        self._threshold = np.full((*places, DEPTH + 1, LEAVES), NEVER, np.float32)
         self._is_open = np.broadcast_to(np.arange(LEAVES) == 1, (*places, LEAVES)).copy()
         self.finished: list[tuple[Numbers, ...]] = []
 
@@ -175,7 +175,7 @@ class _Growth:
         places = (np.arange(wanted) + rng.random((FOLDS, TREES, wanted))) / wanted * ends[-1]
         at = np.searchsorted(ends, places).clip(max=len(odds) - 1)
         last = ((0, 0), (0, 0), (0, 1))
-        threshold = np.pad(cuts.threshold[at], last, constant_values=_NEVER)
+        threshold = np.pad(cuts.threshold[at], last, constant_values=NEVER)
         return _Cuts(np.pad(cuts.feature[at], last), threshold)
 
     def take(self, t: int, totals: Sum) -> None:
@@ -210,7 +210,7 @@ class _Growth:
         allowed = np.minimum(left[:, -1], right[:, -1]) >= LEAST_ROWS
         allowed[:, -1] = True  # no cut at all
         best, each = np.where(allowed, gain, -1).argmax(axis=1), np.arange(len(node))
-        found = _Cuts(np.zeros_like(self._feature[:, :, 0]), np.full(self._is_open.shape, _NEVER))
+        found = _Cuts(np.zeros_like(self._feature[:, :, 0]), np.full(self._is_open.shape, NEVER))
         for own, tried in zip(found, self._tried, strict=True):
             own[fold, tree, node] = tried[fold, tree, best]
         is_open = np.zeros((FOLDS, TREES, 2 * LEAVES), bool)

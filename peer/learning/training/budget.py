@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+import math
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache
+from types import ModuleType
 from typing import NamedTuple
 
+import numpy as np
+import numpy.typing as npt
+
 from peer.errors import UserError, install
-from peer.plan import PrivacyPlan
+from peer.learning.training.secret_draws import normal, repeatable_uniform, system_uniform
+from peer.plan import Plan, PrivacyPlan
 
 log = logging.getLogger(__name__)
 
@@ -78,6 +84,94 @@ class Budget:
         return _epsilon(tuple(spent), self._plan.delta)
 
 
+class SharedBudget:
+    """The plan's `epsilon` of member `index`, which pays for sums with shared noise.
+
+    Sums with noise multipliers sigma together are mu-GDP, where mu^2 adds up 1 / sigma^2 (J. Dong,
+    A. Roth and W. Su, "Gaussian differential privacy", 2022). That is exact, and Opacus turns it
+    into epsilon. `keep` stores what is spent. Raises UserError when Opacus is not installed.
+    """
+
+    exhausted = False
+    """Training goes on whatever is spent: under `epsilon` no network leaves the device."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        index: int,
+        spent: Iterable[Spent] = (),
+        keep: Callable[[Sequence[Spent]], None] = lambda _: None,
+    ) -> None:
+        assert plan.epsilon is not None
+        self._plan, self._index, self._keep, self.spent = plan, index, keep, list(spent)
+        self._whole = _largest_mu(plan.epsilon, plan.privacy.delta) ** 2
+
+    @property
+    def _used(self) -> float:
+        return sum(own.steps / own.noise**2 for own in self.spent)
+
+    @property
+    def left(self) -> float:
+        """The part of the budget that is not spent."""
+        return 1 - self._used / self._whole
+
+    @property
+    def epsilon(self) -> float:
+        """What is spent of epsilon, at the plan's delta."""
+        return _epsilon_of(math.sqrt(self._used), self._plan.privacy.delta)
+
+    def sigma(self, part: float) -> float:
+        """Return the noise multiplier of a sum that costs this part of the whole budget, less a
+        trifle, so that rounding never refuses the last part."""
+        return 1 / math.sqrt(part * self._whole * (1 - 1e-6))
+
+    def pay(self, sigma: float) -> bool:
+        """Book and store one sum with this noise multiplier, if there is enough left for it."""
+        if self._used + 1 / sigma**2 > self._whole:
+            return False
+        steps = sum(own.steps for own in self.spent if own.noise == sigma)
+        spent = [*(own for own in self.spent if own.noise != sigma), Spent(sigma, 1.0, steps + 1)]
+        self._keep(spent)
+        self.spent = spent
+        return True
+
+    def normal(self, size: int) -> npt.NDArray[np.float64]:
+        """Return so many secret standard normal numbers for the next sum."""
+        plan, step = self._plan, sum(own.steps for own in self.spent)
+        if plan.privacy.repeatable:
+            return normal(repeatable_uniform(plan.seed, self._index, step), size)
+        return normal(system_uniform, size)
+
+
+@lru_cache
+def _epsilon_of(mu: float, delta: float) -> float:
+    is_nothing = not mu or _gdp().delta_eps_mu(eps=0, mu=mu) <= delta
+    return 0.0 if is_nothing else float(_gdp().eps_from_mu(mu=mu, delta=delta))
+
+
+@lru_cache
+def _largest_mu(epsilon: float, delta: float) -> float:
+    from scipy.optimize import brentq
+
+    found = brentq(lambda mu: _gdp().delta_eps_mu(eps=epsilon, mu=mu) - delta, 1e-5, 100)
+    return float(found) * (1 - 1e-6)
+
+
+def _gdp() -> ModuleType:
+    try:
+        from opacus.accountants.analysis import gdp
+    except ImportError:
+        raise _no_opacus() from None
+    module: ModuleType = gdp
+    return module
+
+
+def _no_opacus() -> UserError:
+    return UserError(
+        "the plan trains with differential privacy, and Opacus is not installed", install("dp")
+    )
+
+
 @lru_cache(maxsize=1024)
 def _epsilon(spent: tuple[Spent, ...], delta: float) -> float:
     """Return an upper bound on the epsilon of steps (Mironov et al. 2019, by Opacus).
@@ -87,9 +181,7 @@ def _epsilon(spent: tuple[Spent, ...], delta: float) -> float:
     try:
         from opacus.accountants import RDPAccountant
     except ImportError:
-        raise UserError(
-            "the plan trains with differential privacy, and Opacus is not installed", install("dp")
-        ) from None
+        raise _no_opacus() from None
     accountant = RDPAccountant()
     accountant.history = [tuple(part) for part in spent]
     return float(accountant.get_epsilon(delta, alphas=_ORDERS))

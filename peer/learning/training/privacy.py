@@ -12,9 +12,8 @@ knows, undoes both. They come from the operating system's generator.
 from __future__ import annotations
 
 import math
-import os
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -22,25 +21,20 @@ import numpy.typing as npt
 import torch
 from torch import nn
 
-from peer.base.rng import Purpose, generator
 from peer.base.user_code import user_code_errors
 from peer.errors import UserError
 from peer.learning.modules.calling import logits_of
 from peer.learning.training.budget import Budget
 from peer.learning.training.optimisation import Loss
+from peer.learning.training.secret_draws import Uniform, normal, repeatable_uniform, system_uniform
 from peer.learning.trial import not_finite
 from peer.plan import Plan
-
-Uniform = Callable[[int], npt.NDArray[np.float64]]
-"""Draws so many numbers, uniform in the open interval (0, 1)."""
 
 UNTRAINABLE = (
     "privacy: the model cannot be trained by DP-SGD",
     "Opacus must see what every layer makes of each sample: no inplace=True, no EmbeddingBag",
 )
 """What is said of a model that is not for DP-SGD, and the hint."""
-
-_BITS = 52
 
 
 class Sampling(NamedTuple):
@@ -89,7 +83,7 @@ class PrivateSgd:
     def begin(self, t: int, budget: Budget) -> bool:
         """Begin round t and return whether the budget allows it; then it is booked."""
         if self._plan.privacy.repeatable:
-            self._uniform = _repeatable_uniform(self._plan.seed, self._index, t)
+            self._uniform = repeatable_uniform(self._plan.seed, self._index, t)
         return budget.spend(*self._sampling)
 
     def batches(self) -> Iterator[npt.NDArray[np.int64]]:
@@ -195,23 +189,6 @@ def _hint(reason: str) -> str:
     return UNTRAINABLE[1]
 
 
-def system_uniform(size: int) -> npt.NDArray[np.float64]:
-    """Draw from the operating system's cryptographic generator."""
-    bits = np.frombuffer(os.urandom(8 * size), dtype=np.uint64) >> np.uint64(64 - _BITS)
-    return _between_0_and_1(bits)
-
-
-def _repeatable_uniform(seed: int, index: int, t: int) -> Uniform:
-    rng = generator(seed, Purpose.PRIVACY, index=index, t=t)
-    return lambda size: _between_0_and_1(rng.integers(1 << _BITS, size=size, dtype=np.uint64))
-
-
-def _between_0_and_1(bits: npt.NDArray[np.uint64]) -> npt.NDArray[np.float64]:
-    return (bits.astype(np.float64) + 0.5) * 2.0**-_BITS
-
-
 def standard_normal(uniform: Uniform, size: int) -> torch.Tensor:
-    """Return so many independent standard normal numbers, float32 [size], by inversion."""
-    from scipy.special import ndtri
-
-    return torch.from_numpy(ndtri(uniform(size)).astype(np.float32))
+    """Return so many independent standard normal numbers, float32 [size]."""
+    return torch.from_numpy(normal(uniform, size).astype(np.float32))

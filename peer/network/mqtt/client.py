@@ -24,6 +24,7 @@ from urllib.parse import unquote, urlsplit
 
 from pydantic import SecretStr
 
+from peer.base import audit
 from peer.base.tasks import background, wait_at_most
 from peer.errors import UserError
 from peer.network.wire.address import is_loopback, parse_address, without_password
@@ -287,6 +288,8 @@ class Broker:
                 followed += 1
             while self._due:
                 topic = self._due.pop()
+                kind = "progress" if topic.split("/")[2:3] == ["metrics"] else "presence"
+                audit.record(f"broker {self._login.place}", kind, len(self._held[topic]))
                 await client.publish(topic, self._held[topic], qos=1, retain=True)
                 self._said.set()
             if not self._wake.is_set():

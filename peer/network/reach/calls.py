@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgpack
 
+from peer.base import audit
 from peer.errors import DeniedError, OtherNodeError, ProtocolError, UnreachableError
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.wire.address import GATEWAY_NAME, HostPort, is_ip
@@ -107,9 +108,11 @@ async def read(connection: socket.socket, size: int) -> bytes:
     return content
 
 
-async def _send(connection: socket.socket, signed: Signed) -> None:
-    frame = signed.pack()
-    await asyncio.get_running_loop().sock_sendall(connection, len(frame).to_bytes(2) + frame)
+async def _send(connection: socket.socket, to: str, content: bytes | Signed) -> None:
+    if isinstance(content, Signed):
+        content = len(frame := content.pack()).to_bytes(2) + frame
+    audit.record(to, "handshake", len(content))
+    await asyncio.get_running_loop().sock_sendall(connection, content)
 
 
 async def _receive(connection: socket.socket, purpose: SignedPurpose) -> tuple[Signed, list[str]]:
@@ -129,7 +132,7 @@ async def _receive(connection: socket.socket, purpose: SignedPurpose) -> tuple[S
 async def hear_call(connection: socket.socket, own: str) -> Call:
     """Greet as the node of id `own`, and return the call. Raises OSError or ProtocolError."""
     nonce = secrets.token_bytes(NONCE)
-    await asyncio.get_running_loop().sock_sendall(connection, MAGIC + bytes.fromhex(own) + nonce)
+    await _send(connection, "", MAGIC + bytes.fromhex(own) + nonce)
     signed, texts = await _receive(connection, SignedPurpose.CALL)
     if len(texts) < 4 or texts[:2] != [nonce.hex(), own]:
         raise ProtocolError("a call that was made for another connection")
@@ -141,7 +144,7 @@ async def answer(
 ) -> None:
     """Answer a call by `values`, or by a `denial`. Raises OSError."""
     payload = msgpack.packb([call.signature.hex(), denial, *values])
-    await _send(connection, key.sign(SignedPurpose.ANSWER, payload))
+    await _send(connection, call.caller, key.sign(SignedPurpose.ANSWER, payload))
 
 
 async def connect(address: HostPort) -> socket.socket:
@@ -214,7 +217,7 @@ async def call(
         signed = key.sign(SignedPurpose.CALL, msgpack.packb(texts))
         try:
             async with asyncio.timeout(2 * PATIENCE):  # a relay waits for the other node first
-                await _send(connection, signed)
+                await _send(connection, node, signed)
                 reply, (echo, denial, *values) = await _receive(connection, SignedPurpose.ANSWER)
         except (OSError, ProtocolError):
             raise UnreachableError("the gateway broke off the handshake") from None

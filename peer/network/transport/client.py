@@ -128,8 +128,10 @@ class Client:
                 leaves = self._endpoint.shaper is None or await self._endpoint.shaper.leave(
                     address, 0
                 )
-                if leaves and await link.channel.send([header], seconds, until=pending.reply.done):
-                    self._endpoint.counters.sent(request.kind, len(header), 0)
+                if leaves:
+                    await self._endpoint.send(
+                        link.channel, address, request, [header], seconds, until=pending.reply.done
+                    )
                 reply, chunks = await pending.reply
                 payload = sum(map(len, chunks))
                 if self._endpoint.shaper and not await self._endpoint.shaper.arrive(

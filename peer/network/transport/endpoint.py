@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
@@ -12,11 +12,14 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 import zmq
 import zmq.asyncio
 
+from peer.base import audit
 from peer.errors import UserError
 from peer.network.transport.channel import Channel
 from peer.network.transport.versions import VersionWatch
 from peer.network.wire.address import is_ip, resolve
+from peer.network.wire.contents import kind_of
 from peer.network.wire.counters import Counters, Fault
+from peer.network.wire.messages import Buffer, Message, Request
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -110,6 +113,34 @@ class Endpoint:
         if culprit not in self._logged and len(self._logged) < MAX_LOGGED:
             self._logged.add(culprit)
             log.log(level, "%s: %s (further ones are counted, not logged)", fault, detail)
+
+    async def send(
+        self,
+        channel: Channel,
+        to: str,
+        message: Message,
+        frames: Sequence[Buffer],
+        patience: float,
+        *,
+        answers: tuple[bytes, Request[Any] | None] | None = None,
+        until: Callable[[], bool] = bool,
+    ) -> None:
+        """Send a message as its `frames`, the header first, `to` a peer id or an address.
+
+        Every request and every reply leaves here, so this is where the audit is kept. A reply
+        `answers` the request of a routing id. `Channel.send` explains the rest.
+        """
+        route, request = answers or (None, None)
+        header, payload, is_sent = len(frames[0]), sum(map(len, frames[1:])), False
+        take_back = audit.record(to, kind_of(message, request), header + payload)
+        try:
+            routed = frames if route is None else [route, *frames]
+            is_sent = await channel.send(routed, patience, until=until)
+        finally:
+            if is_sent:
+                self.counters.sent(message.kind, header, payload)
+            else:
+                take_back()
 
     def socket(self, kind: int) -> zmq.Socket[bytes]:
         """Return a new socket with the options of all; `channels` has its traffic."""

@@ -155,7 +155,7 @@ class Server:
                 # It knows the token, or did: it may be told.
                 refused = Refused(reason=Reason.NOT_ADMITTED)
                 self._endpoint.spawn(
-                    self._reply(channel, routing_id, 0, refused, patience=0), "not-admitted"
+                    self._reply(channel, routing_id, None, refused, patience=0), "not-admitted"
                 )
                 return
             host = f"{sender} at {host}"
@@ -172,7 +172,7 @@ class Server:
             # Of use to whoever reads the sender's log: it cannot decode this either, and says why.
             refused = Refused(reason=Reason.VERSION, detail=f"protocol {PROTOCOL} is spoken here")
             self._endpoint.spawn(
-                self._reply(channel, routing_id, 0, refused, patience=0), "refuse-version"
+                self._reply(channel, routing_id, None, refused, patience=0), "refuse-version"
             )
             return
         except ProtocolError as error:
@@ -191,10 +191,10 @@ class Server:
         if request.is_for_observers and not self._may_observe(host):
             hint = "observers must be on this machine; --observable admits others"
             refused = Refused(reason=Reason.NOT_ADMITTED, detail=hint)
-            answer = self._reply(channel, routing_id, request.id, refused, patience=0)
+            answer = self._reply(channel, routing_id, request, refused, patience=0)
         elif (why := self._overload(asker, host)) is not None:
             refused = Refused(reason=Reason.BUSY, detail=why)
-            answer = self._reply(channel, routing_id, request.id, refused, patience=0)
+            answer = self._reply(channel, routing_id, request, refused, patience=0)
         else:
             self._answering += 1
             self._waiting[asker] += 1
@@ -270,26 +270,28 @@ class Server:
         if self._endpoint.shaper is None or await self._endpoint.shaper.leave(
             request.sender, payload
         ):
-            await self._reply(channel, routing_id, request.id, reply, chunks)
+            await self._reply(channel, routing_id, request, reply, chunks)
 
     async def _reply(
         self,
         channel: Channel,
         routing_id: bytes,
-        number: int,
+        request: Request[Any] | None,
         reply: Reply,
         chunks: Sequence[Buffer] = (),
         *,
         patience: float | None = None,
     ) -> None:
-        """Answer the request `number` of a sender that may be slow to read, or gone."""
+        """Answer a sender that may be slow to read, or gone. None is a request that was unread."""
+        number, to = (0, "") if request is None else (request.id, request.sender)
         header = encode(reply, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
         if patience is None:
             # The fewer places are left, the sooner one is taken from a receiver that does not read.
             patience = SEND_PATIENCE * (1 - self._answering / MAX_WAITING)
         try:
-            if await channel.send([routing_id, header, *chunks], patience):
-                self._endpoint.counters.sent(reply.kind, len(header), sum(map(len, chunks)))
+            await self._endpoint.send(
+                channel, to, reply, [header, *chunks], patience, answers=(routing_id, request)
+            )
         except TimeoutError:
             who = routing_id.hex()
             self._endpoint.blame(

@@ -8,7 +8,8 @@ from typing import Annotated, Final
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 
 from peer.base.files.checksummed import Checksummed
-from peer.metrics.verdict import Score, Verdict
+from peer.metrics.difference import Overall
+from peer.metrics.verdict import OMITTED_IF_NONE, Score, Verdict
 from peer.network.wire.messages import Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
@@ -39,6 +40,7 @@ class DeviceReport(BaseModel):
     `heard`: when the node last heard it. `round`: its last finished one. `score`: the plan's
     headline metric there. `path`: direct if it can be dialled, relayed if not, empty if that is not
     known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
+    Under `share = "sums"` it tells only the `overall` verdict.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -54,6 +56,7 @@ class DeviceReport(BaseModel):
     verdict: Verdict | None = None
     verdict_round: Round = 0
     partners: tuple[Index, ...] = ()
+    overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
 
 
 REPORTS = TypeAdapter(list[DeviceReport])

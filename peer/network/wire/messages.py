@@ -24,6 +24,7 @@ import msgpack
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.errors import ProtocolError, UserError, VersionError
+from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, PartName, Score, Verdict
 from peer.plan import Plan
 from peer.plan.tables.common import MAX_PEERS
@@ -436,11 +437,13 @@ class Posted(Reply):
 
 class Collect(Request[Posted]):
     """Send what you have posted under `topic` for the masked sums, and wait up to `wait` seconds
-    for it. See `peer.rounds.sums.session`. Only plans with sums have it."""
+    for it. See `peer.rounds.sums.session`. Only plans with sums have it. `mean` numbers the sums of
+    the rounds, under `share = "sums"`."""
 
     kind: Literal["collect"] = "collect"
     topic: Annotated[str, Field(pattern=r"^[a-z]{1,8}( [0-9a-f]{1,64}){0,2}$")]
     wait: Annotated[float, Field(ge=0, le=60)]
+    mean: Annotated[Annotated[int, Field(ge=0, lt=2**40)] | None, OMITTED_IF_NONE] = None
 
 
 class Reached(Reply):
@@ -594,12 +597,14 @@ class ShowDevices(Request[Shared]):
 
 
 class Conclusion(Request[Done]):
-    """To the bootstrap node: my verdict after `round`, and whom I learned with."""
+    """To the bootstrap node: my verdict after `round`, and whom I learned with. Under `share =
+    "sums"` there is only the verdict over all sites."""
 
     kind: Literal["conclusion"] = "conclusion"
     round: Round
-    verdict: Verdict
+    verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = None
     partners: Indices = ()
+    overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
 
 
 class Guess(Request[Done]):

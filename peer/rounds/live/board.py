@@ -13,23 +13,25 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.wire.messages import Collect, Posted, Reason, Response, State, split
 from peer.plan import Plan
 from peer.rounds.live.snapshots import MAX_WAITERS, PATIENCE
-from peer.rounds.sums.session import LIST, Post, Read
+from peer.rounds.sums.session import LIST, OFFER, Post, Read
 
 _KEPT = 6
 """Posts that stay, beside the lists of a meeting. Nobody is more than a step behind."""
 
 
 class Board:
-    """Posts by topic. `lookup(topic)` answers a topic that is not posted: it returns a content,
-    None if one may still come, or raises RefusedError. `sent` counts the bytes given out."""
+    """Posts by topic. `lookup(request)` answers a topic that is not posted: it returns a content,
+    None if one may still come, or raises RefusedError. `sent` counts the bytes given out. `mean` is
+    the number of the mean that this peer is at, on a board for the sums of rounds."""
 
-    def __init__(self, plan: Plan, swarm: Swarm, lookup: Callable[[str], bytes | None]) -> None:
+    def __init__(self, plan: Plan, swarm: Swarm, lookup: Callable[[Collect], bytes | None]) -> None:
         self._swarm, self._lookup = swarm, lookup
         self._patience = plan.network.request_timeout
         self._posts: dict[str, bytes] = {}
         self._lists: dict[str, bytes] = {}
         self._changed, self._waiters = asyncio.Event(), 0
         self.key, self.sent = "", 0
+        self.mean: int | None = None
 
     def post(self, post: Post) -> None:
         """Answer a `Post`, and wake those who wait."""
@@ -51,7 +53,9 @@ class Board:
         try:
             while True:
                 content = self._posts.get(topic, self._lists.get(topic))
-                if content is not None or (content := self._lookup(topic)) is not None:
+                if topic == OFFER and request.mean != self.mean:  # all other topics name a key
+                    content = None
+                if content is not None or (content := self._lookup(request)) is not None:
                     self.sent += len(content)
                     return Posted(), split(content)
                 if loop.time() >= end:
@@ -79,7 +83,7 @@ class Board:
     async def _ask(self, index: int, topic: str, size: int) -> bytes | None:
         """Return a member's post, however long that takes; None if it will never come."""
         swarm = self._swarm
-        request = Collect(topic=topic, wait=min(PATIENCE, self._patience / 2))
+        request = Collect(topic=topic, wait=min(PATIENCE, self._patience / 2), mean=self.mean)
         while (member := swarm.member(index)) is None or (
             member.state not in (State.DEAD, State.LEFT) and not swarm.is_unreachable(index)
         ):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from peer.learning.learner import UNTESTED, Learner, Vector
-from peer.learning.training.budget import Budget
+from peer.learning.training.budget import Budget, SharedBudget
 from peer.metrics.headline import headline_of
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
@@ -39,7 +39,7 @@ class PeerContext:
     transport: Transport
     recorder: Recorder
     in_worker: Callable[..., Any]
-    budget: Budget | None
+    budget: Budget | SharedBudget | None
     credentials: Credentials | None = None
     newer_learner: Callable[[Learner], Learner | None] | None = None
 

@@ -198,11 +198,13 @@ class SnapshotExchange:
     def serve(self, on_asked: Callable[[int], None]) -> None:
         """Answer others from now on; `on_asked` gets the round of every snapshot that they want."""
         self._on_asked, router = on_asked, self._transport.router
+        router.add(Await, self._answer_await)
+        if self._plan.by_sums:
+            return
         router.add(Probe, self._answer_probe)
         router.add(Lookup, self._answer_lookup)
         router.add(Pull, self._answer_pull)
         router.add(Consult, self._answer_consult)
-        router.add(Await, self._answer_await)
 
     async def _snapshot_for(self, request: Probe | Lookup | Pull | Consult) -> Snapshot:
         self._on_asked(request.round)

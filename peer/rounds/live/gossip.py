@@ -21,8 +21,8 @@ from peer.base.files.offload import Offloaded, is_large, offload
 from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
 from peer.learning.learner import Vector
+from peer.learning.sums.rows import LEAST_MEMBERS
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
-from peer.matching.baselines import Local
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Status
@@ -31,6 +31,7 @@ from peer.rounds import program, rules
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
+from peer.rounds.live.means import LiveMeans
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.live.sums import LiveSums
@@ -71,7 +72,8 @@ class GossipRounds(LiveRounds):
             folder=context.state.path,
             credentials=context.credentials,
         )
-        self.sums = LiveSums(context, lambda: self.learner)
+        self._means = LiveMeans(context, self._pace.asked_for)
+        self.sums = LiveSums(context, lambda: self.learner, self._means)
         self._notes: dict[str, Any] = {}
 
     @property
@@ -126,6 +128,7 @@ class GossipRounds(LiveRounds):
         finished, restarted = self._work.state.t, self._work.state.t > 0
         if restarted:
             self.snapshots.first = finished + 1
+            self._means.skip_to(finished + 1)
             await self._advance(Status(finished=finished))
         if finished >= self.plan.last:
             self._scores = await self._in_worker(self.learner.evaluate, self._exported)
@@ -143,10 +146,15 @@ class GossipRounds(LiveRounds):
         [choice] Such rounds fade: a device that is offline for a night would replace all that it
         has learned with others by what it can learn alone.
         """
-        if self.plan.until != OPEN or t <= self.plan.rounds or self._alone or self._living():
+        needed = LEAST_MEMBERS - 1 if self.plan.by_sums and self.plan.n != 2 else 1
+        is_fading = self.plan.until == OPEN and t > self.plan.rounds and not self._alone
+        if not is_fading or len(self._living()) >= needed:
             return
-        log.info("no other device is present; resting until one is")
-        while not self._living():
+        if needed > 1:
+            log.info("sums need %d devices; resting until so many are present", LEAST_MEMBERS)
+        else:
+            log.info("no other device is present; resting until one is")
+        while len(self._living()) < needed:
             await self.swarm.changed(1.0)
 
     def _is_begun(self, t: int) -> bool:
@@ -213,6 +221,10 @@ class GossipRounds(LiveRounds):
                 case program.AskProgress():
                     reached = await self._reached()
                     answer = self.swarm.trusted(self.plan.horizon), reached
+                case program.PullNewest(front, sources) if self.plan.by_sums:
+                    await self._skip_to(front + 1)
+                    found = await self._means.newest(sources, self._work.initial.size)
+                    answer = found, await self._reached()
                 case program.PullNewest(front, sources):
                     await self._skip_to(front + 1)
                     async with asyncio.TaskGroup() as group:
@@ -236,6 +248,7 @@ class GossipRounds(LiveRounds):
     async def _skip_to(self, t: int) -> None:
         """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""
         self.snapshots.first = t
+        self._means.skip_to(t)
         await self._advance(self.snapshots.status.model_copy(update={"finished": t - 1}))
 
     async def _round(self, t: int) -> None:
@@ -251,6 +264,11 @@ class GossipRounds(LiveRounds):
                 case program.Train():
                     answer, encoded = await self._train(t)
                     clock.lap("train")
+                case program.Publish() if self.plan.traits.family == "sums":
+                    await self._advance(self.status.model_copy(update={"published": t}))
+                case program.AddUp(_, of) as request:
+                    part = await self._in_worker(self._work.part, of)
+                    answer = await self._means.add_up(request, part)
                 case program.Publish():
                     snapshot, own = await self._publish(t, encoded)
                 case program.Compare(_, candidates):
@@ -325,6 +343,7 @@ class GossipRounds(LiveRounds):
             clock=clock,
             diverged=end.diverged,
             notes=end.notes | self._notes,
+            overall=end.overall,
             **vars(self.exchange.tally),
         )
         self._notes, state = {}, self._work.state
@@ -349,8 +368,8 @@ class GossipRounds(LiveRounds):
 
     @property
     def _alone(self) -> bool:
-        """Whether the method has no exchange at all."""
-        return isinstance(self._matcher, Local)
+        """Whether the rounds have no exchange at all."""
+        return program.is_unbound(self.plan, self._matcher)
 
     async def _hear(
         self, snapshot: Snapshot, candidates: list[int], own: GradientEvidence | None

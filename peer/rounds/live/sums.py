@@ -9,9 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import safetensors.numpy
 from safetensors import SafetensorError
@@ -19,17 +18,18 @@ from safetensors import SafetensorError
 from peer.errors import RefusedError
 from peer.learning.blend.access import at_finishing
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.summed import common_program
 from peer.learning.learner import Learner
-from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common, common_models
+from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common
 from peer.learning.sums.rows import Site
-from peer.network.security.identity import SignedPurpose
+from peer.learning.training.budget import SharedBudget
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.offences import Offence
-from peer.network.wire.messages import Collect, Reason
+from peer.network.wire.messages import Collect, Reason, Response
 from peer.rounds.live.board import Board
+from peer.rounds.live.company import LiveCompany, answered
 from peer.rounds.live.context import PeerContext
-from peer.rounds.program import resume
-from peer.rounds.sums.roster import Offer
+from peer.rounds.live.means import LiveMeans
 from peer.rounds.sums.session import LIST, OFFER, Post, Read, Session
 
 log = logging.getLogger(__name__)
@@ -44,10 +44,13 @@ _TOLD_EVERY = 15.0
 
 
 class LiveSums:
-    """The common models of the peer of a `context`, whose current learner `learner()` returns."""
+    """The common models of the peer of a `context`, whose current learner `learner()` returns.
+    `means` answers for the sums of the rounds, where the plan has any."""
 
-    def __init__(self, context: PeerContext, learner: Callable[[], Learner]) -> None:
-        self._context, self._learner = context, learner
+    def __init__(
+        self, context: PeerContext, learner: Callable[[], Learner], means: LiveMeans | None = None
+    ) -> None:
+        self._context, self._learner, self._means = context, learner, means
         self._plan, self._swarm = context.plan, context.swarm
         self._board = Board(context.plan, context.swarm, self._lookup)
         self._woken, self._idle = asyncio.Event(), asyncio.Event()
@@ -60,7 +63,12 @@ class LiveSums:
 
     def serve(self) -> None:
         """Answer the other members from now on."""
-        self._context.transport.router.add(Collect, self._board.answer)
+        self._context.transport.router.add(Collect, self._answer)
+
+    async def _answer(self, request: Collect) -> Response:
+        if request.mean is not None and self._means is not None:
+            return await self._means.answer(request)
+        return await self._board.answer(request)
 
     async def run(self) -> None:
         """Take part in a fit whenever this peer or another one needs it; never returns."""
@@ -150,9 +158,9 @@ class LiveSums:
         self._idle.clear()
         self._woken.set()
 
-    def _lookup(self, topic: str) -> bytes | None:
+    def _lookup(self, request: Collect) -> bytes | None:
         """Answer a topic that is not on the board: see `Board`."""
-        kind, *words = topic.split()
+        kind, *words = request.topic.split()
         is_fitting = not self._idle.is_set()
         if kind == COMMON and words:
             if is_fitting:
@@ -196,72 +204,36 @@ class LiveSums:
             return
         await self._hear_of_quorum()
         last = 0 if self._common is None else self._common.serial
-        company = _Company(self._context, loop)
+        company = LiveCompany(self._context)
         session = Session(site.member, company, last % (2**31 - 1) + 1)
         # Only a first fit is repeatable. If a later one drew the same rows, the difference of two
         # totals would be exactly the new rows of another member.
         is_first, self._has_fitted = not (last or self._has_fitted), True
         drawn = site if is_first else site._replace(secret=secrets.randbits(63))
-        steps = session.run(partial(common_models, [drawn], self._plan.seed))
+        budget = self._context.budget
+        budgets = {site.member: budget} if isinstance(budget, SharedBudget) else {}
+        steps = session.run(partial(common_program, self._plan, [drawn], budgets))
         sent, told = self._board.sent, loop.time()
         log.info("meeting the other members to fit the common models")
-        answer: Any = None
-        while isinstance(request := await asyncio.to_thread(resume, steps, answer), Post | Read):
-            if isinstance(request, Post):
-                if request.contents.get(OFFER) and session.steps:
-                    log.info("a sum of the fit was lost; the members meet again")
-                self._board.post(request)
-            else:
-                answer = await self._board.read(request)
-            company.look()
+
+        def watch(request: Post | Read) -> None:
+            nonlocal told
+            if isinstance(request, Post) and request.contents.get(OFFER) and session.steps:
+                log.info("a sum of the fit was lost; the members meet again")
             if loop.time() > told + _TOLD_EVERY:
                 log.info("fitting the common models: %d sums so far", session.steps)
                 told = loop.time()
-        if request is None:
+
+        if (common := await answered(steps, self._board, company, watch)) is None:
             log.warning(
-                "no fit of the common models with this peer; it ended after %d sums", session.steps
-            )
+                "no fit of the common models with this peer; it ended after %d sums%s",
+                session.steps, "; it needs 3 members with epsilon left" * bool(budgets),
+            )  # fmt: skip
             return
-        self._newest = request, site.secret
+        self._newest = common, site.secret
         log.info(
             "fitted the common models among %d members, in %d masked sums; %.1f MB sent",
-            len(request.members), session.steps, (self._board.sent - sent) / 1e6,
+            len(common.members), session.steps, (self._board.sent - sent) / 1e6,
         )  # fmt: skip
-
-
-class _Company:
-    """The `Company` of a session. That runs in a thread, and the swarm belongs to the `loop`."""
-
-    def __init__(self, context: PeerContext, loop: asyncio.AbstractEventLoop) -> None:
-        self._swarm, self._keys, self._loop = context.swarm, context.credentials, loop
-        self._plan = context.plan
-        self.look()
-
-    def look(self) -> None:
-        """Note what the swarm believes now. It is called on the loop."""
-        self._present = self._swarm.trusted(self._plan.horizon)
-        self._peers = {own.record.index: own.record.peer for own in self._swarm.members()}
-
-    def present(self) -> Sequence[int]:
-        return self._present
-
-    def signed(self, offer: Offer) -> Offer:
-        if self._keys is None:
-            return offer
-        proof = self._keys.proof(SignedPurpose.OFFER, offer.statement(self._plan.digest))
-        return offer.model_copy(update={"proof": proof})
-
-    def are_genuine(self, offers: Sequence[Offer]) -> bool:
-        if self._keys is None:
-            return True
-        signers = set()
-        for offer in offers:
-            statement = offer.statement(self._plan.digest)
-            signer = self._keys.signer(SignedPurpose.OFFER, statement, offer.proof)
-            if signer is None or self._peers.get(offer.member, signer) != signer:
-                return False
-            signers.add(signer)
-        return len(signers) == len(offers) and all(map(self._keys.is_member, signers))
-
-    def blame(self, member: int, mistake: str) -> None:
-        self._loop.call_soon_threadsafe(self._swarm.misbehaved, member, mistake, Offence.MALFORMED)
+        for paid in budgets.values():
+            log.info("%.2f of epsilon = %g is spent", paid.epsilon, self._plan.epsilon)

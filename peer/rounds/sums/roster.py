@@ -11,10 +11,9 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.errors import ProtocolError
 from peer.learning.sums.common import LEAST_MEMBERS, MOST_MEMBERS
+from peer.learning.sums.rows import LARGEST_GROUP
 from peer.network.wire.messages import Index, Proof
 
-LARGEST_GROUP = 64
-"""A member masks its values once for each other member of its group."""
 OFFER_BYTES = 1024
 LIST_BYTES = MOST_MEMBERS * OFFER_BYTES
 _Hash = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]

@@ -20,10 +20,9 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from peer.errors import ProtocolError
-from peer.learning.sums.rows import Program, Regrouped, Sum
+from peer.learning.sums.rows import LARGEST_GROUP, Program, Regrouped, Sum
 from peer.rounds.sums.masks import Masks, opened, size_of, words_of
 from peer.rounds.sums.roster import (
-    LARGEST_GROUP,
     LIST_BYTES,
     OFFER_BYTES,
     Offer,

@@ -185,7 +185,7 @@ class PeerTrackers:
             self._trackers[row.index] = [
                 Tracker(target, run, plan, key=key) for target in self._targets
             ]
-        shown = row.impersonal() if plan.privacy.enabled else row
+        shown = row.for_others(plan)
         for tracker in self._trackers[row.index]:
             tracker.log(row.t, figures_of(shown))
 

@@ -13,9 +13,8 @@ from peer.errors import UserError, pip_install
 from peer.learning.blend.estimators import scores_of
 from peer.learning.blend.summed import estimator_of
 from peer.learning.sums.common import common_models
-from peer.learning.sums.rows import FOLDS, Numbers, Site
+from peer.learning.sums.rows import FOLDS, Numbers, Site, in_one_place
 from simulations.experiments.bench.harness import Row, announce, markdown_table
-from simulations.populations.sums import fitted
 
 SIZES = (10_000, 100_000, 1_000_000)
 COLUMNS, SITES, TEST_ROWS = 20, 5, 10_000
@@ -44,7 +43,7 @@ def run_trees(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
         sites = [Site(i, x[own], y[own], fold[own], weight[own], 1) for i, own in shares]
         with threadpool_limits(1):
             began = time.process_time()
-            trees = fitted(common_models(sites, 0, tuple(range(SITES)), 1)).trees
+            trees = in_one_place(common_models(sites, 0, tuple(range(SITES)), 1)).trees
             times[rows] = seconds = time.process_time() - began
         assert trees is not None
         error = _rmse(scores_of(estimator_of(trees, classes=1), x[rows:])[:, 0], y[rows:])

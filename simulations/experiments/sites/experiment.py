@@ -19,12 +19,20 @@ from peer.base.names import shown
 from peer.data.loading.checks.notes import INFLATING
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.verdict_figures import count_verdicts
+from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE, AUTO
+from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
 from peer.views.status_text import verdict_parts
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
-from simulations.experiments.sites.planning import REPORT, SITES, Planned, read_sites
+from simulations.experiments.sites.planning import (
+    REPORT,
+    SITES,
+    Planned,
+    read_sites,
+    with_public_ranges,
+)
 from simulations.experiments.sites.planning import check_out as check_out  # noqa: PLC0414
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.experiments.sites.workers import Workers
@@ -76,7 +84,7 @@ def run_sites(
     console, results = make_console(), None
     with workers or Workers(modules) as pool:
         for seed in seeds:
-            seeded = changed(plan, {"seed": seed})
+            seeded = with_public_ranges(changed(plan, {"seed": seed}), spec, task, model, device)
             data = read_sites(spec, seeded, task, model, device)
             dialects = [site.table.dialect for site in data.sites]
             trial = Trial(
@@ -133,7 +141,7 @@ def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Con
     else:
         first = "" if best == plan.method else f" Name it first in --methods to get its {PLAN}."
         print(f"\nFor devices, {best} is recommended: it beat the sites alone.{first}")
-        if "from_sums" in figures[best]["verdicts"]:
+        if "from_sums" in figures[best]["verdicts"] and not plan.by_sums:
             print("Its plan has models from sums. --set final.sums=false shows what they add.")
 
 
@@ -164,7 +172,26 @@ def _introduction(planned: Planned, trial: Trial) -> list[str]:
         f"task: {planned.task} ({planned.reason}){classes}; metric: {headline_of(plan).title}",
         f"{plan.n} sites, {len(data.train_y):,} training rows, {len(data.test_y):,} test rows; "
         f"{inputs}",
+        *_what_leaves(planned.plan),
     ]
+
+
+def _what_leaves(plan: Plan) -> list[str]:
+    if not plan.by_sums:
+        return []
+    lines = ["only masked sums leave a site, so no clusters are found: all sites share one model"]
+    if plan.epsilon:
+        unit = "subject" if plan.table.subject else "row"
+        lines.append(
+            f"the sums have noise for epsilon = {plan.epsilon:g} and delta = "
+            f"{plan.privacy.delta:g}, for one {unit}; the exported models have none"
+        )
+    if plan.epsilon and plan.encoding == Encoding():
+        lines.append(
+            "ranges and the names of categories and classes are taken from these tables, and are "
+            f"treated as public; {PLAN} lists them"
+        )
+    return lines
 
 
 def _begin(trial: Trial, sources: dict[str, str]) -> None:
@@ -232,7 +259,10 @@ def _report(
     page = Page(
         title=f"{out.resolve().name}: {plan.n} sites predict {predicted}",
         lead=_introduction(planned, trial)[0],
-        notes=_doubts(notes),
+        notes=[
+            *_doubts(notes),
+            *(f"{line[0].upper()}{line[1:]}." for line in _what_leaves(planned.plan)),
+        ],
         facts=[(name, f"{value:,}") for name, value in facts.items()],
         sheet=results.by_method(),
         by_site=results.by_site(dict.fromkeys([BEST, *results.metrics])),

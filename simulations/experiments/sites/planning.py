@@ -14,6 +14,7 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset.classes import one_class
+from peer.data.encoding.summary import merge
 from peer.data.loading.advice import IMBALANCED
 from peer.data.loading.labels import Classes, infer_task
 from peer.data.loading.loading import read_data
@@ -26,7 +27,7 @@ from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
 from peer.plan.plan import OPEN_PLACES
-from peer.plan.tables.data import TablePlan
+from peer.plan.tables.data import Encoding, TablePlan
 from simulations.running.run import changed
 
 SITES, REPORT = "sites.json", "report.html"
@@ -56,6 +57,15 @@ def read_sites(
     )
     assert isinstance(data, TableData)
     return data
+
+
+def with_public_ranges(plan: Plan, spec: str, task: str, model: str | None, device: str) -> Plan:
+    """Return a plan with `epsilon` and the encoding of all sites' training rows, as if that were
+    public. Any other plan, and one with an encoding of its own, stays as it is."""
+    if not plan.epsilon or plan.encoding != Encoding():
+        return plan
+    summaries = read_sites(spec, plan, task, model, device).summaries
+    return plan.model_copy(update={"encoding": merge(dict(enumerate(summaries)), plan)})
 
 
 def check_out(out: Path, *, overwrite: bool) -> None:
@@ -95,6 +105,7 @@ def plan_sites(
             "simulate sites compares heads on a frozen base, and has no baselines for LoRA",
             'use simulate compare, and a plan with partition.kind = "sites"',
         )
+    changed(plan, {key: changes.get(key) for key in ("share", "epsilon")})  # a mistake is told now
     data = read_sites(spec, plan, task, model)
     peers = [site for site in data.sites if len(site.train)]
     if len(peers) < 2:

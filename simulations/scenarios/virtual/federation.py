@@ -101,7 +101,7 @@ class VirtualFederation(ABC, Generic[Peer]):
         self._clusters = [*scenario.people.clusters]
         self._rows: deque[Finished] = deque()
         self._script = ScriptRunner(scenario, self, self.clock)
-        if self.plan.privacy.enabled:
+        if self.plan.has_noise:
             for peer in peers:
                 peer.epsilon = 0.0
 

@@ -18,11 +18,11 @@ from peer.learning.blend.access import summary_of
 from peer.learning.learner import Vector
 from peer.learning.training.budget import spent_by
 from peer.matching.base import MatcherSettings
-from peer.matching.baselines import Local
 from peer.matching.registry import create_matcher
 from peer.rounds import program, rules
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.local_work import LocalWork
+from peer.rounds.sums.means import Mean, Of
 from peer.storage.checkpoint import PeerState
 from simulations.populations.snapshots import Rules
 from simulations.scenarios.event_loop import EventLoop
@@ -98,6 +98,7 @@ class VirtualPeer(Member):
     t: int = 0
     published: int = 0
     first: int = 1
+    summed: int = 0
     training: Training | None = None
     snapshots: dict[int, VirtualSnapshot] = field(default_factory=dict)
     waiting: list[PendingExchange] = field(default_factory=list)
@@ -139,10 +140,12 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         )
         staleness = self.plan.network.staleness
         self._staleness = None if staleness == "async" else staleness
-        self._alone = isinstance(self.peers[0].work.matcher, Local)
+        self._alone = program.is_unbound(self.plan, self.peers[0].work.matcher)
         self._lockstep = self.plan.lockstep
         self._progress = Progress()
         self._held: list[VirtualPeer] = []
+        self._adding: dict[int, VirtualPeer] = {}
+        self._mean: Mean | None = None
         self._front = 0
 
     def _open(self) -> None:
@@ -200,15 +203,30 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
                 self._ask(peer, [j for j in neighbours if j not in peer.heard], "pull")
             case program.Consult(_, peers):
                 self._ask(peer, peers, "consult")
+            case program.AddUp() as request:
+                self._adding[i] = peer
+                self.clock.after(self.plan.network.round_timeout, self._add_up, peer, request, True)
+                self._add_up(peer, request)
             case program.Evaluate() as end:
                 self._finish(peer, end)
+            case _:
+                self._catch_up(peer)
+
+    def _catch_up(self, peer: VirtualPeer) -> None:
+        """Begin what `program.keep_up` asks."""
+        i = peer.index
+        match peer.request:
             case program.AskProgress():
                 known = self.world.known(i, self.plan.rounds)
                 self._answer(peer, (known, [self.peers[j].reached for j in known]))
             case program.PullNewest(front, sources):
                 peer.t = front
                 self._skip_to(peer, front + 1)
-                self._ask(peer, sources, "pull-newest")
+                if not self.plan.by_sums:
+                    self._ask(peer, sources, "pull-newest")
+                else:  # [choice] the last mean comes at once
+                    found = {j: self._mean.values for j in sources if self._mean is not None}
+                    self._answer(peer, (found, ()))
             case program.Join(t):
                 self._skip_to(peer, t)
                 self.world.takes_part_from(i, t)
@@ -268,6 +286,35 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             if peer in self._held and not self._outruns(peer):
                 self._held.remove(peer)
                 self._publish(peer)
+        for peer in [*self._adding.values()]:
+            self._add_up(peer, peer.request)
+
+    def _add_up(self, peer: VirtualPeer, request: program.AddUp, is_overdue: bool = False) -> None:
+        """Take a mean among those that wait for it, unless another peer is still to come."""
+        if peer.index not in self._adding or peer.request is not request:
+            return
+        group = [peer]
+        for other in (self.peers[j] for j in self.world.known(peer.index, request.t)):
+            if other.index in self._adding and other.request == request:
+                group.append(other)
+            elif other.finished < request.t and other.summed < request.number and not is_overdue:
+                return
+        self.backlog.clear()
+        parts, lives = {}, [(own, self._life(own)) for own in group]
+        for own in sorted(group, key=lambda own: own.index):
+            own.summed, parts[own.index] = request.number, own.work.part(request.of)
+            if own.attack is not None and request.of is Of.NETWORKS:
+                forged = own.snapshots[request.t].content.model
+                parts[own.index] = parts[own.index]._replace(values=forged)
+            del self._adding[own.index]
+
+        def take(mean: Mean | None) -> None:
+            self._mean = mean if mean and request.of is Of.NETWORKS else self._mean
+            for own, life in lives:
+                if life == self._life(own) and own.steps is not None:
+                    self._answer(own, mean)
+
+        self.sums.add_up(request.number, parts, take)
 
     def _publish(self, peer: VirtualPeer) -> None:
         """Store the snapshot, and serve the peers that wait for it."""
@@ -471,6 +518,7 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         peer.queued.clear()
         peer.snapshots, peer.published, peer.training, peer.heard = {}, 0, None, {}
         peer.steps = peer.request = None
+        self._adding.pop(peer.index, None)
         peer.finished = peer.saved.t if peer.saved is not None else 0
         self._progress.drop(peer.index)
         if peer in self._held:

@@ -1,4 +1,4 @@
-"""The fits of the common models in virtual time.
+"""Masked sums in virtual time: the fits of the common models, and the means of rounds.
 
 Every sum travels to its collectors and back, as live. A member that is gone by then costs that step
 and one time-out. [choice] Meetings and arithmetic take no time, and one fit runs at a time.
@@ -13,13 +13,15 @@ from operator import methodcaller
 from typing import Any
 
 from peer.learning.blend.access import at_finishing, common_of
-from peer.learning.sums.common import Common, common_models
-from peer.learning.sums.rows import Regrouped, Site, Sum
+from peer.learning.blend.summed import common_program
+from peer.learning.sums.common import Common
+from peer.learning.sums.rows import Regrouped, Site, Sum, in_one_place
 from peer.plan import Plan
 from peer.rounds.program import resume
 from peer.rounds.sums.masks import size_of
+from peer.rounds.sums.means import Mean, Part, mean_of
 from peer.rounds.sums.roster import collectors_of, groups_of, is_enough
-from simulations.populations.sums import as_told
+from simulations.populations.sums import as_told, budgets_of
 from simulations.scenarios.virtual.deferred_training import Backlog
 from simulations.scenarios.virtual.link_model import LinkModel
 from simulations.scenarios.virtual.network_view import NetworkView
@@ -42,7 +44,7 @@ class VirtualSums:
         self._checksums: dict[int, int] = {}
         self._lives: dict[int, int] = {}  # of the members of the fit that runs
         self._waiting: list[Callable[[], None]] = []
-        self._steps = 0
+        self._steps, self._budgets = 0, budgets_of(plan)
 
     def before(self, i: int, after: int, t: int, then: Callable[[], None]) -> None:
         """Call `then` once peer i has the common models that are due in round t, unless it ends."""
@@ -70,8 +72,8 @@ class VirtualSums:
         self._lives, self._steps = {j: self._world.incarnation[j] for j in members}, 0
         liars = [j for j in members if self._peers[j].attack is not None]
         serial = 1 if self._newest is None else self._newest.serial + 1
-        self._program = common_models(
-            as_told(self._sites, liars), self._plan.seed, tuple(members), serial
+        self._program = common_program(
+            self._plan, as_told(self._sites, liars), self._budgets, tuple(members), serial
         )
         return self._answer(None)
 
@@ -81,13 +83,35 @@ class VirtualSums:
         if isinstance(request, Common):
             self._newest = request
             self._checksums = {s.member: s.secret for s in self._sites if s.member in self._lives}
+        if not isinstance(request, Sum):
             return self._end()
-        collectors = collectors_of(groups_of([*self._lives], b""), self._steps)
+        then = partial(self._stepped, request)
+        return self._travel(self._lives, self._steps, size_of(request), then)
+
+    def add_up(
+        self, step: int, parts: dict[int, Part], then: Callable[[Mean | None], None]
+    ) -> None:
+        """Call `then` with the mean of the members' `parts` once they have travelled, which they do
+        all at once. There is no mean if a member has gone meanwhile."""
+        lives = {j: self._world.incarnation[j] for j in parts}
+        if (mean := in_one_place(mean_of(parts, tuple(parts)))) is None:
+            return self._world.clock.after(0, then, None)
+
+        def arrived(gone: set[int]) -> None:
+            then(None if gone else mean)
+
+        return self._travel(lives, step, 8 * mean.values.size, arrived)
+
+    def _travel(
+        self, lives: dict[int, int], step: int, size: int, then: Callable[[set[int]], None]
+    ) -> None:
+        """Carry a sum to the collectors and back. `then` gets the members that are gone by then."""
+        collectors = collectors_of(groups_of([*lives], b""), step)
         awaited, arrivals = Counter(collectors.values()), iter(reversed(range(len(collectors))))
 
         def up(j: int) -> None:
             if j in collectors:
-                self._carry(j, collectors[j], size_of(request), partial(collected, collectors[j]))
+                self._carry(j, collectors[j], size, partial(collected, collectors[j]))
             else:
                 down(j)
 
@@ -98,24 +122,25 @@ class VirtualSums:
 
         def down(j: int) -> None:
             for member in (k for k in collectors if collectors[k] == j) if j in awaited else ():
-                self._carry(j, member, size_of(request), partial(told, member))
+                self._carry(j, member, size, partial(told, member))
 
         def told(j: int) -> None:
             down(j)
             if not next(arrivals):
-                self._stepped(request, collectors)
+                then(self._gone(lives, collectors))
 
         for member in [j for j in collectors if j not in awaited]:
             up(member)
-        return None
 
-    def _stepped(self, totals: Sum, collectors: dict[int, int]) -> None:
+    def _gone(self, lives: dict[int, int], collectors: dict[int, int]) -> set[int]:
         world = self._world
-        gone = {j for j, life in self._lives.items() if world.incarnation[j] != life}
-        gone |= {j for j in self._lives if not world.alive[j]}
-        gone |= {
+        gone = {j for j, life in lives.items() if world.incarnation[j] != life}
+        gone |= {j for j in lives if not world.alive[j]}
+        return gone | {
             j for j, own in collectors.items() if own not in gone and not world.reaches(j, own)
         }
+
+    def _stepped(self, totals: Sum, gone: set[int]) -> None:
         if not gone:
             self._steps += 1
             return self._answer(totals)
@@ -123,7 +148,7 @@ class VirtualSums:
         if not is_enough(len(self._lives), len(self._alive())):
             return self._end()
         timeout = self._plan.network.request_timeout
-        return world.clock.after(timeout, self._answer, Regrouped(tuple(self._lives)))
+        return self._world.clock.after(timeout, self._answer, Regrouped(tuple(self._lives)))
 
     def _carry(self, i: int, j: int, size: int, then: Callable[[], None]) -> None:
         self._peers[i].sent += size
@@ -149,7 +174,9 @@ class VirtualSums:
         if common is None or not holders or (had is not None and had.serial >= common.serial):
             return go_on()
         self._backlog.clear()  # earlier trainings have not seen these models
-        at_finishing(learner, methodcaller("take", common, self._checksums.get(i, site.secret)))
+        spent = self._budgets[i].epsilon if self._budgets else 0.0
+        checksum = self._checksums.get(i, site.secret)
+        at_finishing(learner, methodcaller("take", common, checksum, spent))
         if i in holders:
             return go_on()
         return self._carry(holders[0], i, sum(v.nbytes for v in common.tensors().values()), go_on)

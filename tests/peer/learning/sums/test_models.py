@@ -14,7 +14,7 @@ from peer.learning.sums.rows import Regrouped, Rows, Sum
 from peer.learning.training.folds import fold_of_each
 from peer.plan import Plan
 from peer.rounds.program import resume
-from simulations.populations.sums import fitted
+from peer.learning.sums.rows import in_one_place as fitted
 from tests.support.summed import rule, site
 
 

@@ -11,7 +11,7 @@ from peer.learning.sums.rows import Regrouped, Sum
 from peer.rounds.sums.masks import opened
 from peer.rounds.sums.roster import Offer, Roster, collectors_of, groups_of, list_of
 from peer.rounds.sums.session import Post, Read
-from simulations.populations.sums import fitted
+from peer.learning.sums.rows import in_one_place as fitted
 from tests.support.summed import Room, site
 
 STEPS = 6

@@ -1,0 +1,166 @@
+"""The audit: a lasting record of every message that leaves a device.
+
+An entry is written before its message is handed over, and taken back if that fails. So after a
+crash the file may hold a message too many, but never one too few.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from pydantic import TypeAdapter, ValidationError
+
+from peer.base.files.atomic import OWNER_ONLY, write_atomically
+from peer.base.files.formats import AUDIT
+from peer.errors import StateError
+
+FILE = "audit.jsonl"
+KEPT, KEPT_DAYS = 5000, 10_000
+"""[choice] Single messages, and daily totals, that stay when the file is folded."""
+GROWTH = 1_000_000
+"""Bytes by which the file grows until it is folded again."""
+ROUTINE = ("presence", "handshake")
+"""The kinds that are folded first. They are most of all messages, and would crowd out the rest."""
+
+
+class Entry(NamedTuple):
+    """So many `messages` of a `kind`, with so many `bytes`, went `to` somebody. They are one
+    message, or all of a day or a year (UTC); `time` is that of the last, in Unix seconds.
+    `epsilon` had been spent by then, and is None without noise."""
+
+    time: float
+    span: Literal["message", "day", "year"]
+    to: str
+    kind: str
+    messages: int
+    bytes: int
+    epsilon: float | None
+
+
+_ENTRY = TypeAdapter(Entry)
+_current: ContextVar[Audit | None] = ContextVar("audit", default=None)
+
+
+class Audit:
+    """The record in a `state` directory, of all that is sent inside its `with`, by any task that
+    begins there. All methods raise StateError, so nothing leaves that could not be recorded.
+
+    `name_of` names a recipient by its id or address, and `spent` returns epsilon. No kind but the
+    `allowed` ones may leave, if they are given.
+    """
+
+    def __init__(self, state: Path) -> None:
+        self._path, self._file, self._room = state / FILE, -1, 0
+        self.name_of: Callable[[str], str] = str
+        self.spent: Callable[[], float | None] = lambda: None
+        self.allowed: frozenset[str] | None = None
+
+    def __enter__(self) -> Audit:
+        self._fold()
+        self._token = _current.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _current.reset(self._token)
+        self._close()
+
+    def _close(self) -> None:
+        if self._file >= 0:
+            os.close(self._file)
+        self._file = -1
+
+    def add(self, entry: Entry) -> None:
+        """Append an entry."""
+        line = _line(entry).encode()
+        try:
+            self._room -= len(line)
+            while line:
+                line = line[os.write(self._file, line) :]
+        except OSError as error:
+            raise StateError(f"cannot write {self._path}: {error.strerror}") from None
+        if self._room < 0:
+            self._fold()
+
+    def _fold(self) -> None:
+        entries = folded(read_audit(self._path.parent)[0])
+        text = f"{json.dumps(AUDIT.fields)}\n{''.join(map(_line, entries))}"
+        try:
+            self._close()
+            write_atomically(self._path, text, mode=OWNER_ONLY)
+            self._file, self._room = os.open(self._path, os.O_WRONLY | os.O_APPEND), GROWTH
+        except OSError as error:
+            raise StateError(f"cannot write {self._path}: {error.strerror}") from None
+
+
+def record(to: str, kind: str, size: int) -> Callable[[], None]:
+    """Record a message that is about to leave in the current audit, if there is one. Return what
+    takes the entry back. Raises StateError, also for a kind that is not allowed."""
+    if (audit := _current.get()) is None:
+        return lambda: None
+    if audit.allowed is not None and kind not in audit.allowed:
+        raise StateError(f"the plan lets no message of the kind {kind} leave this device")
+    entry = Entry(round(time.time(), 3), "message", audit.name_of(to), kind, 1, size, audit.spent())
+    audit.add(entry)
+    return lambda: audit.add(entry._replace(messages=-1, bytes=-size))
+
+
+def read_audit(state: Path) -> tuple[list[Entry], int]:
+    """Return the entries in a state directory by time, and the number of damaged lines before the
+    last, which a crash may have torn. Raises StateError."""
+    path = state / FILE
+    try:
+        first, *lines = path.read_bytes().split(b"\n")
+    except FileNotFoundError:
+        return [], 0
+    except OSError as error:
+        raise StateError(f"cannot read {path}: {error.strerror}") from None
+    with suppress(ValueError, AttributeError):
+        AUDIT.check(json.loads(first), path)
+    entries = []
+    for line in lines[:-1]:
+        with suppress(ValidationError):
+            entries.append(_ENTRY.validate_json(line))
+    sound = [entry for entry in entries if 0 <= entry.time < 1e11]
+    return _merged(sound), len(lines[:-1]) - len(sound)
+
+
+def folded(entries: list[Entry]) -> list[Entry]:
+    """Return entries, which are by time, with the old ones as totals. No sum of them changes."""
+    single = [own for own in entries if own.span == "message" and own.kind not in ROUTINE]
+    kept = set(single[-KEPT:])
+    found = _merged(
+        own._replace(span="day") if own.span == "message" and own not in kept else own
+        for own in entries
+    )
+    old = set([own for own in found if own.span == "day"][:-KEPT_DAYS])
+    return _merged(own._replace(span="year") if own in old else own for own in found)
+
+
+def period_of(entry: Entry) -> str:
+    """Return an entry's moment, day or year, in UTC as ISO 8601 writes it."""
+    moment = datetime.fromtimestamp(entry.time, UTC).isoformat(timespec="milliseconds")
+    return moment[: {"message": None, "day": 10, "year": 4}[entry.span]]
+
+
+def _merged(entries: Iterable[Entry]) -> list[Entry]:
+    totals: dict[tuple[str, str, str], Entry] = {}
+    for own in entries:
+        if (old := totals.get(key := (period_of(own), own.to, own.kind))) is not None:
+            totals[key] = (own if own.time >= old.time else old)._replace(
+                messages=old.messages + own.messages, bytes=old.bytes + own.bytes
+            )
+        else:
+            totals[key] = own
+    return sorted((own for own in totals.values() if own.messages), key=lambda own: own.time)
+
+
+def _line(entry: Entry) -> str:
+    return json.dumps(entry, separators=(",", ":")) + "\n"

@@ -1,0 +1,124 @@
+"""The scales of an encoding from three sums over the sites, where no summary may leave a site.
+
+The sites first agree on an encoding of names alone. Then they count their orders of magnitude, add
+up their means, and add up their distances from the common mean. Every site counts once.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.base.names import name_key
+from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge
+from peer.plan import Plan
+from peer.plan.tables.data import Encoding, Scale
+
+Whole = npt.NDArray[np.int64]
+
+STEPS = 3
+LEAST_SITES = 3
+_BASE, _ORDERS = 16.0, 32
+"""Orders of magnitude are powers of this base, so many of them, with 1 in the middle."""
+_ZERO, _GAPS, _COUNTS = _ORDERS, _ORDERS + 1, _ORDERS + 2
+"""After the orders, a column's counts are of the sites with only zeros, and of those with gaps."""
+_UNIT, _LARGEST = 2.0**30, 1024.0
+"""Steps for each usual magnitude, and the most of these magnitudes that a site gives."""
+
+
+def names_of(summary: Summary) -> Summary:
+    """Return what is public of a summary: the names and kinds of columns, and the names of
+    categories and classes, in an order that tells nothing. It says that all is far from unit scale,
+    so that all is scaled."""
+    columns = tuple(
+        ColumnSummary(own.name, own.kind, categories=tuple(sorted(own.categories)))
+        for own in summary.columns
+    )
+    target = None if summary.target is None else Moments(0.0, 1.0)
+    public = {"columns": columns, "classes": tuple(sorted(summary.classes)), "target": target}
+    return summary.model_copy(update={**public, "far": True})
+
+
+def size_of(names: Encoding, step: int) -> int:
+    """Return how many values the sum of a step has."""
+    return (len(names.columns) + 1) * (1 if step else _COUNTS)
+
+
+def site_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) -> Whole:
+    """Return what a site adds to the next sum, after the `totals` so far, for each column of the
+    encoding `names` and then for the label."""
+    own = {key: c for c in summary.columns for key in (name_key(c.name), f"\0{c.name}")}
+    columns = [own.get(f"\0{c.name}") or own.get(name_key(c.name)) for c in names.columns]
+    alike = [
+        c.moments if c and ("date" in c.kind) == ("date" in wanted.kind) else None
+        for c, wanted in zip(columns, names.columns, strict=True)
+    ]
+    mean, deviation = np.array([m or (math.nan,) * 2 for m in (*alike, summary.target)]).T
+    size = np.hypot(mean, deviation)
+    with np.errstate(divide="ignore"):
+        order = (np.floor(np.log(size) / math.log(_BASE)) + _ORDERS // 2).clip(0, _ORDERS - 1)
+    order[size == 0] = _ZERO
+    if not totals:
+        counts = order[:, None] == np.arange(_COUNTS)
+        counts[:-1, _GAPS] = [c is None or c.missing for c in columns]
+        return np.asarray(counts.ravel(), np.int64)
+    magnitude, counted, givers = _givers(totals[0])
+    values = mean
+    if len(totals) > 1:
+        values = np.hypot(mean - totals[1] / _UNIT * magnitude / givers.clip(1), deviation)
+    gives = (counted & (order[:, None] == np.arange(_GAPS))).any(axis=1)
+    values = np.where(gives, values / magnitude, 0).clip(-_LARGEST, _LARGEST)
+    return np.asarray(np.rint(values * _UNIT), np.int64)
+
+
+def _givers(counts: Whole) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.bool_], Whole]:
+    """Return for each column its usual magnitude, the orders whose sites give, and how many those
+    sites are. [choice] A site whose numbers are far larger, as in another unit, stays out if enough
+    others remain. Nobody gives to a sum of fewer than `LEAST_SITES`."""
+    sites = counts.reshape(-1, _COUNTS)[:, :_GAPS].clip(0, 2**20)
+    running = sites[:, :_ZERO].cumsum(axis=1)
+    usual = (2 * running >= running[:, -1:]).argmax(axis=1)
+    counted = np.arange(_GAPS) <= usual[:, None] + 1
+    counted[:, _ZERO] = True
+    counted |= (sites * counted).sum(axis=1, keepdims=True) < LEAST_SITES
+    counted &= sites.sum(axis=1, keepdims=True) >= LEAST_SITES
+    magnitude = np.where(running[:, -1] > 0, _BASE ** (usual - _ORDERS // 2 + 0.5), 1.0)
+    return magnitude, counted, (sites * counted).sum(axis=1)
+
+
+def with_scales(names: Encoding, totals: Sequence[Whole]) -> Encoding:
+    """Return the encoding `names` with the scales and gaps that the `STEPS` totals tell."""
+    magnitude, _, givers = _givers(totals[0])
+    means, reaches = (own / _UNIT * magnitude / givers.clip(1) for own in totals[1:])
+    scales = []
+    for mean, reach, count, usual in zip(means, reaches, givers, magnitude, strict=True):
+        if reach > 4 * usual / _UNIT:
+            digits = 2 - math.floor(math.log10(reach))
+            scales.append(
+                Scale(centre=round(float(mean), digits), scale=round(float(reach), digits))
+            )
+        else:  # a constant is only centred; of too few sites, only the magnitude is known
+            scales.append(Scale(centre=float(f"{mean:.8g}"), scale=1.0 if count else float(usual)))
+    columns, gaps = [], totals[0].reshape(-1, _COUNTS)[:, _GAPS]
+    for column, scale, lacking in zip(names.columns, scales, gaps, strict=False):
+        keys: dict[str, object] = {"indicator": bool(lacking)}
+        if not column.categories:
+            is_raw = names.clip is None and "date" not in column.kind
+            keys |= {"fill": scale.centre} if is_raw else dict(scale)
+        columns.append(column.model_copy(update=keys))
+    target = None if names.target is None else scales[-1]
+    return names.model_copy(update={"columns": tuple(columns), "target": target})
+
+
+def encoding_of(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
+    """Return the encoding that sites of these summaries agree on under a plan, by peer index."""
+    if not plan.by_sums:
+        return merge(summaries, plan)
+    names = merge({index: names_of(own) for index, own in summaries.items()}, plan)
+    totals: list[Whole] = []
+    while len(totals) < STEPS:
+        totals.append(np.sum([site_values(s, names, totals) for s in summaries.values()], axis=0))
+    return with_scales(names, totals) if len(summaries) >= LEAST_SITES else names

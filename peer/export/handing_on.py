@@ -1,0 +1,101 @@
+"""Whether an export can be handed on, and the federation's common model, which often can."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import NoReturn
+
+from peer.data.tables.rules import with_rules
+from peer.errors import UserError
+from peer.export.model import LearnedModel, model_of_tensors
+from peer.learning.blend.blend import Blend, shares_of, within
+from peer.learning.blend.summed import estimator_of
+from peer.learning.build import rebuild
+from peer.learning.learner import MAKING, frozen_tensors, local_state
+from peer.learning.sums.common import Common
+from peer.learning.training.tasks import output_count, task_of
+from peer.plan import Plan
+from peer.storage.run_directory import PLAN, read_metrics
+
+_COMMON = "peer export --common writes the federation's common model alone"
+
+
+def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]:
+    """Return the model that a site has got from its federation, without anything of its own, and a
+    sentence on what it can reveal. That is the model from sums if there is one, else the network.
+
+    Raises UserError where the site has no such model.
+    """
+    if state.is_file():
+        raise UserError(f"{state} is an export, and the common model is in the state directory")
+    plan, checkpoint, card = Plan.load(state / PLAN), learned.checkpoint, learned.card
+    dialect = card.dialect and with_rules(card.dialect, ())
+    card = replace(card, own=None, dialect=dialect, left_out=card.labels, with_identifiers=())
+    blank = rebuild(card)
+    model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
+    if stored := within(f"{MAKING}common/", checkpoint.local):
+        k = output_count(task_of(card.task), card.schema.classes)
+        common = Common.of(stored, card.schema.shape[0], k)
+        name = "common-linear" if common.trees is None else "common-trees"
+        estimator = estimator_of(common.trees or common.linear, k)
+        tensors |= Blend({name: 1.0}, {name: estimator}).tensors(_no_networks)
+        source = f"fitted from the sums of {len(common.members)} sites"
+        risk = "a leaf of its trees can stand for few rows"
+    else:
+        source, model = _source_of_network(plan, learned, state), checkpoint.model
+        risk = "a network can reveal rows that it was trained on"
+    tensors |= blank.manifest.unflatten(model)
+    said = f"it has no noise, and is not private: {risk}"
+    if plan.has_noise and not plan.privacy.repeatable:
+        said = _private(plan)
+    found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t)
+    return found, f"it is the common model, {source}, without this site's own parts; {said}"
+
+
+def _no_networks(_: object) -> NoReturn:
+    raise AssertionError("a model from sums has no network")
+
+
+def _source_of_network(plan: Plan, learned: LearnedModel, state: Path) -> str:
+    """Return where a site's network comes from. Raises UserError if it is the site's own."""
+    checkpoint = learned.checkpoint
+    if plan.training.personal or plan.training.statistics == "local":
+        raise UserError(
+            "there is no common model: each site keeps a part of the network to itself",
+            "leave out --common, and keep the file at this site",
+        )
+    if plan.by_sums:
+        is_shared = checkpoint.matcher.get("averaged") == checkpoint.t
+    else:
+        is_shared = plan.traits.is_central or any(row.exchanges for row in read_metrics(state))
+    if not is_shared:
+        raise UserError(
+            f"there is no common model: the network of round {checkpoint.t} is this site's own",
+            "a common one needs other members, and with sums three; leave out --common",
+        )
+    if plan.by_sums or plan.traits.is_central:
+        return "the mean of the members' networks"
+    return "this site's network as its neighbours get it"
+
+
+def _private(plan: Plan) -> str:
+    epsilon = plan.epsilon or plan.privacy.epsilon
+    return f"it is differentially private (epsilon {epsilon:g}, delta {plan.privacy.delta:g})"
+
+
+def risk_of(learned: LearnedModel, state: Path) -> str:
+    """Return a sentence on what a site's whole model can reveal."""
+    plan = Plan.load(state / PLAN) if (state / PLAN).is_file() else None
+    shares = shares_of(learned.checkpoint.local)
+    parts = [
+        "trees that this site has grown on them" * ("trees" in shares),
+        "leaves that were fitted to a few of them" * ("personal-trees" in shares),
+        "this site's own categories and scales" * (learned.card.own is not None),
+    ]
+    if any(parts):
+        held = ", and ".join(filter(None, parts))
+        return f"warning: this file can reveal training rows: it holds {held}; {_COMMON}"
+    if plan and plan.privacy.enabled and not (plan.blends or plan.privacy.repeatable):
+        return _private(plan)
+    return f"it was fitted to this site's rows without noise, and is not private; {_COMMON}"

@@ -1,0 +1,94 @@
+"""Masked sums with Gaussian noise, of which each member adds a share.
+
+A sum of sensitivity S gets noise of standard deviation sigma S. That much is in the sum of a group
+even without the shares of its `colluders`, who know their own noise and could subtract it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.learning.sums.rows import (
+    LARGEST_GROUP,
+    LEAST_MEMBERS,
+    Numbers,
+    Program,
+    Regrouped,
+    Rows,
+    Sum,
+)
+from peer.learning.training.budget import SharedBudget
+
+_LEVELS = 32
+"""Members compare what is left of their budgets in so many steps."""
+
+
+class Noisy(NamedTuple):
+    """The `totals` of a sum, and the standard `deviation` of the noise in each."""
+
+    totals: Numbers
+    deviation: float
+
+
+def colluders(group: int) -> int:
+    """Return how many members of a group may pool what they know. [choice] A quarter, or one."""
+    return max(1, group // 4)
+
+
+def share_of_noise(members: int) -> float:
+    """Return the standard deviation that one of so many members adds, for 1 in the sum. It holds
+    for the smallest group, because each group's sum is opened by itself."""
+    group = members // -(-members // LARGEST_GROUP)
+    return 1 / math.sqrt(group - colluders(group))
+
+
+class NoisySums:
+    """The sums of some `rows`, whose sites pay for them from their `budgets`, by member."""
+
+    def __init__(self, rows: Rows, budgets: Mapping[int, SharedBudget]) -> None:
+        self._rows, self._budgets, self._level = rows, budgets, 1.0
+
+    def agree(self) -> Program[bool]:
+        """Settle how much of the whole budget this fit spends; return False if too few have any.
+
+        After a fit that broke off, members have different amounts left. [choice] The amount is that
+        which gives the most signal for its noise. Whoever has less adds only noise in the end.
+        """
+        rows, levels = self._rows, np.arange(1, _LEVELS + 1) / _LEVELS
+
+        def can_pay() -> Sum:
+            left = [own.left for member, own in self._budgets.items() if member in rows.members]
+            return Sum((np.array(left)[:, None] >= levels).sum(axis=0))
+
+        counts = (yield from rows.summed(can_pay)).small
+        worth = np.where(counts >= LEAST_MEMBERS, levels * counts.astype(float) ** 2, 0)
+        self._level = float(levels[worth.argmax()])
+        return bool(worth.any())
+
+    def summed(
+        self, values: Callable[[slice], Numbers], sensitivity: float, part: float
+    ) -> Program[Noisy | None]:
+        """Return the noisy total of the whole numbers that `values` makes of each site's rows.
+
+        One row or subject must move them by a Euclidean length of at most `sensitivity`. The sum
+        costs this `part` of the fit's budget. It is None if the step is lost: a collector may have
+        seen it all the same, so it is paid for, and not asked again.
+        """
+        rows = self._rows
+        sigma = next(iter(self._budgets.values())).sigma(part * self._level)
+        deviation = sigma * sensitivity * share_of_noise(len(rows.members))
+        total = np.zeros((), np.int64)
+        for site, start, size in zip(rows.sites, rows.starts, rows.sizes, strict=True):
+            if site.member in rows.members:
+                budget, own = self._budgets[site.member], values(slice(start, start + size))
+                noise = np.rint(deviation * budget.normal(own.size))
+                total = total + (own.ravel() * budget.pay(sigma) + noise).astype(np.int64)
+        answer = yield Sum(large=total)
+        if isinstance(answer, Regrouped):
+            rows.members = answer.members
+            return None
+        return Noisy(answer.large.astype(np.float64), deviation * math.sqrt(len(rows.members)))

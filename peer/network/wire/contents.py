@@ -1,0 +1,92 @@
+"""What messages hold, in a few kinds and in plain words: for the audit, and for `peer doctor`."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from peer.network.wire.messages import Collect, Message, Posted, Request, Share, Shared
+from peer.plan import Plan
+
+MASKED = "masked-sum"
+_WIRE = {
+    "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
+    "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share",
+    "columns": "description guess",
+    "progress": "observed conclusion",
+    "model": "model parcel",
+    "sketch": "sketches entries",
+    "errors": "summary report",
+}
+_KINDS = {message: kind for kind, messages in _WIRE.items() for message in messages.split()}
+_TOPICS = {
+    "ready": "presence", "offer": "handshake", "list": "handshake", "part": MASKED,
+    "scales": MASKED, "total": "total", "last": "total", "mean": "total", "common": "total",
+}  # fmt: skip
+
+
+class Content(NamedTuple):
+    """What a kind of message holds under some plan, and who gets it."""
+
+    what: str
+    to: str
+
+
+def kind_of(message: Message, request: Request[Any] | None = None) -> str:
+    """Return the kind of a request, or of the reply to a `request`. A message that is not listed
+    here is a kind of its own."""
+    if isinstance(message, Posted) and isinstance(request, Collect):
+        return _TOPICS.get(request.topic.split()[0], message.kind)
+    if isinstance(message, Shared) and isinstance(request, Share):
+        return "columns"
+    return _KINDS.get(message.kind, message.kind)
+
+
+def contents_of(plan: Plan) -> dict[str, Content]:
+    """Return all that a plan sends, by kind."""
+    members, anybody = "the other members", "the members and the bootstrap node"
+    watchers = "the bootstrap node or broker, and members who watch"
+    score = "" if plan.hides_scores else ", and its score"
+    found = {
+        "handshake": Content("public keys and signatures", anybody),
+        "presence": Content(f"this device's name, address and round{score}", anybody),
+        "columns": Content(_columns(plan), anybody),
+        "progress": Content(_progress(plan), watchers),
+    }
+    noise = ""
+    if plan.has_noise:
+        unit = "subject" if plan.epsilon and plan.table.subject else "row"
+        noise = f", with noise (epsilon {plan.epsilon or plan.privacy.epsilon:g} for one {unit})"
+    if plan.by_sums or plan.has_sums:
+        parts = [
+            "the network's weights" * plan.averages,
+            "sums over its rows for a linear model and trees" * plan.has_sums,
+            "column scales, errors and its verdict" * (plan.by_sums and not plan.has_noise),
+        ]
+        what = f"{'; '.join(filter(None, parts)) or 'nothing'}{noise}"
+        found[MASKED] = Content(f"{what}. Only the sum of three or more sites can be read", members)
+        found["total"] = Content("totals over all sites, and the models made of them", members)
+    if not plan.by_sums:
+        to = "the coordinator" if plan.traits.is_central else "any member that asks"
+        found["model"] = Content(f"its whole network{noise}, and its number of rows", to)
+        if not plan.traits.is_central:
+            found["sketch"] = Content("a short fingerprint of that network", to)
+        if plan.traits.is_central or (plan.blends and not plan.has_noise):
+            errors = "" if plan.has_noise else ", and the errors of its models on some of them"
+            found["errors"] = Content(f"its number of rows{errors}", to)
+    return found
+
+
+def _columns(plan: Plan) -> str:
+    if plan.has_noise or plan.encoding.columns or plan.start:
+        return "the names of the columns and classes that it uses"
+    names = "the names and kinds of its columns, and the names of its categories and classes"
+    return names if plan.by_sums else f"{names}; each column's rounded mean and spread"
+
+
+def _progress(plan: Plan) -> str:
+    rounds = "its rounds, partners and traffic"
+    if not plan.hides_scores:
+        return f"{rounds}, its scores on its test rows, and its verdict"
+    return (
+        f"{rounds}, and {'the epsilon spent' if plan.has_noise else 'the verdict over all sites'}"
+    )

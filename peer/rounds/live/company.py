@@ -1,0 +1,93 @@
+"""A live peer in a session of masked sums: what it knows of the others, and how it goes on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Any, TypeVar
+
+from peer.network.security.identity import SignedPurpose
+from peer.network.security.membership_file import Credentials
+from peer.network.security.offences import Offence
+from peer.plan import Plan
+from peer.rounds.live.board import Board
+from peer.rounds.live.context import PeerContext
+from peer.rounds.program import resume
+from peer.rounds.sums.roster import Offer
+from peer.rounds.sums.session import Post, Read, Steps
+
+Item = TypeVar("Item")
+
+
+def signed(offer: Offer, keys: Credentials | None, plan: Plan) -> Offer:
+    """Return an offer with the proof of these `keys`; as it is in a federation without any."""
+    if keys is None:
+        return offer
+    proof = keys.proof(SignedPurpose.OFFER, offer.statement(plan.digest))
+    return offer.model_copy(update={"proof": proof})
+
+
+def are_genuine(
+    offers: Sequence[Offer], keys: Credentials | None, plan: Plan, ids: Mapping[int, str] = {}
+) -> bool:
+    """Tell whether each offer is signed by another member, and by that of its index in `ids`."""
+    if keys is None:
+        return True
+    signers = set()
+    for offer in offers:
+        signer = keys.signer(SignedPurpose.OFFER, offer.statement(plan.digest), offer.proof)
+        if signer is None or ids.get(offer.member, signer) != signer:
+            return False
+        signers.add(signer)
+    return len(signers) == len(offers) and all(map(keys.is_member, signers))
+
+
+class LiveCompany:
+    """The `Company` of a session. That runs in a thread, and the swarm belongs to the event loop.
+    If `among` is given, no other members count as present."""
+
+    def __init__(self, context: PeerContext, among: Collection[int] | None = None) -> None:
+        self._swarm, self._keys, self._plan = context.swarm, context.credentials, context.plan
+        self._among, self._loop = among, asyncio.get_running_loop()
+        self.look()
+
+    def look(self) -> None:
+        """Note what the swarm believes now. It is called on the loop."""
+        trusted = self._swarm.trusted(self._plan.horizon)
+        self._present = [j for j in trusted if self._among is None or j in self._among]
+        self._peers = {own.record.index: own.record.peer for own in self._swarm.members()}
+
+    def present(self) -> Sequence[int]:
+        """Return the other members that seem alive."""
+        return self._present
+
+    def signed(self, offer: Offer) -> Offer:
+        """Return this member's offer with its proof."""
+        return signed(offer, self._keys, self._plan)
+
+    def are_genuine(self, offers: Sequence[Offer]) -> bool:
+        """Tell whether each offer is signed by another member, the one that it names."""
+        return are_genuine(offers, self._keys, self._plan, self._peers)
+
+    def blame(self, member: int, mistake: str) -> None:
+        """Count what no honest member sends."""
+        self._loop.call_soon_threadsafe(self._swarm.misbehaved, member, mistake, Offence.MALFORMED)
+
+
+async def answered(
+    steps: Steps[Item],
+    board: Board,
+    company: LiveCompany,
+    watch: Callable[[Post | Read], None] = lambda _: None,
+) -> Item:
+    """Answer a session's requests on a board, and return its result. `watch` sees each request."""
+    answer: Any = None
+    while isinstance(request := await asyncio.to_thread(resume, steps, answer), Post | Read):
+        watch(request)
+        if isinstance(request, Post):
+            board.post(request)
+        else:
+            answer = await board.read(request)
+        company.look()
+    result: Item = request
+    return result

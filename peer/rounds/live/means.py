@@ -1,0 +1,103 @@
+"""How a live peer takes the means of its rounds by masked sums.
+
+Each mean has a number, and a short session of its own. First every peer waits until the others have
+come to that number, as in any round in lockstep. Those that have come are the session's company.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+
+import numpy as np
+
+from peer.errors import RefusedError
+from peer.learning.learner import Vector
+from peer.learning.sums.rows import LEAST_MEMBERS
+from peer.network.wire.messages import Collect, Reason, Response
+from peer.network.wire.vectors import is_sound
+from peer.rounds.live.board import Board
+from peer.rounds.live.company import LiveCompany, answered
+from peer.rounds.live.context import PeerContext
+from peer.rounds.program import AddUp
+from peer.rounds.sums.means import Mean, Of, Part, mean_of
+from peer.rounds.sums.session import LIST, OFFER, Post, Read, Session
+
+READY, MEAN = "ready", "mean"
+
+
+class LiveMeans:
+    """The means of the peer of a `context`. `on_asked` gets each round that others wait for."""
+
+    def __init__(self, context: PeerContext, on_asked: Callable[[int], None]) -> None:
+        self._context, self._on_asked = context, on_asked
+        self._board = Board(context.plan, context.swarm, self._lookup)
+        self._is_adding = False
+        self._overdue: set[int] = set()
+        self._network = b""
+
+    async def answer(self, request: Collect) -> Response:
+        """Answer a request that names the number of a mean. Raises RefusedError."""
+        self._on_asked((request.mean or 0) // len(Of))
+        return await self._board.answer(request)
+
+    def skip_to(self, t: int) -> None:
+        """Tell those who wait that this peer takes part in no mean before round t."""
+        self._stand_at(AddUp(t, Of.NETWORKS).number - 1, is_adding=False)
+
+    async def add_up(self, request: AddUp, part: Part) -> Mean | None:
+        """Return the mean that this peer takes with the others, or None."""
+        index, mean = self._context.index, None
+        self._stand_at(request.number, is_adding=True)
+        try:
+            if len(ready := await self._ready(request.t)) + 1 >= LEAST_MEMBERS:
+                company = LiveCompany(self._context, among=ready)
+                session = Session(index, company, request.number % (2**31 - 1) + 1)
+                steps = session.run(lambda members, _: mean_of({index: part}, members))
+                mean = await answered(steps, self._board, company)
+        finally:
+            self._stand_at(request.number, is_adding=False)
+        if mean is not None and request.of is Of.NETWORKS:
+            self._network = mean.values.astype("<f4").tobytes()
+        return mean
+
+    async def newest(self, sources: Sequence[int], size: int) -> dict[int, Vector]:
+        """Return the last mean of the networks [size] as some peers have it, by peer."""
+        found = await self._board.read(Read(dict.fromkeys(sources, MEAN), 4 * size))
+        whole = {j: own for j, own in sorted(found.items()) if own and len(own) == 4 * size}
+        models = {j: np.frombuffer(own, "<f4").astype(np.float32) for j, own in whole.items()}
+        return {
+            j: w for j, w in models.items() if is_sound(w, self._context.plan.network.norm_limit)
+        }
+
+    def _stand_at(self, number: int, *, is_adding: bool) -> None:
+        self._board.mean, self._is_adding = number, is_adding
+        self._board.post(Post("", {OFFER: None}))
+
+    async def _ready(self, t: int) -> list[int]:
+        """Return the peers that have come to the same mean. One that lives and has not come in a
+        whole `round_timeout` gets only a `request_timeout` from then on, until it comes again."""
+        network, others = self._context.plan.network, set(self._context.swarm.trusted(t))
+        turns = max(1, round(network.round_timeout / network.request_timeout))
+        usual, overdue = await asyncio.gather(
+            self._board.read(Read(dict.fromkeys(others - self._overdue, READY), 1, turns)),
+            self._board.read(Read(dict.fromkeys(others & self._overdue, READY), 1)),
+        )
+        for index in (j for j, told in usual.items() if told is None):
+            self._context.swarm.overdue(index, f"did not come in {network.round_timeout:g} s")
+        self._overdue = {j for j, told in (usual | overdue).items() if told is None}
+        return sorted(j for j, told in (usual | overdue).items() if told)
+
+    def _lookup(self, request: Collect) -> bytes | None:
+        """Answer a topic that is not on the board: see `Board`."""
+        kind, *words = request.topic.split()
+        if kind == MEAN and self._network:
+            return self._network
+        if kind != MEAN and (request.mean or 0) > (self._board.mean or 0):
+            return None
+        if request.mean == self._board.mean and self._is_adding:
+            if kind == READY:
+                return b"!"
+            if kind in (OFFER, LIST) or words[:1] == [self._board.key]:
+                return None
+        raise RefusedError(Reason.GONE, f"no such {kind}")

@@ -1,0 +1,150 @@
+"""The agreement on the encoding where only masked sums may leave a site.
+
+A summary then holds names alone, and the offer of a fresh key. The leader merges the names, and
+puts the questions of `peer.data.encoding.scales` to all. Each holds the names, all offers and the
+totals so far, and its digest keys the masks. So they cancel only if all were asked the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import Annotated
+
+import numpy as np
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+from peer.data.encoding import scales
+from peer.data.encoding.summary import Summary
+from peer.errors import ProtocolError, RefusedError, UnreachableError
+from peer.joining.agreement.contacts import Contact, Contacts
+from peer.joining.agreement.protocol import Agreement
+from peer.joining.agreement.requests import TRANSFER_TIMEOUT, digest_of, download
+from peer.learning.sums.rows import Sum
+from peer.network.wire.counters import Fault
+from peer.network.wire.messages import Collect, Posted, Reason, Response, Share, shared, split
+from peer.plan.tables.data import Encoding
+from peer.rounds.live.company import are_genuine, signed
+from peer.rounds.sums.masks import Masks, opened, size_of, words_of
+from peer.rounds.sums.roster import Offer, Roster, is_enough
+
+log = logging.getLogger(__name__)
+
+_Total = Annotated[int, Field(ge=-(2**51), le=2**51)]
+
+
+class Question(BaseModel):
+    """What the leader asks: the next sum for the encoding of `names`, among the `offers`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    names: Encoding
+    offers: str
+    totals: tuple[tuple[_Total, ...], ...] = Field(default=(), max_length=scales.STEPS - 1)
+
+
+class MaskedAgreement(Agreement):
+    """One peer's part in that agreement."""
+
+    def __init__(self, contacts: Contacts) -> None:
+        super().__init__(contacts)
+        self._secret, self._keys = X25519PrivateKey.generate(), contacts.transport.credentials
+        self._private, self._question = Summary(), b""
+        key, nothing = self._secret.public_key().public_bytes_raw().hex(), bytes(32).hex()
+        offer = Offer(
+            member=self._own.index, key=key, serial=1, steps=0, history=nothing, before=nothing
+        )
+        self._offer = signed(offer, self._keys, self._plan)
+
+    def offer(self, summary: Summary) -> None:
+        """Take part with the names of a summary. Call it once: the key is for these values."""
+        self._private, offer = summary, self._offer.content.decode()
+        super().offer(scales.names_of(summary).model_copy(update={"offer": offer}))
+
+    def serve(self) -> None:
+        """See `Agreement.serve`."""
+        super().serve()
+        self.contacts.transport.router.add(Collect, self._answer)
+
+    def _share(self, request: Share) -> Response:
+        is_asked = self._question and request.digest == digest_of(self._question)
+        return shared(self._question) if is_asked else super()._share(request)
+
+    async def _answer(self, request: Collect) -> Response:
+        """Fetch the leader's question, and return this peer's masked answer."""
+        leader = self.contacts.leader()
+        if leader is None or not self._summary or request.sender != self.contacts.standing.leader:
+            raise RefusedError(Reason.GONE, "no scales for you")
+        try:
+            content = await download(self.contacts.transport, leader.address, request.topic[-32:])
+            return Posted(), split(await asyncio.to_thread(self._masked, content))
+        except (ProtocolError, UnreachableError) as error:
+            raise RefusedError(Reason.BAD_REQUEST, str(error)) from None
+
+    def _masked(self, content: bytes) -> bytes:
+        """Return this peer's masked answer to a question. Raises ProtocolError."""
+        try:
+            question = Question.model_validate_json(content)
+        except ValidationError:
+            raise ProtocolError("not a question for the scales") from None
+        offers = Roster.read(question.offers.encode()).offers
+        is_listed = offers.get(self._own.index) == self._offer
+        if not (is_listed and are_genuine([*offers.values()], self._keys, self._plan)):
+            raise ProtocolError("a list for the scales with a forged offer")
+        if not is_enough(len(offers), self._plan.quorum):
+            raise ProtocolError("a list for the scales with too few members")
+        totals = [np.array(own, np.int64) for own in question.totals]
+        if any(len(own) != scales.size_of(question.names, at) for at, own in enumerate(totals)):
+            raise ProtocolError("totals of other columns")
+        words = words_of(Sum(large=scales.site_values(self._private, question.names, totals)))
+        keys = {member: bytes.fromhex(offer.key) for member, offer in offers.items()}
+        return Masks(self._secret, keys, sha256(content).digest()).masked(words, 0, b"")
+
+    async def _merge(self, summaries: Mapping[int, Summary], peers: dict[int, Contact]) -> Encoding:
+        """Return the merged names with their scales. Raises UnreachableError if a sum is lost."""
+        names = await super()._merge(summaries, peers)
+        offers = {i: own.offer for i, own in summaries.items() if self._is_offer(i, own.offer)}
+        if len(offers) < scales.LEAST_SITES:
+            log.warning("the columns get no common scale: sums need three sites")
+            return names
+        question, totals = Question(names=names, offers="\n".join(offers.values())), []
+        for step in range(scales.STEPS):
+            self._question = question.model_dump_json(exclude_defaults=True).encode()
+            form = Sum(large=np.zeros(scales.size_of(names, step), np.int64))
+            try:
+                total = await self._total([peers[i] for i in offers if i != self._own.index], form)
+            except (ProtocolError, RefusedError, UnreachableError) as error:
+                self.contacts.transport.blame(Fault.CONTENT, "scales", f"the scales: {error}")
+                await asyncio.sleep(1)
+                raise UnreachableError("a sum for the scales was lost") from None
+            totals.append(total.large)
+            question = question.model_copy(
+                update={"totals": tuple(tuple(t.tolist()) for t in totals)}
+            )
+        return scales.with_scales(names, totals)
+
+    def _is_offer(self, index: int, text: str) -> bool:
+        try:
+            offer = Offer.read(text.encode())
+        except ProtocolError:
+            return False
+        is_its = offer.member == index and offer.content.decode() == text
+        return is_its and are_genuine([offer], self._keys, self._plan)
+
+    async def _total(self, others: list[Contact], form: Sum) -> Sum:
+        """Return the sum of all answers to the question. Raises as `Transport.request`."""
+        size, request = size_of(form), Collect(topic=f"scales {digest_of(self._question)}", wait=0)
+        total = np.frombuffer(self._masked(self._question), "<u4").copy()
+        for contact in others:
+            _, chunks = await self.contacts.transport.request(
+                contact.address, request, timeout=TRANSFER_TIMEOUT / 4, max_payload=size
+            )
+            if len(part := b"".join(chunks)) != size:
+                raise ProtocolError(f"a sum of {len(part)} bytes, not {size}")
+            total += np.frombuffer(part, "<u4")
+        if (found := opened(total.tobytes(), form)) is None:
+            raise ProtocolError("the masks do not cancel")
+        return found

@@ -1,0 +1,102 @@
+"""The means that a round takes by masked sums, where the plan says `share = "sums"`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import IntEnum
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.learning.blend.candidates import CANDIDATES
+from peer.learning.blend.summary import ErrorSummary
+from peer.learning.sums.rows import LEAST_MEMBERS, Numbers, Program, Regrouped, Sum
+from peer.metrics.difference import TERMS
+
+_UNIT, _LARGEST = 2.0**30, 2.0**20
+"""A mean has so many steps for each 1, and none of its values is larger."""
+_AT_ONCE = 2**18
+"""Values in one sum. So a collector holds 2 MB of each member, and large models take turns."""
+_MOST_ROWS, _LARGEST_ERROR = 300, 10.0
+"""[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
+that a site is far off."""
+ERROR_SIZES = tuple(count**2 for count in range(2, len(CANDIDATES) + 1))
+VERDICT_SIZES = (TERMS,)
+
+
+class Of(IntEnum):
+    """What a mean is of, in the order in which a round takes them."""
+
+    NETWORKS = 0
+    ERRORS = 1
+    FOLDS = 2
+    VERDICTS = 3
+
+
+class Part(NamedTuple):
+    """What a member gives to a mean: its `values`, if it has any, with a whole `weight`. `sizes`
+    are those that the values can have, and are the same for all members."""
+
+    sizes: tuple[int, ...]
+    values: Numbers | None = None
+    weight: int = 1
+
+
+class Mean(NamedTuple):
+    """The weighted mean of the `values` that so many `givers` among the `members` had."""
+
+    values: Numbers
+    weight: int
+    givers: int
+    members: tuple[int, ...]
+
+
+def mean_of(parts: Mapping[int, Part], members: tuple[int, ...]) -> Program[Mean | None]:
+    """Return the mean of the members' values of the most usual size. This program has the `parts`
+    of some of them, by member.
+
+    There is none if fewer than three give to it. Nor is there one if a member drops out: the same
+    sum without that member would differ by exactly its values.
+    """
+    sizes = next(iter(parts.values())).sizes
+    given = [(own.values, own.weight) for own in parts.values() if own.values is not None]
+    counted = yield Sum(np.array([sum(v.size == size for v, _ in given) for size in sizes]))
+    if isinstance(counted, Regrouped) or (givers := int(counted.small.max())) < LEAST_MEMBERS:
+        return None
+    size = sizes[counted.small.argmax()]
+    given = [(values, weight) for values, weight in given if values.size == size]
+    weighed = yield Sum(large=np.array([sum(weight for _, weight in given)], np.int64))
+    if isinstance(weighed, Regrouped) or (whole := int(weighed.large[0])) < givers:
+        return None
+    mean = np.empty(size, np.float32)
+    for start in range(0, size, _AT_ONCE):
+        place = slice(start, start + _AT_ONCE)
+        total = np.zeros(len(mean[place]), np.int64)
+        for values, weight in given:
+            bounded = np.nan_to_num(values[place].astype(np.float64)).clip(-_LARGEST, _LARGEST)
+            total += np.rint(bounded * (min(1, weight / whole) * _UNIT)).astype(np.int64)
+        if isinstance(answer := (yield Sum(large=total)), Regrouped):
+            return None
+        mean[place] = answer.large / _UNIT
+    return Mean(mean, whole, givers, members)
+
+
+def errors_part(summary: ErrorSummary | None) -> Part:
+    """Return what a site gives of the summary of its candidates' errors."""
+    if summary is None or not summary.is_possible():
+        return Part(ERROR_SIZES)
+    g = summary.products
+    # One factor for each candidate, so that it stays the product of some errors.
+    factors = np.sqrt(_LARGEST_ERROR / g.diagonal().clip(_LARGEST_ERROR))
+    weight = min(int(summary.rows), _MOST_ROWS)
+    return Part(ERROR_SIZES, (g * np.outer(factors, factors)).ravel(), weight)
+
+
+def pooled_errors(mean: Mean | None, own: ErrorSummary | None) -> ErrorSummary | None:
+    """Return the summary in a mean of `errors_part`, if it is possible and of the candidates of a
+    site's `own` summary."""
+    if mean is None or own is None or mean.values.size != own.products.size:
+        return None
+    g = mean.values.reshape(own.products.shape)
+    found = ErrorSummary.of(own.names, mean.weight, (g + g.T) / 2)
+    return found if found.is_possible() else None
