@@ -113,13 +113,13 @@ def init(
         content = first.content()
         start = first.card, digest_of(content)
     name, count = directory.resolve().name, OPEN if rounds == OPEN else int(rounds)
-    if example is not None and (start or model):
-        raise UserError("--example goes with neither --start-from nor --model", "leave it out")
+    if example is not None and start:
+        raise UserError("the model to start from has its ranges already", "leave out --example")
     encoding = None
     if example is not None:
         with table.in_terms_of_flags():
-            encoding, task = example_of(example, roles, task)
-    elif epsilon and not (start or model or plan):
+            encoding, task = example_of(example, roles, task, has_columns=model is None)
+    elif epsilon and not (start or plan):
         raise UserError(
             "with --epsilon, ranges and category names must come from the plan",
             "give --example FILE: a public or made-up table with the devices' columns",

@@ -122,9 +122,12 @@ def _encoding_lines(encoding: Encoding | None) -> str:
     return f"\n# Ranges and names of the example table. Every device sees them.\n{text}"
 
 
-def example_of(file: Path, roles: TablePlan, task: str | None) -> tuple[Encoding, str]:
+def example_of(
+    file: Path, roles: TablePlan, task: str | None, *, has_columns: bool
+) -> tuple[Encoding, str]:
     """Return the encoding of a public example table, and its task unless one is given. All of its
-    rows and categories count, because they are no secret. Raises UserError."""
+    rows and categories count, because they are no secret. Without `has_columns`, as for a pretrained
+    model, it has only the classes or the label's range. Raises UserError."""
     from peer.cli.table_options import table_spec
     from peer.data.encoding.summary import merge
     from peer.data.loading.labels import infer_task
@@ -140,6 +143,8 @@ def example_of(file: Path, roles: TablePlan, task: str | None) -> tuple[Encoding
     data = read_data(spec, plan, "number" if task == "regression" else "classes")
     assert isinstance(data, TableData)
     encoding = merge({0: data.public_summary()}, plan)
+    if not has_columns:
+        return Encoding(classes=encoding.classes, target=encoding.target), task
     data.dataset(encoding, quiet=True)  # it refuses what no device could use
     return encoding, task
 

@@ -82,12 +82,16 @@ def _for_folds(values: Numbers, axis: int) -> Numbers:
     return np.stack([values] * FOLDS, axis).astype(np.int16 if values.dtype.kind == "i" else "f4")
 
 
+def shortened(gradients: Numbers) -> Numbers:
+    """Return the `gradients` [q, m] with none longer than 1."""
+    return np.asarray(gradients / np.maximum(1, np.sqrt(np.square(gradients).sum(axis=0))))
+
+
 def clipped(rows: Rows, z: Numbers, length: Numbers | float, count: float) -> Numbers:
     """Return each row's negative gradient [q, m] at the outputs `z` [q, m], divided by `length` and
     then cut to a length of 1, and below it the row's `count`. All are times the row's weight and
     `_UNIT`, and rounded towards 0, which makes nothing longer."""
-    g = (rows.y - rows.scores(z[None])[0]).astype(np.float64) / length
-    g /= np.maximum(1, np.sqrt(np.square(g).sum(axis=0)))
+    g = shortened((rows.y - rows.scores(z[None])[0]).astype(np.float64) / length)
     return np.asarray(np.trunc(np.vstack([g, np.full(z.shape[1], count)]) * rows.weight * _UNIT))
 
 
@@ -168,5 +172,5 @@ def _trees(rows: Rows, sums: NoisySums, inputs: Inputs, w: Numbers) -> Program[T
 
 
 P = dict(
-    clip=0.6, rate=0.35, wide=4, ridge=30, mom=0.6, used=0, spread=1, leaf=12, lr=1.2, bandit=0
+    clip=0.6, rate=0.5, wide=8, ridge=15, mom=0.7, used=0, spread=0.8, leaf=12, lr=1.2, bandit=0
 )

@@ -205,3 +205,23 @@ def test_a_federation_lives_through_a_newcomer_new_rows_a_sleep_and_a_restart(te
     assert rows["south"][-1].verdict.rows > 1.5 * rows["north"][-1].verdict.rows
     status = json.loads(terminal.run("bootstrap", "status", "--json").stdout)
     assert [own["state"] for own in status["peers"]] == ["finished"] * 4
+
+
+def test_init_takes_ranges_from_an_example_and_invite_writes_a_private_file(terminal):
+    (terminal.folder / "example.csv").write_text(
+        "id,age,ward,state\np1,30,east,ill\np2,50,west,well\np3,70,south,well\np4,50,east,well\n"
+    )
+    flags = "--label", "state", "--omit", "id", "--epsilon", 4
+    assert "--example FILE" in terminal.run("bootstrap", "init", "fed", *flags, code=2).stderr
+    said = terminal.run("bootstrap", "init", "fed", *flags, "--example", "example.csv").stdout
+    assert "find no clusters" in said
+    plan = Plan.load(terminal.folder / "fed" / "plan.toml")
+    assert (plan.share, plan.epsilon, plan.quorum) == ("sums", 4, 3)
+    age, ward = plan.encoding.columns
+    assert (age.centre, age.scale, ward.categories) == (50, 14, ("east", "south", "west"))
+    assert plan.encoding.classes == ("ill", "well")
+    said = terminal.run("bootstrap", "invite", "north", "--out", "north.ticket").stdout
+    ticket = terminal.folder / "north.ticket"
+    assert Ticket.load(ticket).text() not in said
+    assert not (ticket.stat().st_mode | (terminal.folder / "fed").stat().st_mode) & 0o077
+    terminal.run("bootstrap", "invite", "south", "--out", "north.ticket", code=2)
