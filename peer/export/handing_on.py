@@ -46,9 +46,7 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
         source, model = _source_of_network(plan, learned, state), checkpoint.model
         risk = "a network can reveal rows that it was trained on"
     tensors |= blank.manifest.unflatten(model)
-    said = f"it has no noise, and is not private: {risk}"
-    if plan.has_noise and not plan.privacy.repeatable:
-        said = _private(plan)
+    said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
     found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t)
     return found, f"it is the common model, {source}, without this site's own parts; {said}"
 
@@ -80,6 +78,8 @@ def _source_of_network(plan: Plan, learned: LearnedModel, state: Path) -> str:
 
 
 def _private(plan: Plan) -> str:
+    if plan.privacy.repeatable:
+        return "it is not private, because its noise comes from the plan's seed"
     epsilon = plan.epsilon or plan.privacy.epsilon
     return f"it is differentially private (epsilon {epsilon:g}, delta {plan.privacy.delta:g})"
 
@@ -89,13 +89,13 @@ def risk_of(learned: LearnedModel, state: Path) -> str:
     plan = Plan.load(state / PLAN) if (state / PLAN).is_file() else None
     shares = shares_of(learned.checkpoint.local)
     parts = [
-        "trees that this site has grown on them" * ("trees" in shares),
-        "leaves that were fitted to a few of them" * ("personal-trees" in shares),
+        "trees that this site has grown on its rows" * ("trees" in shares),
+        "leaves that were fitted to a few of its rows" * ("personal-trees" in shares),
         "this site's own categories and scales" * (learned.card.own is not None),
     ]
     if any(parts):
-        held = ", and ".join(filter(None, parts))
-        return f"warning: this file can reveal training rows: it holds {held}; {_COMMON}"
-    if plan and plan.privacy.enabled and not (plan.blends or plan.privacy.repeatable):
+        held = "; ".join(filter(None, parts))
+        return f"warning: this file can reveal training rows. It holds {held}.\nhint: {_COMMON}"
+    if plan and plan.privacy.enabled and not plan.blends:
         return _private(plan)
-    return f"it was fitted to this site's rows without noise, and is not private; {_COMMON}"
+    return f"it was fitted to this site's rows without noise, and is not private\nhint: {_COMMON}"

@@ -107,8 +107,8 @@ def test_the_virtual_network_has_the_bits_of_the_laboratory(keys, tmp_path):
 
 def test_virtual_means_go_on_without_a_member_and_take_it_back(tmp_path):
     plan, spec = sites(tmp_path, 4, share="sums", rounds=16)
-    script = [{"round": 2, "do": "crash", "peers": [1]}, {"round": 9, "do": "restart", "peers": [1]}]
-    rows = virtual(plan, spec, tmp_path / "virtual", events=script)
+    script = [{"round": 2, "do": "kill", "peers": [1]}, {"round": 9, "do": "restart", "peers": [1]}]
+    rows = virtual(plan, spec, tmp_path / "virtual", script=script)
     assert [(row.t, row.bag_size) for row in rows.values()] == [(16, 3)] * 4
 
 

@@ -21,7 +21,7 @@ _PRESENCE = (
     "index target unanswered update updates record peer control data incarnation first_round model "
     "schema_digest proof state status published finished done round topic mean digest size present "
     "standing stage summary leader encoding joined binding serial epoch position routes after "
-    "left_out partners members payload signature public stamp time rank claim wanted settled"
+    "left_out partners members time ttl number held"
 )
 _NAMES = (
     "columns classes class_names features ordered far offer names offers totals target centre "
@@ -31,7 +31,7 @@ _PROGRESS = (
     "row t cluster precision recall bag_size bag neighbours payload_sent payload_received wire_sent "
     "wire_received exchanges late missing epsilon overall"
 )
-STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS} is_quantity has_names".split()}
+STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS}".split()}
 """The fields that docs/what-leaves.md allows under share = "sums", by what they are part of."""
 _OPAQUE = {"overall", "members", "routes"}
 """The verdict over all sites, and the bootstrap node's signed lists of members and addresses."""
@@ -79,8 +79,6 @@ class Wiretap:
                 found |= _fields(msgpack.unpackb(Signed.unpack(header, limit=2**16).payload))
             elif way == "zmq":
                 fields = msgpack.unpackb(header)
-                if fields["kind"] == "guess" and fields["rows"] == 1:
-                    del fields["rows"]
                 found |= _fields(fields) | _content(fields["kind"], b"".join(chunks))
         return found - STATED
 

@@ -231,7 +231,9 @@ class Finishing(Wrapper):
         assert own is not None
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
-        mean = {} if own.folds is None else weights.fold_weights(own.folds, pooled and pooled.folds)
+        mean, noisy = {}, bool(self._plan.epsilon)
+        if own.folds is not None:
+            mean = weights.fold_weights(own.folds, pooled and pooled.folds, noisy=noisy)
         if not mean.keys() <= {*own.names}:  # the common models have come after the validation
             return mean
         if own.names[:6] == UNNAMED and not self._plan.has_sums:

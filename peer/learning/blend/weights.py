@@ -28,6 +28,8 @@ COIN = 0.5
 models have this much per row: sites whose labels differ in size then count alike."""
 WORSE = 1.25
 """[choice] On a table, a candidate with so many times the error of the own blend gets no weight."""
+NOISY_WORSE = 1.1
+"""[choice] The same for a model from noisy sums, against the best own one."""
 PRIOR_ROWS = 3.0
 """[choice] On a table, weights are pulled towards their usual values by so many rows' errors."""
 LEAST_WEIGHT = 0.1
@@ -94,24 +96,32 @@ def blend_weights(
     return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised
 
 
-def fold_weights(own: ErrorSummary, pooled: ErrorSummary | None) -> dict[str, float]:
+def fold_weights(
+    own: ErrorSummary, pooled: ErrorSummary | None, *, noisy: bool = False
+) -> dict[str, float]:
     """Return the positive weights of the candidates `ON_FOLDS`; none if the site is to do without
     the models from sums.
 
     Those that are clearly worse on the site's own rows than its own models get no weight, whatever
     the others say. Nobody can see a liar in a masked sum, but every site can see what came of it.
+
+    Where the sums are `noisy`, no errors are borrowed, and a site decides by its few rows alone. So
+    it is stricter, and keeps these weights even if they are all on its own models: they come of all
+    its rows, while the weight of its own network comes of a fifth.
     """
     g, borrowed = _evidence(own, None), _evidence(own, pooled, BORROWED_FOLDS)
     mine = [at for at, name in enumerate(own.names) if name not in FROM_SUMS]
     best = g.diagonal()[mine].min()
     allowed = [at for at in range(len(g)) if at not in mine and not is_worse(g[at, at], best)]
-    if not allowed:
+    if noisy and own.rows >= 5 * LEAST_SHARED:
+        allowed = [at for at in allowed if g[at, at] <= NOISY_WORSE * best]
+    elif not allowed:
         return {}
     # The others' own models have had more rows than these few, and tell nothing about them.
     allowed += mine if own.rows >= 5 * LEAST_SHARED else []
     found = _weights(borrowed, allowed, np.ones(len(g)), PRIOR_ROWS * COIN, LEAST_SUMMED)
     shares = {name: share for name, share in zip(own.names, found.tolist(), strict=True) if share}
-    return shares if found[mine].sum() < 1 - LEAST_WEIGHT else {}
+    return shares if noisy or found[mine].sum() < 1 - LEAST_WEIGHT else {}
 
 
 def own_weights(errors: ErrorSummary, usual: Mapping[str, float], pull: float) -> dict[str, float]:

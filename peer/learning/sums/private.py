@@ -19,20 +19,31 @@ import numpy as np
 
 from peer.data.encoding.inputs import Layout
 from peer.learning.sums.common import MOST_CLASSES, Common
-from peer.learning.sums.noise import NoisySums
+from peer.learning.sums.noise import Noisy, NoisySums
 from peer.learning.sums.rows import FOLDS, LARGEST_W, X_UNIT, Numbers, Program, Rows, Site
 from peer.learning.sums.trees import DEPTH, LEAVES, NEVER, TREES, Trees
 from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 
-STEPS, ROUNDS, CUTS = 20, 20, 3
+STEPS, ROUNDS, CUTS = 20, 20, 4
 """[choice] Steps of the linear model, rounds of `TREES` trees, and the cuts of a tree."""
 FOR_TREES = 0.5
 """[choice] The trees' part of the budget."""
 _UNIT = 2.0**12
-_COUNT = 0.15, 0.33
-"""[choice] What a row adds to a count, beside a gradient of length 1: in a step, and in a leaf."""
+_COUNT_IN_STEP, _COUNT_IN_LEAF = 0.15, 0.33
+"""[choice] What a row adds to a count, beside a gradient of length 1."""
+_CLIP, _LEAF_CLIP = 0.6, 0.75
+"""[choice] The longest gradient: over the usual norm of the inputs, and in a leaf."""
+_RATE, _RATE_OF_WIDE, _MOMENTUM, _RIDGE = 0.5, 8.0, 0.7, 15.0
+"""[choice] The linear model's rate, its bound times the inputs' usual squared norm, its momentum,
+and its penalty in variances of a step's noise."""
+_LEAF_RATE, _DOUBT, _FULL_LEAF = 1.2, 12.0, 50.0
+"""[choice] The rate that a round's trees share. A leaf counts half if its rows are so many
+deviations of the noise, and less in proportion below so many rows."""
+_SPREAD, _REWARD = 0.8, 1.3
+"""[choice] The deviation of the cuts of a scaled input, and the factor on the odds of the inputs of
+a round's best tree."""
 
 
 class Inputs(NamedTuple):
@@ -97,31 +108,25 @@ def clipped(rows: Rows, z: Numbers, length: Numbers | float, count: float) -> Nu
 
 def _linear(rows: Rows, sums: NoisySums, inputs: Inputs, part: float) -> Program[Numbers]:
     """Return the weights [q, inputs + 1]: the mean of the later steps, which has less noise."""
-    x, curvature = rows.whole_x, 1.0 if rows.classes == 1 else 0.5
+    x, curvature, usual = rows.whole_x, _curvature(rows), 1 + inputs.square.sum()
     norms = np.sqrt(np.square(x).sum(axis=1)) / X_UNIT
-    clip = P["clip"] * math.sqrt(1 + inputs.square.sum()) * (1 if rows.classes == 1 else 0.7)
-    rate = min(P["rate"], P["wide"] / (1 + inputs.square.sum())) / curvature
+    clip = _CLIP * math.sqrt(usual * curvature)
+    rate = min(_RATE, _RATE_OF_WIDE / usual) / curvature
     w = velocity = mean = np.zeros((rows.q, x.shape[1]))
-    counts = []
+    counts, sensitivity = [], _UNIT * X_UNIT * math.hypot(1, _COUNT_IN_STEP)
     for step in range(STEPS):
-        # Times a row's inputs over their norm, each gradient has a length of at most 1.
-        g = clipped(rows, rows.outputs(w[None])[0], clip / norms, _COUNT[0])
-        g[:-1] = np.trunc(g[:-1] / norms)
+        g = clipped(rows, rows.outputs(w[None])[0], clip / norms, _COUNT_IN_STEP)
+        g[:-1] = np.trunc(g[:-1] / norms)  # so that, times the row's inputs, it is no longer than 1
 
         def gradient(site: slice, g: Numbers = g) -> Numbers:
             return np.append(g[:-1, site] @ x[site], g[-1, site].sum() * X_UNIT)
 
-        unit = _UNIT * X_UNIT
-        found = yield from sums.summed(gradient, unit * math.hypot(1, _COUNT[0]), part / STEPS)
-        if found is not None:
-            counts.append(found.totals[-1] / _COUNT[0])
+        if (found := (yield from sums.summed(gradient, sensitivity, part / STEPS))) is not None:
+            counts.append(found.totals[-1] / _COUNT_IN_STEP)
             count = max(np.mean(counts), 3 * found.deviation)
-            # [choice] The more noise there is, the more the weights are shrunk.
-            shrinkage = min(
-                P["ridge"] * (clip * found.deviation / count) ** 2 / curvature, 1 / rate
-            )
-            change = clip * found.totals[:-1].reshape(w.shape) / count - shrinkage * w
-            velocity = P["mom"] * velocity + change
+            penalty = min(_RIDGE * (clip * found.deviation / count) ** 2 / curvature, 1 / rate)
+            change = clip * found.totals[:-1].reshape(w.shape) / count - penalty * w
+            velocity = _MOMENTUM * velocity + change
             w = (w + rate * velocity).clip(-LARGEST_W, LARGEST_W)
         mean = mean + w * (step >= STEPS // 2) / (STEPS - STEPS // 2)
     return mean
@@ -129,48 +134,51 @@ def _linear(rows: Rows, sums: NoisySums, inputs: Inputs, part: float) -> Program
 
 def _trees(rows: Rows, sums: NoisySums, inputs: Inputs, w: Numbers) -> Program[Trees]:
     """Return trees that boost the linear model of the weights `w`. All nodes of a level have the
-    same cut, and the levels below `CUTS` part nothing."""
-    z, curvature = rows.outputs(w[None])[0], 1.0 if rows.classes == 1 else 0.5
-    clip, leaves = 0.8 if rows.classes == 1 else 0.7, 2**CUTS
-    # [choice] Inputs that the linear model uses are cut more often. That model is private already.
+    same cut, and the levels below `CUTS` part nothing.
+
+    [choice] An input is cut more often if the linear model uses it, or if its trees have gained.
+    Both are known from noisy totals, so this costs no budget.
+    """
+    z, leaves = rows.outputs(w[None])[0], 2**CUTS
     used = np.sqrt(np.square(w[:, :-1]).sum(axis=0) * inputs.square)
-    odds = np.sqrt(inputs.square) * (1 + P["used"] * used / (used.mean() or 1))
+    odds = np.sqrt(inputs.square) * (1 + 2 * used / (used.mean() or 1))
     shape = ROUNDS, TREES, LEAVES
     feature, threshold = np.zeros(shape, np.int64), np.full(shape, NEVER)
     values, level = np.zeros((*shape, rows.q)), np.repeat(np.arange(CUTS), 2 ** np.arange(CUTS))
+    sensitivity = _UNIT * math.hypot(1, _COUNT_IN_LEAF) * math.sqrt(TREES)
     for t in range(ROUNDS):
         rng = rows.shared_draws(t)
         chosen = rng.choice(len(odds), (TREES, CUTS), p=odds / odds.sum())
-        drawn = rng.normal(0, P["spread"], chosen.shape)
+        drawn = rng.normal(0, _SPREAD, chosen.shape)
         cuts = np.where(np.isnan(inputs.cut[chosen]), drawn, inputs.cut[chosen]).astype(np.float32)
         leaf = (rows.x[:, chosen] > cuts) @ 2 ** np.arange(CUTS)[::-1] + leaves * np.arange(TREES)
-        g = clipped(rows, z, clip, _COUNT[1])
+        g = clipped(rows, z, _LEAF_CLIP, _COUNT_IN_LEAF)
 
         def by_leaf(site: slice, g: Numbers = g, leaf: Numbers = leaf) -> Numbers:
             each = (np.repeat(own, TREES) for own in g[:, site])
             return np.array([np.bincount(leaf[site].ravel(), own, TREES * leaves) for own in each])
 
-        sensitivity = _UNIT * math.hypot(1, _COUNT[1]) * math.sqrt(TREES)
         if (found := (yield from sums.summed(by_leaf, sensitivity, FOR_TREES / ROUNDS))) is None:
             continue
-        totals = found.totals.reshape(-1, TREES * leaves)
-        count = (totals[-1] / _COUNT[1]).clip(_UNIT)
-        # [choice] A leaf counts as far as its rows outweigh the noise.
-        mean = clip * totals[:-1] * count / (count**2 + (P["leaf"] * found.deviation) ** 2)
-        step = (P["lr"] / TREES / curvature * mean * (count / (50 * _UNIT)).clip(max=1)).clip(-1, 1)
+        step, gains = _leaves(found, _curvature(rows))
         z = z + step[:, leaf].sum(axis=2)
         feature[t, :, 1:leaves], threshold[t, :, 1:leaves] = chosen[:, level], cuts[:, level]
         values[t, :, :: 2 ** (DEPTH - CUTS)] = step.T.reshape(TREES, leaves, rows.q)
-        totals2 = (totals[:-1] ** 2 - found.deviation**2).sum(0) / (count + 12 * found.deviation)
-        gain = totals2.reshape(TREES, leaves).sum(1)
-        if P["bandit"]:
-            best = gain.argmax()
-            worst = gain.argmin()
-            odds[chosen[best]] *= 1 + P["bandit"]
-            odds[chosen[worst]] /= 1 + P["bandit"]
+        odds[chosen[gains.argmax()]] *= _REWARD
+        odds[chosen[gains.argmin()]] /= _REWARD
     return Trees(_for_folds(w, 0), *(_for_folds(own, 1) for own in (feature, threshold, values)))
 
 
-P = dict(
-    clip=0.6, rate=0.5, wide=8, ridge=15, mom=0.7, used=0, spread=0.8, leaf=12, lr=1.2, bandit=0
-)
+def _leaves(found: Noisy, curvature: float) -> tuple[Numbers, Numbers]:
+    """Return the values [q, TREES 2^CUTS] of a round's leaves, and each tree's gain [TREES]."""
+    totals, deviation = found.totals.reshape(-1, TREES * 2**CUTS) / _UNIT, found.deviation / _UNIT
+    count, doubt = (totals[-1] / _COUNT_IN_LEAF).clip(1), _DOUBT * deviation
+    mean = _LEAF_CLIP * totals[:-1] * count / (count**2 + doubt**2)
+    step = _LEAF_RATE / TREES / curvature * mean * (count / _FULL_LEAF).clip(max=1)
+    gains = (np.square(totals[:-1]) - deviation**2).sum(axis=0) / (count + doubt)
+    return step.clip(-1, 1), gains.reshape(TREES, -1).sum(axis=1)
+
+
+def _curvature(rows: Rows) -> float:
+    """Return a bound on the Hessian of a row's loss, which is not summed."""
+    return 1.0 if rows.classes == 1 else 0.5

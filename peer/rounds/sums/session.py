@@ -105,19 +105,20 @@ class Session:
             ahead = max(roster.offers.values(), key=lambda offer: offer.steps)
             groups = groups_of(members, roster.digest)
             while True:
-                if self.steps < ahead.steps:
-                    total = yield from self._catch_up(ahead, question)
-                elif asked_of != members:
-                    question, asked_of = program.send(Regrouped(members)), members
-                    continue
+                answer: Sum | Regrouped | None
+                if self.steps >= ahead.steps and asked_of != members:
+                    answer, asked_of = Regrouped(members), members
                 else:
-                    total = yield from self._step(roster, groups, masks, question)
-                if total is None or (totals := opened(total, question)) is None:
-                    break
-                self._before, self._history = self._history, self._after(total)
-                self.steps, self._total, fruitless = self.steps + 1, total, 0
+                    if self.steps < ahead.steps:
+                        total = yield from self._catch_up(ahead, question)
+                    else:
+                        total = yield from self._step(roster, groups, masks, question)
+                    if total is None or (answer := opened(total, question)) is None:
+                        break
+                    self._before, self._history = self._history, self._after(total)
+                    self.steps, self._total, fruitless = self.steps + 1, total, 0
                 try:
-                    question = program.send(totals)
+                    question = program.send(answer)
                 except StopIteration as end:
                     result: Item = end.value
                     return result

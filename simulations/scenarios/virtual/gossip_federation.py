@@ -322,6 +322,8 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
         samples = peer.work.learner.samples
         own = VirtualSnapshot(peer.training, samples, peer.attack, self._rules, self.backlog)
         peer.training = None
+        if self.plan.epsilon:  # no exchange follows that would compute the training
+            self.backlog.clear()
         kept = 1 if not self._lockstep else self.plan.network.history
         peer.snapshots[peer.t] = own
         # Who runs asks for rounds after its last finished one; older snapshots cost memory alone.

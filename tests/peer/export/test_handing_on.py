@@ -25,7 +25,11 @@ def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
     data = write(tmp_path, 3)
     plan = private_plan(data) if noise else summed_plan(share="sums")
     results = federate(plan, tmp_path, data)
-    assert "can reveal training rows" in export(results[0].state, tmp_path / "own.safetensors")
+    for result in results:
+        said = export(result.state, own := tmp_path / "own.safetensors")
+        has_rows = any("/trees/" in name or "personal-trees" in name for name in load_file(own))
+        assert ("can reveal training rows" in said) >= has_rows
+        assert "can reveal training rows" in said or "is not private" in said
     files = [tmp_path / f"common-{i}.safetensors" for i in range(3)]
     for result, file in zip(results, files, strict=True):
         said = export(result.state, file, "--common")
@@ -59,9 +63,9 @@ def test_a_blend_under_dp_sgd_changes_nothing_that_leaves(keys, tmp_path):
         plan = summed_plan(**quick, **keys, final={"blend": blend})
         result, *_ = federate(plan, tmp_path / str(blend))
         said = export(result.state, tmp_path / "own.safetensors")
-        assert ("it is differentially private" in said) != blend
+        assert ("noise comes from the plan's seed" in said) != blend
         said = export(result.state, out := tmp_path / "common.safetensors", "--common")
-        assert "it is differentially private" in said
+        assert "noise comes from the plan's seed" in said
         last = read_metrics(result.state)[-1]
         assert (last.verdict is not None) == blend
         networks.append((load_file(out), last.epsilon))

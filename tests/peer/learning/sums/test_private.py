@@ -50,6 +50,7 @@ def questions(own, plan, monkeypatch):
 def largest_move(folder, monkeypatch, classes, subjects):
     """Return the longest move of any sum over its sensitivity, among neighbouring tables."""
     table = frame(0, 150, classes).assign(e=[*"uvw"] * 50, who=np.arange(150) // 5)
+    table = table.astype(dict.fromkeys("abcd" + "y" * (classes == 1), float)).round(4)
     roles = {"label": "y"} | ({"subject": "who"} if subjects else {"omit": "who"})
     task, targets = ("regression", "number") if classes == 1 else ("classification", "classes")
     plan, path = summed_plan(table=roles, task={"kind": task}), folder / "site.csv"

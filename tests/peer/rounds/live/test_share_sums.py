@@ -12,6 +12,7 @@ from peer.base.audit import read_audit
 from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
 from peer.errors import StateError, UserError
+from peer.joining.task_guess import guess_task
 from peer.learning.training.budget import SharedBudget
 from peer.metrics.verdict_figures import federation_verdict
 from peer.rounds.live.board import Board
@@ -58,7 +59,7 @@ async def at_broker(folder, plan, data):
         for i in range(3):
             WHO.set(i)
             settings = PeerSettings(
-                mqtt=f"{server.url}/town", mqtt_ca=server.ca, mqtt_password=PASSWORD, index=i,
+                mqtt=f"{server.url}/panmesh", mqtt_ca=server.ca, mqtt_password=PASSWORD, index=i,
                 state=folder / f"state-{i}", data=data.format(i),
             )  # fmt: skip
             peers.append(asyncio.create_task(Peer(settings, plan=plan).run()))
@@ -71,7 +72,6 @@ async def at_broker(folder, plan, data):
     [
         (by_ticket, {}),
         pytest.param(at_broker, {}, marks=needs_mosquitto),
-        pytest.param(by_ticket, {"task": {"infer": True}}, marks=pytest.mark.system),
         pytest.param(by_ticket, None, marks=pytest.mark.system),
     ],
 )
@@ -106,6 +106,11 @@ async def test_the_recording_finds_models_and_missing_masks(share, leaks, tmp_pa
     results = await by_ticket(tmp_path, summed_plan(share=share), data)
     assert leaks <= tap.unstated(1)
     assert sum(own.bytes for own in read_audit(results[1].state)[0]) == tap.size(1)
+
+
+def test_the_guess_of_the_task_tells_no_number_of_rows(tmp_path):
+    data = write(tmp_path, 1).format(0)
+    assert [guess_task(data, summed_plan(share=own)).rows for own in ("models", "sums")] == [100, 1]
 
 
 def _unmasked(words):
