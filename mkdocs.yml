@@ -86,6 +86,8 @@ nav:
       - Training and test rows: splits.md
       - Tasks: tasks.md
       - Deployment: deployment.md
+      - What leaves a site: what-leaves.md
+      - Sums only, and noise: sums-only.md
       - Security: security.md
       - The coordinator: coordinator.md
       - Reliability: reliability.md

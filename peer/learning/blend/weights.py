@@ -28,8 +28,8 @@ COIN = 0.5
 models have this much per row: sites whose labels differ in size then count alike."""
 WORSE = 1.25
 """[choice] On a table, a candidate with so many times the error of the own blend gets no weight."""
-NOISY_WORSE = 1.1
-"""[choice] The same for a model from noisy sums, against the best own one."""
+NOISY_WORSE, NOISY_OWN = 1.1, 2.0
+"""[choice] The same with noisy sums, against the best own model: for theirs, and for an own one."""
 PRIOR_ROWS = 3.0
 """[choice] On a table, weights are pulled towards their usual values by so many rows' errors."""
 LEAST_WEIGHT = 0.1
@@ -114,6 +114,7 @@ def fold_weights(
     best = g.diagonal()[mine].min()
     allowed = [at for at in range(len(g)) if at not in mine and not is_worse(g[at, at], best)]
     if noisy and own.rows >= 5 * LEAST_SHARED:
+        mine = [at for at in mine if g[at, at] <= NOISY_OWN * best]
         allowed = [at for at in allowed if g[at, at] <= NOISY_WORSE * best]
     elif not allowed:
         return {}
