@@ -13,7 +13,7 @@ import typer
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import text_of, write_output
 from peer.cli import table_options as table
-from peer.errors import UserError, install
+from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import HUB, OWN
 from peer.plan.periods import OPEN, seconds_of
@@ -170,7 +170,7 @@ def tell_of_founding(made: FederationDirectory) -> None:
             f"one fit spends epsilon = {plan.epsilon:g}, among the first {plan.quorum} or more "
             "devices; raise min_peers there to wait for all"
         )
-        print(f"the devices need Opacus: {install('dp')}")
+        print("the devices need panmesh's extra dp; peer doctor checks that")
     if plan.model.startswith(HUB):
         print(f"each device agrees to the download by --model {plan.model}")
         print("its --data is a table with text, or images:FOLDER")

@@ -126,8 +126,8 @@ def example_of(
     file: Path, roles: TablePlan, task: str | None, *, has_columns: bool
 ) -> tuple[Encoding, str]:
     """Return the encoding of a public example table, and its task unless one is given. All of its
-    rows and categories count, because they are no secret. Without `has_columns`, as for a pretrained
-    model, it has only the classes or the label's range. Raises UserError."""
+    rows and categories count, because they are no secret. Without `has_columns`, as for a
+    pretrained model, it has only the classes or the label's range. Raises UserError."""
     from peer.cli.table_options import table_spec
     from peer.data.encoding.summary import merge
     from peer.data.loading.labels import infer_task

@@ -27,6 +27,7 @@ KEPT, KEPT_DAYS = 5000, 10_000
 """[choice] Single messages, and daily totals, that stay when the file is folded."""
 GROWTH = 1_000_000
 """Bytes by which the file grows until it is folded again."""
+UNKNOWN = "a caller without a name"
 ROUTINE = ("presence", "handshake")
 """The kinds that are folded first. They are most of all messages, and would crowd out the rest."""
 
@@ -90,7 +91,9 @@ class Audit:
             self._fold()
 
     def _fold(self) -> None:
-        entries = folded(read_audit(self._path.parent)[0])
+        """Write the file anew, without a torn line. A small one keeps its single messages."""
+        entries = read_audit(self._path.parent)[0]
+        entries = folded(entries) if self._room < 0 or len(entries) > KEPT else entries
         text = f"{json.dumps(AUDIT.fields)}\n{''.join(map(_line, entries))}"
         try:
             self._close()

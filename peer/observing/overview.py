@@ -99,6 +99,8 @@ def gain_lines(log: FederationLog) -> list[str]:
 
 def partner_lines(log: FederationLog) -> list[str]:
     """Return who learns with whom. Peers that all learn with each other share a line."""
+    if log.plan.epsilon:  # the rounds have no partners then
+        return [f"The sites learn together by one fit from sums, with epsilon {log.plan.epsilon:g}"]
     groups: dict[frozenset[int], list[int]] = {}
     for index in log.members:
         if log.presence(index) not in GONE and (partners := log.partners_of(index)) is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from peer.base.audit import UNKNOWN
 from peer.joining.agreement.contacts import Contacts
 from peer.network.swarm.swarm import Swarm
 from peer.network.wire.address import dial_address, key_of, place
@@ -13,7 +14,7 @@ from peer.settings import PeerSettings
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
 
-NODE, UNKNOWN = "bootstrap node", "a caller without a name"
+NODE = "bootstrap node"
 
 
 class Recipients:

@@ -28,8 +28,8 @@ _NAMES = (
     "scale clip name categories indicator shape text standardised colour"
 )
 _PROGRESS = (
-    "row t cluster precision recall bag_size bag neighbours payload_sent payload_received wire_sent "
-    "wire_received exchanges late missing epsilon overall"
+    "row t cluster precision recall bag_size bag neighbours payload_sent payload_received "
+    "wire_sent wire_received exchanges late missing epsilon overall"
 )
 STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS}".split()}
 """The fields that docs/what-leaves.md allows under share = "sums", by what they are part of."""

@@ -10,7 +10,8 @@ from typing import Annotated, Any
 
 import typer
 
-from peer.base.audit import FILE, Entry, period_of, read_audit
+from peer.base.audit import FILE, UNKNOWN, Entry, period_of, read_audit
+from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.names import printable
@@ -67,12 +68,13 @@ def audit(
     if out is None:
         sys.stdout.write(text)
     else:
-        write_output(out, text)
+        write_output(out, text, mode=OWNER_ONLY)
         print(f"wrote {len(rows):,} entries to {out}")
 
 
 def _row(entry: Entry) -> dict[str, Any]:
     fields = entry._asdict() | {"when": period_of(entry), "masked": entry.kind == MASKED}
+    fields["epsilon"] = entry.epsilon and round(entry.epsilon, 4)
     return {key: fields[key] for key in _COLUMNS}
 
 
@@ -104,10 +106,12 @@ def _print(entries: list[Entry], plan: Plan | None, floors: Floors) -> None:
     table = terminal.table(rows, _HEADINGS, left=("kind", "to"), box=None, pad_edge=False)
     Console(width=None if sys.stdout.isatty() else 160).print(table)
     size, count = sum(own.bytes for own in entries), sum(own.messages for own in entries)
-    print(f"\n{human_bytes(size)} have left this device, in {count:,} messages.")
+    print(f"\n{human_bytes(size)} have left this device, in {count:,} messages. Times are local.")
     contents = {} if plan is None else contents_of(plan)
     for kind in sorted({kind for kind, _ in groups} & contents.keys()):
         print(f"  {kind}: {contents[kind].what}")
+    if any(to == UNKNOWN for _, to in groups):
+        print(f"{UNKNOWN.capitalize()} had not said yet who it is, as at the start of every call.")
     if (spent := _spent(entries)) is None:
         print("No noise was added, so no epsilon is counted.")
     else:

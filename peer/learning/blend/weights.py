@@ -29,7 +29,7 @@ models have this much per row: sites whose labels differ in size then count alik
 WORSE = 1.25
 """[choice] On a table, a candidate with so many times the error of the own blend gets no weight."""
 NOISY_WORSE, NOISY_OWN = 1.1, 2.0
-"""[choice] The same with noisy sums, against the best own model: for theirs, and for an own one."""
+"""[choice] The same under noise, against the best own model: for a common and for an own model."""
 PRIOR_ROWS = 3.0
 """[choice] On a table, weights are pulled towards their usual values by so many rows' errors."""
 LEAST_WEIGHT = 0.1

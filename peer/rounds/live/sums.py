@@ -23,6 +23,7 @@ from peer.learning.learner import Learner
 from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common
 from peer.learning.sums.rows import Site
 from peer.learning.training.budget import SharedBudget
+from peer.metrics.formatting import human_bytes
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.offences import Offence
 from peer.network.wire.messages import Collect, Reason, Response
@@ -232,8 +233,8 @@ class LiveSums:
             return
         self._newest = common, site.secret
         log.info(
-            "fitted the common models among %d members, in %d masked sums; %.1f MB sent",
-            len(common.members), session.steps, (self._board.sent - sent) / 1e6,
+            "fitted the common models among %d members, in %d masked sums; %s sent",
+            len(common.members), session.steps, human_bytes(self._board.sent - sent),
         )  # fmt: skip
         for paid in budgets.values():
             log.info("%.2f of epsilon = %g is spent", paid.epsilon, self._plan.epsilon)

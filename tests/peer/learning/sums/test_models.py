@@ -11,10 +11,10 @@ from peer.learning.blend.summed import estimator_of
 from peer.learning.sums.common import Common, common_models
 from peer.learning.sums.personal import linear_forms, tree_forms
 from peer.learning.sums.rows import Regrouped, Rows, Sum
+from peer.learning.sums.rows import in_one_place as fitted
 from peer.learning.training.folds import fold_of_each
 from peer.plan import Plan
 from peer.rounds.program import resume
-from peer.learning.sums.rows import in_one_place as fitted
 from tests.support.summed import rule, site
 
 

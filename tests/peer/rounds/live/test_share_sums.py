@@ -185,7 +185,7 @@ async def test_the_budget_is_stored_first_and_spent_once(tmp_path, monkeypatch, 
         return state.spent()
 
     def check_and_post(board, request):
-        for kind, _, step in (topic.split() for topic in request.contents if topic.count(" ") == 2):
+        for _, _, step in (topic.split() for topic in request.contents if topic.count(" ") == 2):
             booked = sum(own.steps for own in spent(str(board._swarm.own.record.index)))
             steps.append(booked >= int(step, 16))  # step 0 compares the budgets, and is free
         post(board, request)

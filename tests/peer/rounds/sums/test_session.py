@@ -8,10 +8,10 @@ import pytest
 from peer.errors import ProtocolError
 from peer.learning.sums.common import common_models
 from peer.learning.sums.rows import Regrouped, Sum
+from peer.learning.sums.rows import in_one_place as fitted
 from peer.rounds.sums.masks import opened
 from peer.rounds.sums.roster import Offer, Roster, collectors_of, groups_of, list_of
 from peer.rounds.sums.session import Post, Read
-from peer.learning.sums.rows import in_one_place as fitted
 from tests.support.summed import Room, site
 
 STEPS = 6
