@@ -65,7 +65,6 @@ class Audit:
         self.allowed: frozenset[str] | None = None
 
     def __enter__(self) -> Audit:
-        self._fold()
         self._token = _current.set(self)
         return self
 
@@ -81,6 +80,8 @@ class Audit:
     def add(self, entry: Entry) -> None:
         """Append an entry."""
         line = _line(entry).encode()
+        if self._file < 0:  # not earlier: the state of another release must first be recognised
+            self._fold()
         try:
             self._room -= len(line)
             while line:

@@ -130,7 +130,6 @@ class Peer:
         """
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
-            Floors.of(self._settings).keep(state.path)
             while True:
                 try:
                     return await self._run(state)
@@ -144,6 +143,7 @@ class Peer:
         """Listen, get the plan and an index, and take part."""
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
+        (floors := Floors.of(self._settings)).keep(state.path)
         names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()
         before_start = stored_status(state, checkpoint)
@@ -157,7 +157,7 @@ class Peer:
             if self._on_listening is not None:
                 self._on_listening(transport.control)
             plan, index = await joining.place(self._plan, checkpoint)
-            Floors.stored(state.path).check(plan)
+            floors.check(plan)
             check_start(plan, index, joining.settings, checkpoint)
             self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
             transport.versions.plans = (plan.digest, *former_digests(plan))

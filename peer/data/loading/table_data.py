@@ -171,7 +171,7 @@ class TableData(LocalData):
         once, often = (self._summary(site._replace(train=rows.repeat(n))) for n in (1, LEAST_ROWS))
         pairs = zip(once.columns, often.columns, strict=True)
         columns = tuple(own if own.kind == "identifier" else more for own, more in pairs)
-        return often.model_copy(update={"columns": columns})
+        return often.model_copy(update={"columns": columns, "classes": self._labels(site, 1)})
 
     def _described(self, site: Site) -> tuple[tuple[ColumnSummary, ...], bool]:
         keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))

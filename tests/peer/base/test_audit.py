@@ -98,5 +98,5 @@ def test_the_command_writes_text_csv_and_json(tmp_path):
 def test_the_audit_of_a_newer_release_is_left_alone(tmp_path):
     (tmp_path / FILE).write_text('{"format": 2}\n[]\n')
     with pytest.raises(NewerReleaseError), Audit(tmp_path):
-        pass
+        record("a", "model", 5)
     assert (tmp_path / FILE).read_text() == '{"format": 2}\n[]\n'

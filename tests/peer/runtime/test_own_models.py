@@ -119,4 +119,4 @@ def test_what_cannot_be_trained_ends_before_anything_is_written(
         run(make_plan(), state=tmp_path, model=f"tests.support.odd_models:{factory.__name__}")
     assert hint in refused.value.hint
     files = {file.name for file in tmp_path.rglob("*") if file.is_file()}
-    assert files <= {"identity.json", "health.json", "lock"}
+    assert files <= {"identity.json", "health.json", "lock", "audit.jsonl"}

@@ -125,7 +125,7 @@ async def test_where_metrics_are_not_served(
 @pytest.mark.parametrize("private", [False, True])
 def test_nobody_is_told_how_well_private_samples_are_learned(tmp_path: Path, private: bool) -> None:
     row = MetricRow(t=1, index=0, accuracy=0.5, loss=1.0, epsilon=2.0)
-    plan = SimpleNamespace(horizon=3, privacy=SimpleNamespace(enabled=private))
+    plan = SimpleNamespace(horizon=3, hides_scores=private, by_sums=False)
     swarm = SimpleNamespace(known=lambda t: [1], left_out=list)
     peer = Peer(settings(tmp_path, free_port()))
     assert peer.health() is None

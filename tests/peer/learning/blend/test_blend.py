@@ -207,8 +207,13 @@ def test_the_prior_is_the_peers_smoothed_class_shares():
     "key", ["training.prior", "final.blend", "final.single_network", "final.verdict"]
 )
 def test_privacy_and_own_learners_refuse_what_they_cannot_have(key):
-    with pytest.raises(UserError, match=f"privacy: {key}"):
-        check_plan(changed(DIGITS, {key: True, "privacy.noise": 1.0}))
+    private = changed(DIGITS, {key: True, "privacy.noise": 1.0})
+    if key == "training.prior":  # it enters the training; the others stay on the device
+        with pytest.raises(UserError, match=f"privacy: {key}"):
+            check_plan(private)
+    else:
+        check_plan(private)
+        assert private.hides_scores
     with pytest.raises(UserError, match=key):
         check_own_learner(changed(DIGITS, {key: True}))
 

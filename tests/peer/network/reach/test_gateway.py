@@ -49,7 +49,7 @@ async def test_a_call_holds_for_one_connection_and_one_node(tmp_path):
             with await calls.connect(address) as connection:
                 fresh = (await calls.read(connection, GREETING))[-calls.NONCE :].hex()
                 payload = msgpack.packb([nonce or fresh, called, "", Verb.HELLO])
-                await calls._send(connection, key.sign(SignedPurpose.CALL, payload))
+                await calls._send(connection, "", key.sign(SignedPurpose.CALL, payload))
                 return None if await is_closed(connection) else fresh
 
         assert (nonce := await answered())
