@@ -201,8 +201,8 @@ def check_sums(plan: Plan) -> None:
             "epsilon: only the models from sums get noise, and this plan has none",
             "they need a blend, and no LoRA, custom task or final.single_network",
         )
-    has_classes = plan.class_names or plan.classes or plan.encoding.classes
-    has_classes = has_classes or (plan.table.positive and plan.encoding.columns)
+    is_two = plan.table.positive and plan.encoding.columns
+    has_classes = plan.class_names or plan.classes or plan.encoding.classes or is_two
     is_open = plan.data == OWN and plan.task.kind == "classification" and not plan.start
     if plan.epsilon and is_open and not has_classes:
         raise UserError(
