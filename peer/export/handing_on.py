@@ -63,6 +63,11 @@ def _source_of_network(plan: Plan, learned: LearnedModel, state: Path) -> str:
             "there is no common model: each site keeps a part of the network to itself",
             "leave out --common, and keep the file at this site",
         )
+    if plan.traits.is_central and plan.blends and checkpoint.personal is None:
+        raise UserError(
+            "this state has kept only the site's own final model, and not the common one",
+            "leave out --common, or export after the next renewal",
+        )
     if plan.by_sums:
         is_shared = checkpoint.matcher.get("averaged") == checkpoint.t
     else:

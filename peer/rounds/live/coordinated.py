@@ -166,7 +166,7 @@ class Coordinated(LiveRounds):
             current = self._p
             self._p, self._other_p, self._p_is_former = self._other_p(), lambda: current, True
         self._recorder.resume(checkpoint)
-        self._model = checkpoint.model
+        self._model = checkpoint.exported
         self._advance(checkpoint.t, None)
         if checkpoint.t < self.plan.last:
             reopen(self.learner)
@@ -358,7 +358,8 @@ class Coordinated(LiveRounds):
         kept = {"standing": assignment.encode(self.plan.places).hex()}
         if self._p_is_former:
             kept[_FORMER_P] = "f270cb2"
-        state = PeerState(t, self._model, self._model, kept, local=local_state(self.learner))
+        personal = None if self._model is model else self._model  # what the final steps have made
+        state = PeerState(t, model, model, kept, local=local_state(self.learner), personal=personal)
         await self._commit(lambda: state)
         if self.plan.periods.ends(t) and t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._model)

@@ -127,8 +127,9 @@ def test_doctor_says_what_is_wrong_and_leaves_the_ticket_unused(terminal):
     ticket, data = directory.invite("north", 600).text(), write_site(terminal.folder / "a.csv", 0)
 
     def findings(*flags, code):
-        lines = terminal.run("peer", "doctor", *flags, code=code).stdout.splitlines()
-        told = [line.split(maxsplit=2) for line in lines if not line.startswith(" ")]
+        lines = terminal.run("peer", "doctor", *flags, code=code).stdout
+        checks = lines.partition("\n\nThis plan sends")[0].splitlines()
+        told = [line.split(maxsplit=2) for line in checks if not line.startswith(" ")]
         found = {}
         for level, check, text in told:  # notes on the data follow their first line
             found.setdefault(check.rstrip(":"), f"{level} {text}")
