@@ -15,6 +15,7 @@ from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING
 from peer.plan.periods import OPEN
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, TablePlan
 
 if TYPE_CHECKING:
@@ -86,12 +87,13 @@ def plan_text(wishes: Wishes) -> str:
     roles = wishes.roles.model_dump(mode="json", exclude_defaults=True)
     if card is not None and card.labels and "label" not in roles:
         roles["label"] = card.labels[0] if len(card.labels) == 1 else list(card.labels)
+    by_sums = wishes.share == "sums" or wishes.epsilon
     keys = {
         "name": re.sub("[^a-z0-9_-]+", "-", wishes.name.lower()).strip("-_")[:64] or "panmesh",
         "method": AUTO,
         "data": OWN,
         "model": wishes.model or ("mlp" if card is None else card.model),
-        "min_peers": max(wishes.min_peers, 3 if wishes.share == "sums" or wishes.epsilon else 0),
+        "min_peers": max(wishes.min_peers, LEAST_MEMBERS if by_sums else 0),
         "rounds": wishes.rounds,
         "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
     }

@@ -85,8 +85,7 @@ def _source_of_network(plan: Plan, learned: LearnedModel, state: Path) -> str:
 def _private(plan: Plan) -> str:
     if plan.privacy.repeatable:
         return "it is not private, because its noise comes from the plan's seed"
-    epsilon = plan.epsilon or plan.privacy.epsilon
-    return f"it is differentially private (epsilon {epsilon:g}, delta {plan.privacy.delta:g})"
+    return f"it is differentially private (epsilon {plan.budget:g}, delta {plan.privacy.delta:g})"
 
 
 def risk_of(learned: LearnedModel, state: Path) -> str:

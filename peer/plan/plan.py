@@ -21,7 +21,7 @@ from peer.plan.digests import digest_of, without_new_defaults
 from peer.plan.methods import AUTO, BY_SUMS, USUAL_GATE, MethodTraits, traits_of
 from peer.plan.mistakes import DIGEST, MODEL, NAME, TITLE, describe, meant_key
 from peer.plan.periods import ENDLESS, OPEN, Periods, seconds_of
-from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
+from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS, ClassName, PlanTable
 from peer.plan.tables.data import Encoding, TablePlan, TaskPlan
 from peer.plan.tables.matching import CentralPlan, CflPlan, MatchingPlan
 from peer.plan.tables.network import NetworkPlan
@@ -313,6 +313,11 @@ class Plan(PlanTable):
         return bool(self.epsilon) or self.privacy.enabled
 
     @property
+    def budget(self) -> float:
+        """The epsilon that a site may spend, if the plan `has_noise`."""
+        return self.epsilon or self.privacy.epsilon
+
+    @property
     def hides_scores(self) -> bool:
         """Whether a site's scores, verdict and summary of errors stay on the device."""
         return self.by_sums or self.privacy.enabled
@@ -332,7 +337,7 @@ class Plan(PlanTable):
     @property
     def quorum(self) -> int:
         """How many peers must be present before round 1."""
-        least = min(3, self.places) if self.by_sums else 2
+        least = min(LEAST_MEMBERS, self.places) if self.by_sums else 2
         return max(least, self.min_peers or self.n)
 
     @property

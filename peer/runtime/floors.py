@@ -80,5 +80,4 @@ def _beyond(plan: Plan, most: float) -> str:
         return f"has delta = {plan.privacy.delta:g} in place of {DELTA:g}"
     if plan.privacy.enabled and plan.table.subject:
         return "protects one row by [privacy], not one subject"
-    epsilon = plan.epsilon or plan.privacy.epsilon
-    return f"spends epsilon = {epsilon:g}" if epsilon > most else ""
+    return f"spends epsilon = {plan.budget:g}" if plan.budget > most else ""

@@ -11,6 +11,7 @@ from peer.learning.task_check import check_learning, check_without_base
 from peer.matching.registry import check_method
 from peer.plan import MatchingPlan, Plan, PrivacyPlan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.pretrained import LoraPlan
 
 
@@ -96,7 +97,7 @@ def _check_final(plan: Plan) -> None:
     if plan.final.sums and not (plan.traits.is_alone or plan.by_sums):
         if not plan.has_sums:
             warn_once("final.sums does nothing with final.blend = false or final.single_network")
-        elif 0 < plan.n < 3:
+        elif 0 < plan.n < LEAST_MEMBERS:
             warn_once(f"no models from sums: they need 3 members, and there are {plan.n}")
     if plan.prior and plan.task.kind != "classification":
         raise UserError("training.prior: only classification has class shares", "leave it out")
@@ -194,7 +195,7 @@ def check_sums(plan: Plan) -> None:
         raise UserError(
             'defence: it judges single models, and share = "sums" sends none', "leave out [defence]"
         )
-    if 0 < plan.n < 3:
+    if 0 < plan.n < LEAST_MEMBERS:
         warn_once(f"sums need three sites, and there are {plan.n}: each site gets its own models")
     if plan.epsilon and not plan.has_sums:
         raise UserError(

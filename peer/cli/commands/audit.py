@@ -115,6 +115,6 @@ def _print(entries: list[Entry], plan: Plan | None, floors: Floors) -> None:
     if (spent := _spent(entries)) is None:
         print("No noise was added, so no epsilon is counted.")
     else:
-        budget = f" of {plan.epsilon or plan.privacy.epsilon:g}" if plan and plan.has_noise else ""
+        budget = f" of {plan.budget:g}" if plan and plan.has_noise else ""
         print(f"Epsilon spent: {spent:.2f}{budget}.")
     print(f"This device's floors: {floors}. --csv and --json list every entry.")

@@ -15,12 +15,12 @@ import numpy.typing as npt
 from peer.base.names import name_key
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge
 from peer.plan import Plan
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, Scale
 
 Whole = npt.NDArray[np.int64]
 
 STEPS = 3
-LEAST_SITES = 3
 _BASE, _ORDERS = 16.0, 32
 """Orders of magnitude are powers of this base, so many of them, with 1 in the middle."""
 _ZERO, _GAPS, _COUNTS = _ORDERS, _ORDERS + 1, _ORDERS + 2
@@ -77,14 +77,14 @@ def site_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) -> W
 def _givers(counts: Whole) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.bool_], Whole]:
     """Return for each column its usual magnitude, the orders whose sites give, and how many those
     sites are. [choice] A site whose numbers are far larger, as in another unit, stays out if enough
-    others remain. Nobody gives to a sum of fewer than `LEAST_SITES`."""
+    others remain. Nobody gives to a sum of fewer than `LEAST_MEMBERS`."""
     sites = counts.reshape(-1, _COUNTS)[:, :_GAPS].clip(0, 2**20)
     running = sites[:, :_ZERO].cumsum(axis=1)
     usual = (2 * running >= running[:, -1:]).argmax(axis=1)
     counted = np.arange(_GAPS) <= usual[:, None] + 1
     counted[:, _ZERO] = True
-    counted |= (sites * counted).sum(axis=1, keepdims=True) < LEAST_SITES
-    counted &= sites.sum(axis=1, keepdims=True) >= LEAST_SITES
+    counted |= (sites * counted).sum(axis=1, keepdims=True) < LEAST_MEMBERS
+    counted &= sites.sum(axis=1, keepdims=True) >= LEAST_MEMBERS
     magnitude = np.where(running[:, -1] > 0, _BASE ** (usual - _ORDERS // 2 + 0.5), 1.0)
     return magnitude, counted, (sites * counted).sum(axis=1)
 
@@ -121,4 +121,4 @@ def encoding_of(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     totals: list[Whole] = []
     while len(totals) < STEPS:
         totals.append(np.sum([site_values(s, names, totals) for s in summaries.values()], axis=0))
-    return with_scales(names, totals) if len(summaries) >= LEAST_SITES else names
+    return with_scales(names, totals) if len(summaries) >= LEAST_MEMBERS else names

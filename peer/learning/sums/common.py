@@ -10,8 +10,8 @@ import numpy as np
 
 from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rows import FOLDS, Numbers, Program, Rows, Site, outputs_of
-from peer.learning.sums.rows import LEAST_MEMBERS as LEAST_MEMBERS  # noqa: PLC0414
 from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
+from peer.plan.tables.common import LEAST_MEMBERS
 
 MOST_MEMBERS = 1000
 MOST_WEIGHTS = 100_000

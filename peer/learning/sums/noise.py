@@ -12,16 +12,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.sums.rows import (
-    LARGEST_GROUP,
-    LEAST_MEMBERS,
-    Numbers,
-    Program,
-    Regrouped,
-    Rows,
-    Sum,
-)
+from peer.learning.sums.rows import LARGEST_GROUP, Numbers, Program, Regrouped, Rows, Sum
 from peer.learning.training.budget import SharedBudget
+from peer.plan.tables.common import LEAST_MEMBERS
 
 _LEVELS = 32
 """Members compare what is left of their budgets in so many steps."""

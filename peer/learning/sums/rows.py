@@ -20,8 +20,6 @@ from peer.base.rng import Purpose, generator
 Numbers = npt.NDArray[Any]
 Result = TypeVar("Result")
 
-LEAST_MEMBERS = 3
-"""Of two members, each could subtract its own values from a sum."""
 LARGEST_GROUP = 64
 """A member masks its values once for each other member of its group."""
 FOLDS = 5

@@ -55,7 +55,7 @@ def contents_of(plan: Plan) -> dict[str, Content]:
     noise = ""
     if plan.has_noise:
         unit = "subject" if plan.epsilon and plan.table.subject else "row"
-        noise = f", with noise (epsilon {plan.epsilon or plan.privacy.epsilon:g} for one {unit})"
+        noise = f", with noise (epsilon {plan.budget:g} for one {unit})"
     if plan.by_sums or plan.has_sums:
         parts = [
             "the network's weights" * plan.averages,

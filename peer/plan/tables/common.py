@@ -14,4 +14,6 @@ class PlanTable(BaseModel):
 
 
 MAX_PEERS = 100_000
+LEAST_MEMBERS = 3
+"""Of a masked sum. Of two members, each could subtract its own values from it."""
 ClassName = Annotated[str, Field(min_length=1, max_length=200)]

@@ -21,12 +21,12 @@ from peer.base.files.offload import Offloaded, is_large, offload
 from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
 from peer.learning.learner import Vector
-from peer.learning.sums.rows import LEAST_MEMBERS
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Status
 from peer.plan.periods import OPEN
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds import program, rules
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import LiveRounds, PeerContext

@@ -13,9 +13,9 @@ import numpy as np
 
 from peer.errors import RefusedError
 from peer.learning.learner import Vector
-from peer.learning.sums.rows import LEAST_MEMBERS
 from peer.network.wire.messages import Collect, Reason, Response
 from peer.network.wire.vectors import is_sound
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
 from peer.rounds.live.company import LiveCompany, answered
 from peer.rounds.live.context import PeerContext

@@ -26,6 +26,7 @@ from peer.joining.agreement.requests import TRANSFER_TIMEOUT, digest_of, downloa
 from peer.learning.sums.rows import Sum
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import Collect, Posted, Reason, Response, Share, shared, split
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding
 from peer.rounds.live.company import are_genuine, signed
 from peer.rounds.sums.masks import Masks, opened, size_of, words_of
@@ -107,7 +108,7 @@ class MaskedAgreement(Agreement):
         """Return the merged names with their scales. Raises UnreachableError if a sum is lost."""
         names = await super()._merge(summaries, peers)
         offers = {i: own.offer for i, own in summaries.items() if self._is_offer(i, own.offer)}
-        if len(offers) < scales.LEAST_SITES:
+        if len(offers) < LEAST_MEMBERS:
             log.warning("the columns get no common scale: sums need three sites")
             return names
         question, totals = Question(names=names, offers="\n".join(offers.values())), []

@@ -20,13 +20,14 @@ from peer.learning.blend.access import at_finishing
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.summed import common_program
 from peer.learning.learner import Learner
-from peer.learning.sums.common import LARGEST, LEAST_MEMBERS, Common
+from peer.learning.sums.common import LARGEST, Common
 from peer.learning.sums.rows import Site
 from peer.learning.training.budget import SharedBudget
 from peer.metrics.formatting import human_bytes
 from peer.network.security.member_list import ListedCredentials
 from peer.network.security.offences import Offence
 from peer.network.wire.messages import Collect, Reason, Response
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
 from peer.rounds.live.company import LiveCompany, answered
 from peer.rounds.live.context import PeerContext

@@ -10,8 +10,9 @@ import numpy as np
 
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import ErrorSummary
-from peer.learning.sums.rows import LEAST_MEMBERS, Numbers, Program, Regrouped, Sum
+from peer.learning.sums.rows import Numbers, Program, Regrouped, Sum
 from peer.metrics.difference import TERMS
+from peer.plan.tables.common import LEAST_MEMBERS
 
 _UNIT, _LARGEST = 2.0**30, 2.0**20
 """A mean has so many steps for each 1, and none of its values is larger."""

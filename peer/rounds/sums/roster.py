@@ -10,9 +10,10 @@ from typing import Annotated, NamedTuple, Self
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from peer.errors import ProtocolError
-from peer.learning.sums.common import LEAST_MEMBERS, MOST_MEMBERS
+from peer.learning.sums.common import MOST_MEMBERS
 from peer.learning.sums.rows import LARGEST_GROUP
 from peer.network.wire.messages import Index, Proof
+from peer.plan.tables.common import LEAST_MEMBERS
 
 OFFER_BYTES = 1024
 LIST_BYTES = MOST_MEMBERS * OFFER_BYTES
