@@ -98,14 +98,13 @@ def plan_sites(
             "task": {"kind": task_kind(task)}, "partition": {"kind": "sites"}, "training": TRAINING,
         }
     )  # fmt: skip
-    early = ("seed", "class_names", "table.", "model", "pretrained.", "lora.")
+    early = ("seed", "class_names", "table.", "model", "pretrained.", "lora.", "share", "epsilon")
     plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(early)})
     if plan.adapter is not None:
         raise UserError(
             "simulate sites compares heads on a frozen base, and has no baselines for LoRA",
             'use simulate compare, and a plan with partition.kind = "sites"',
         )
-    changed(plan, {key: changes.get(key) for key in ("share", "epsilon")})  # a mistake is told now
     data = read_sites(spec, plan, task, model)
     peers = [site for site in data.sites if len(site.train)]
     if len(peers) < 2:
