@@ -73,6 +73,7 @@ def read_data(
         request, roles=plan.table, targets=targets, encoding=encoding, seed=plan.seed,
         model=plan.model, pretrained=uses_base(plan, model),
         labelled=plan.task.kind != LANGUAGE_MODEL, stored=card.dialect if card else None,
+        unnamed=card is not None and card.schema.class_names is None,
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})

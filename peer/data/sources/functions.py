@@ -32,7 +32,7 @@ def from_result(result: Any, request: Request) -> Samples | Tables:
     path = request.argument
     given = result if isinstance(result, tuple | list) and len(result) == 2 else [result]
     if all(map(_is_torch_data, given)):
-        from peer.data.sources.torch_data import read_torch
+        from peer.data.sources.torch_data.reader import read_torch
 
         return read_torch(given, request)
     if is_frame(result) and not isinstance(result, dict):

@@ -43,7 +43,7 @@ class Request:
     `|`, the options, the plan's classes and `roles` of columns, the labels that the task takes,
     the `encoding` where it is known already, and the plan's `seed` and `model`. `pretrained`: a
     base reads the samples. Those of a language model are not `labelled`. `stored` is the dialect
-    of a stored model, whose rules go on holding."""
+    of a stored model, whose rules go on holding. `unnamed`: that model's classes have no names."""
 
     text: str
     argument: str
@@ -58,6 +58,7 @@ class Request:
     pretrained: bool = False
     labelled: bool = True
     stored: Dialect | None = None
+    unnamed: bool = False
 
 
 COMMON_OPTIONS = ("shard", "test", "version")

@@ -1,20 +1,18 @@
 """A user's torch Dataset or DataLoader as samples that are read batch by batch.
 
-One pass at the start finds the labels, and any sample that cannot be used. The plan decides on the
-size and the order of batches, so a DataLoader only gives its samples and its `collate_fn`.
+One pass at the start finds the labels, and any sample that cannot be used.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import islice
 from typing import Any, NamedTuple
 
 import numpy as np
 import torch
-from torch.utils import data as torch_data
 
 from peer.base.logs import warn_once
 from peer.base.names import shown
@@ -26,6 +24,8 @@ from peer.data.dataset.fields import Field, packed, packed_shape
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, Spool, lazy, turned
 from peer.data.sources.arrays import as_array, channels_first, labelled
 from peer.data.sources.spec import Request, split_list
+from peer.data.sources.torch_data.class_names import named
+from peer.data.sources.torch_data.loaders import Loader
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 
@@ -49,7 +49,8 @@ def read_torch(parts: Sequence[Any], request: Request) -> Samples:
     for reader in readers[1:]:
         fields = _widest(fields, reader.fields, pads=reader.pads)
     inputs = [reader.rows(fields) for reader in readers]
-    samples = labelled(inputs, [reader.labels for reader in readers], request.argument, request)
+    labels, request = named([(reader.loader, reader.labels) for reader in readers], request)
+    samples = labelled(inputs, labels, request.argument, request)
     plain = len(fields) == 1 and fields[0].dtype == "float32" and fields[0].name == "0"
     if request.model == CUSTOM and not request.pretrained:
         return samples if plain else samples._replace(fields=fields)
@@ -67,15 +68,17 @@ class _Reader(RowSource):
 
     def __init__(self, given: Any, request: Request) -> None:
         self._request, self._name = request, f"data: {request.argument}"
-        self._get, count = _access(given)
         self._spool: Spool | None = None
         self.fields: tuple[Field, ...] = ()
-        self._bytes, self.pads = False, count is not None
         with self._errors():
+            self.loader = Loader(given, self._name, self._arrays, self._seeded)
+            self._get, rows = self.loader.get, self.loader.rows
+            count = None if rows is None else len(rows)
+            self._bytes, self.pads = False, count is not None
             self.draws = count is not None and self._finds_draws(count)
             if count is None:
                 with self._seeded(0, 0):
-                    self._scan(islice(_items(given), MOST_SAMPLES + 1), None)
+                    self._scan(islice(self.loader.stream(), MOST_SAMPLES + 1), None)
             else:
                 self._scan((self._item(row, 0) for row in range(count)), count)
 
@@ -175,7 +178,20 @@ class _Reader(RowSource):
             first = read()
             return state() != untouched or read() != first
 
+    def _arrays(self, item: Any) -> dict[str, Array]:
+        """Return the inputs and last the label of a sample or a batch, by their names in words."""
+        inputs, label = self._taken_apart(item, f"{self._name}: a sample")
+        return {f"the input {name}": x for name, x in inputs.items()} | {"the label": label}
+
     def _parted(self, item: Any, what: str) -> _Sample:
+        """Return a sample's inputs and its label, with the channels of an image first."""
+        inputs, label = self._taken_apart(item, what)
+        for name, x in inputs.items():
+            if x.dtype == np.uint8 and x.ndim > 1 and len(inputs) == 1:  # an image, as of Pillow
+                inputs[name] = channels_first(x[None])[0]
+        return _Sample(inputs, label)
+
+    def _taken_apart(self, item: Any, what: str) -> _Sample:
         """Return the inputs and the label of an item: (input, ..., label), or a dict."""
         options = self._request.options
         if isinstance(item, Mapping):
@@ -202,9 +218,6 @@ class _Reader(RowSource):
             )
         if others := [name for name in arrays if name not in numbers]:
             warn_once(f"{self._name}: left out {shown(others)}, which are no numbers")
-        for name, x in numbers.items():
-            if x.dtype == np.uint8 and x.ndim > 1 and len(numbers) == 1:  # an image, as of Pillow
-                numbers[name] = channels_first(x[None])[0]
         return _Sample(numbers, as_array(label))
 
 
@@ -227,58 +240,3 @@ def _widest(
         return Field(own.name, shape, own.dtype if own.dtype == other.dtype else "float32")
 
     return tuple(map(widest, fields))
-
-
-def _access(given: Any) -> tuple[Callable[[int], Any], int | None]:
-    """Return what reads sample i, and the number of samples: None if they only come in turn."""
-    loader = given if isinstance(given, torch_data.DataLoader) else None
-    dataset: Any = given if loader is None else loader.dataset
-    if isinstance(dataset, torch_data.IterableDataset) or (
-        loader is not None and loader.batch_sampler is None
-    ):
-        return dataset.__getitem__, None
-    with user_code_errors("data: the Dataset has no length"):
-        rows = range(len(dataset)) if loader is None else _sampled(loader)
-    if loader is None or loader.collate_fn is torch_data.default_collate:
-        return lambda row: dataset[rows[row]], len(rows)
-    return lambda row: _taken(loader.collate_fn([dataset[rows[row]]]), 0), len(rows)
-
-
-def _sampled(loader: Any) -> Sequence[int]:
-    """Return the samples of a loader: its sampler may split the Dataset, or only order it."""
-    sampler = getattr(loader.batch_sampler, "sampler", None)
-    if isinstance(sampler, torch_data.WeightedRandomSampler):
-        warn_once("the weights of the DataLoader's sampler are not used; see task.class_weights")
-        return np.flatnonzero(sampler.weights.numpy(force=True) > 0).tolist()
-    if isinstance(sampler, torch_data.SequentialSampler | torch_data.RandomSampler):
-        return range(len(sampler.data_source))
-    # Not its batches, where it has a sampler: drop_last would leave out others at every start.
-    batches = loader.batch_sampler if sampler is None else [sampler]
-    return sorted({int(row) for batch in batches for row in batch})
-
-
-def _items(given: Any) -> Iterator[Any]:
-    """Yield the samples of an IterableDataset, or those in the batches of a loader."""
-    if not isinstance(given, torch_data.DataLoader):
-        yield from given
-        return
-    for batch in given:
-        last = batch
-        while isinstance(last, Mapping) or _has_parts(last):
-            last = [*last.values()][-1] if isinstance(last, Mapping) else last[-1]
-        if np.ndim(last) == 0:  # batch_size=None, and the Dataset makes no batches either
-            yield batch
-        else:
-            yield from (_taken(batch, row) for row in range(len(last)))
-
-
-def _has_parts(batch: Any) -> bool:
-    """Tell a tuple of inputs and labels from a list with one name or number for each sample."""
-    return isinstance(batch, tuple | list) and not all(map(np.isscalar, batch))
-
-
-def _taken(batch: Any, row: int) -> Any:
-    """Return one sample of a batch."""
-    if isinstance(batch, Mapping):
-        return {name: _taken(part, row) for name, part in batch.items()}
-    return [_taken(part, row) for part in batch] if _has_parts(batch) else batch[row]
