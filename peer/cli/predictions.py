@@ -95,7 +95,7 @@ def _text_inputs(model: LearnedModel, texts: Sequence[str]) -> Array:
 
 def _files(folder: Path, suffixes: frozenset[str]) -> list[Path]:
     """Return the files of a kind in and below a folder, in natural order. Raises UserError."""
-    from peer.data.sources.images import is_hidden
+    from peer.data.sources.images import is_hidden, without_broken
 
     def fail(error: OSError) -> None:
         raise UserError(f"cannot read {error.filename}: {error.strerror}")
@@ -112,4 +112,6 @@ def _files(folder: Path, suffixes: frozenset[str]) -> list[Path]:
         )
     if others := sorted({file.name for file in set(files) - set(wanted)}):
         warn_once(f"{folder}: skipped {shown(others)}")
+    if suffixes is not TEXT_SUFFIXES:
+        wanted = without_broken(wanted, folder)
     return sorted(wanted, key=lambda file: natural(str(file)))

@@ -107,7 +107,8 @@ class DataSource:
         spec = settings.data or plan.data
         bound = card and (
             card.encoding or card.schema.standardised or card.schema.features or card.data_version
-        )
+            or card.base
+        )  # fmt: skip
         _, source, options = split_spec(spec)
         is_former = checkpoint is not None and checkpoint.has_former_split
         is_former = is_former and source not in DATA_SETS and "version" not in options

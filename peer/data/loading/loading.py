@@ -30,7 +30,7 @@ from peer.data.loading.array_data import ArrayData, check_image_size
 from peer.data.loading.item_data import ItemData
 from peer.data.loading.local_data import LocalData, Reading
 from peer.data.loading.table_data import TableData
-from peer.data.pretrained.base import Base, check_same_base, uses_base
+from peer.data.pretrained.base import Base, uses_base
 from peer.data.pretrained.items import ArrayImages
 from peer.data.sources.registry import parse_spec
 from peer.data.sources.spec import flag, fraction, shard
@@ -95,10 +95,9 @@ def _for_base(
     """Return the texts or images that were read as the inputs of a pretrained model."""
 
     def base_for(reads: Reads) -> Base:
-        base = Base.of_plan(reading.plan, model, reads, device)
-        if reading.card is not None and reading.card.base is not None:
-            check_same_base(reading.card.base, base.card)
-        return base
+        stored = reading.card.base if reading.card else None
+        former = "version" in reading.request.options
+        return Base.of_plan(reading.plan, model, reads, device, stored=stored, former=former)
 
     name = reading.request.text
     if not isinstance(found, Samples):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 from pathlib import Path
@@ -14,10 +15,11 @@ from peer.base.names import shown
 from peer.base.progress import counted, mapped
 from peer.data.dataset.card import BaseCard, Reads
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, lazy
-from peer.data.pretrained import files
+from peer.data.pretrained import files, hub
 from peer.data.pretrained.features import Encoder, Features
 from peer.data.pretrained.items import Items, ItemSource, picture_of
 from peer.data.pretrained.library import Preprocessor, Tokeniser
+from peer.data.pretrained.pooling import Pooling, poolings
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB
@@ -28,23 +30,34 @@ _tokeniser = lru_cache(maxsize=1)(Tokeniser)
 
 @dataclass(frozen=True)
 class Base:
-    """The base of a `card`, whose files are in `folder`; it computes features on `device`, and
-    `caches` them."""
+    """The base of a `card`, whose files are in `folder`; it computes features by `pooling` on
+    `device`, and `caches` them. It is tried first if `is_new`: a stored model's stays usable."""
 
     card: BaseCard
     folder: Path
+    pooling: Pooling
     device: str = "cpu"
     caches: bool = True
+    is_new: bool = True
 
     @classmethod
-    def of_plan(cls, plan: Plan, model: str | None, reads: Reads, device: str = "cpu") -> Base:
+    def of_plan(
+        cls, plan: Plan, model: str | None, reads: Reads, device: str = "cpu", *,
+        stored: BaseCard | None = None, former: bool = False,
+    ) -> Base:  # fmt: skip
         """Return the base that the plan or --model names, for data of a kind.
 
-        A name in --model is the owner's consent to a download. Raises UserError.
+        A name in --model is the owner's consent to a download. The base must be that of a `stored`
+        model; without one it pools as release 4d309dc did if `former`. Raises UserError.
         """
         name = plan.model.removeprefix(HUB) if plan.model.startswith(HUB) else None
-        unread = BaseCard(name, None, "", reads, plan.pretrained, plan.adapter)
-        return cls._found(unread, model, device)
+        unread = BaseCard(
+            name, None, stored.digest if stored else "", reads, plan.pretrained, plan.adapter
+        )
+        base = cls._found(unread, model, device, former=former)
+        if stored is not None:
+            _check_same_base(stored, base.card)
+        return base
 
     @classmethod
     def of_card(cls, card: BaseCard, model: str | None = None) -> Base:
@@ -55,11 +68,14 @@ class Base:
         if model is not None and not files.names_base(model):
             raise UserError(f"--model {model} is no pretrained model", f"write {HUB}FOLDER")
         base = cls._found(card, model, "cpu")
-        check_same_base(card, base.card)
+        _check_same_base(card, base.card)
         return replace(base, caches=False)  # predictions must not fill the disk
 
     @classmethod
-    def _found(cls, card: BaseCard, model: str | None, device: str) -> Base:
+    def _found(
+        cls, card: BaseCard, model: str | None, device: str, *, former: bool = False
+    ) -> Base:
+        """Return the base of a card; with the card's digest, if any of its poolings has that."""
         files.require_extra()
         folder = None if card.folder is None else Path(card.folder)
         if model is not None:
@@ -74,9 +90,12 @@ class Base:
             )
         else:
             card, title = replace(card, folder=None), card.title
-            revision, agreed = card.options.revision, model is not None
-            folder = files.hub_folder(str(card.name), revision, card.reads, download=agreed)
-        return cls(replace(card, digest=files.digest_of(folder, card.reads, title)), folder, device)
+            folder = _trained_on(card) or hub.hub_folder(card, download=model is not None)
+        is_former = former and not card.digest
+        found = poolings(folder, card.reads, title, frozen=card.lora is None and not is_former)
+        digest = card.digest if card.digest in found else next(iter(found))
+        is_new = not (former or card.digest)
+        return cls(replace(card, digest=digest), folder, found[digest], device, is_new=is_new)
 
     def inputs(self, items: Items, *, language_model: bool = False) -> Array:
         """Return the model's inputs [m, *shape] of texts or images, as `LazyRows`: features, or for
@@ -96,7 +115,7 @@ class Base:
         """[choice] Warn if a tenth of up to 500 texts are cut, or unreadable for the tokeniser."""
         some = texts[:: 1 + len(texts) // 500]
         cut, unread = np.sum([self.tokeniser.losses(text) for text in some], axis=0)
-        length, columns = self.tokeniser.length, shown(self.card.columns)
+        length, columns = self.tokeniser.most, shown(self.card.columns)
         checked = f"of {len(some)} checked texts{columns and ' in '}{columns}"
         if 10 * cut >= len(some):
             more = "raise pretrained.max_tokens" if length == self.card.options.max_tokens else ""
@@ -122,7 +141,18 @@ class Base:
 
     @cached_property
     def _encoder(self) -> Encoder:
-        return Encoder(self.card, self.folder, self.device, caches=self.caches)
+        return Encoder(
+            self.card, self.folder, self.pooling, self.device, caches=self.caches, tries=self.is_new
+        )
+
+
+def _trained_on(card: BaseCard) -> Path | None:
+    """Return the folder in the hub's cache if it has all that a stored model was trained on."""
+    with suppress(UserError):
+        folder = hub.cached_folder(card) if card.digest else None
+        if folder and card.digest in poolings(folder, card.reads, "", frozen=card.lora is None):
+            return folder
+    return None
 
 
 def uses_base(plan: Plan, model: str | None) -> bool:
@@ -149,7 +179,7 @@ def check_base(plan: Plan, model: str | None) -> None:
     )
 
 
-def check_same_base(stored: BaseCard, found: BaseCard) -> None:
+def _check_same_base(stored: BaseCard, found: BaseCard) -> None:
     """Raise UserError when a model was trained on another base than the one that was `found`."""
     if stored.digest != found.digest:
         raise UserError(

@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-import sqlite3
-import time
-from collections.abc import Iterable
-from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 
-from peer.base.files.cache import cache_folder
-from peer.base.logs import warn_once
 from peer.base.progress import mapped
+from peer.base.rng import GLOBAL_RNG
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import BaseCard
 from peer.data.dataset.lazy_rows import Array, Indices
 from peer.data.pretrained import library
-from peer.data.pretrained.files import pools_first_token
+from peer.data.pretrained.feature_cache import FeatureCache
 from peer.data.pretrained.items import Items, ItemSource, picture_of
+from peer.data.pretrained.pooling import Modules, Pooling
 from peer.errors import UserError
 
 NORM: Final = 8.0
@@ -38,8 +34,19 @@ class Encoder:
     the rounding, and a peer's features must not depend on who else's were computed with them.
     """
 
-    def __init__(self, card: BaseCard, folder: Path, device: str, *, caches: bool) -> None:
-        self.card, self._folder, self._device = card, folder, device
+    def __init__(
+        self,
+        card: BaseCard,
+        folder: Path,
+        pooling: Pooling,
+        device: str,
+        *,
+        caches: bool,
+        tries: bool,
+    ) -> None:
+        self.card, self._folder, self._pooling, self._device = card, folder, pooling, device
+        self._is_tried = not tries
+        self._blank = "." if card.reads == "text" else np.zeros((32, 32, 3), np.uint8)
         size = card.options.max_tokens if card.reads == "text" else card.options.image_size
         self._cache = FeatureCache(
             f"{card.digest}-{card.reads}-{size or 0}-{_RECIPE}", writes=caches
@@ -48,8 +55,7 @@ class Encoder:
     @cached_property
     def width(self) -> int:
         """The number of features. Raises UserError for a base that makes none."""
-        blank = "." if self.card.reads == "text" else np.zeros((32, 32, 3), np.uint8)
-        return len(self.features([_BLANK], [blank], [0])[0])
+        return len(self.features([_BLANK], [self._blank], [0])[0])
 
     def features(
         self, keys: list[bytes], items: Items, rows: list[int], turns: int = 0
@@ -61,10 +67,11 @@ class Encoder:
         if new:
             import torch
 
-            _ = self._model, self._preparation  # before the threads, and before the bar
+            _ = self._model, self._preparation, self._modules  # before the threads and the bar
             threads = torch.get_num_threads()
             what = f"features of {self.card.reads} by {self.card.title}"
             try:
+                self._try()
                 made = mapped(lambda row: self._of(items[row], turns), [*new.values()], what)
                 for key, features in zip(new, made, strict=True):
                     cache.add(key, features)
@@ -73,6 +80,20 @@ class Encoder:
                 torch.set_num_threads(threads)
         return [NORM * cache.known[key] for key in keys]
 
+    def _try(self) -> None:
+        """Raise UserError for a base that draws random numbers in evaluation, too."""
+        import torch
+
+        if not self._is_tried:
+            with GLOBAL_RNG, torch.random.fork_rng(devices=[]):
+                first, second = (self._pooled(self._blank, 0) for _ in range(2))
+            if not torch.allclose(first, second, atol=1e-4, equal_nan=True):
+                raise UserError(
+                    f"{self.card.title} gives one input other features each time",
+                    "take a model that draws no random numbers in evaluation",
+                )
+        self._is_tried = True
+
     @cached_property
     def _preparation(self) -> Any:
         kind = library.Tokeniser if self.card.reads == "text" else library.Preprocessor
@@ -80,44 +101,68 @@ class Encoder:
 
     @cached_property
     def _model(self) -> tuple[Any, bool]:
-        """The base's encoder, and whether its own summary of an input is to be taken."""
+        """The base's encoder, and whether its pooler, if any, has weights."""
         from peer.compute.device import find_device
 
-        model, lacking = library.load_model(self.card, self._folder, "AutoModel")
+        config = {"mask_ratio": 0.0} if self._pooling is Pooling.UNMASKED else {}
+        model, lacking = library.load_model(self.card, self._folder, "AutoModel", **config)
         if needed := {name for name in lacking if not name.startswith(("pooler.", "decoder."))}:
             raise library.lacks_weights(self.card, needed)
         if model.config.is_encoder_decoder:
             model = model.get_encoder()
-        pools = pools_first_token(self._folder) if self.card.reads == "text" else not lacking
-        return model.to(find_device(self._device)), pools
+        elif hasattr(model, "text_model") and hasattr(model, "vision_model"):  # CLIP, SigLIP
+            model = model.text_model if self.card.reads == "text" else model.vision_model
+        return model.to(find_device(self._device)), not lacking
 
-    def _of(self, item: Any, turns: int) -> Array:
-        """Return an item's features [width], of norm 1.
+    @cached_property
+    def _modules(self) -> Modules | None:
+        if self._pooling is not Pooling.MODULES:
+            return None
+        with library.loading(self.card.title, needs="sentence_transformers"):
+            return Modules(self._folder, self._model[0].device)
 
-        [choice] Of a text the mean of its last states, unless the base pools its first token. Of an
-        image the base's own pooling, unless that lacks weights.
-        """
+    def _of_text(self, text: str) -> Any:
+        import torch
+
+        model, modules, tokeniser = self._model[0], self._modules, self._preparation
+        prompt = modules.prompt if modules else ""
+        ids = torch.tensor([tokeniser.ids(prompt + text)], device=model.device)
+        states = model(input_ids=ids, attention_mask=torch.ones_like(ids)).last_hidden_state[0]
+        if modules:
+            return modules.pooled(states, tokeniser.prompt_length(prompt))
+        return states[0] if self._pooling is Pooling.FIRST else states.mean(dim=0)
+
+    def _of_image(self, picture: Any) -> Any:
+        import torch
+
+        (model, has_pooler), pixels = self._model, torch.tensor(self._preparation.pixels(picture))
+        options: dict[str, Any] = library.image_options(model, self.card)
+        if self._pooling is Pooling.UNMASKED:  # it orders the patches by this noise
+            patches = pixels[0].numel() // model.config.patch_size**2
+            options["noise"] = torch.arange(patches, device=model.device)[None].float()
+        output = model(pixel_values=pixels[None].to(model.device), **options)
+        pooled, states = output.get("pooler_output"), output.last_hidden_state[0]
+        if pooled is not None and has_pooler:
+            return pooled
+        if states.ndim == 3:  # a map [channels, h, w]
+            return states.mean(dim=(1, 2))
+        return states.mean(dim=0) if self._pooling is Pooling.MEAN else states[0]
+
+    def _pooled(self, item: Any, turns: int) -> Any:
         import torch
 
         torch.set_num_threads(1)
-        (model, pools), title = self._model, self.card.title
+        title, is_text = self.card.title, self.card.reads == "text"
         with torch.inference_mode(), user_code_errors(f"{title} makes no features"):
-            if self.card.reads == "text":
-                ids = torch.tensor([self._preparation.ids(item)], device=model.device)
-                output = model(input_ids=ids, attention_mask=torch.ones_like(ids))
-                states = output.last_hidden_state[0]
-                pooled = states[0] if pools else states.mean(dim=0)
-            else:
-                pixels = torch.tensor(self._preparation.pixels(picture_of(item, turns)))
-                options = library.image_options(model, self.card)
-                output = model(pixel_values=pixels[None].to(model.device), **options)
-                pooled, states = output.get("pooler_output"), output.last_hidden_state[0]
-                if pooled is None or not pools:  # of a map the mean, of tokens the class token
-                    pooled = states.mean(dim=(1, 2)) if states.ndim == 3 else states[0]
-            features = torch.nn.functional.normalize(pooled.flatten(), dim=0)
+            pooled = self._of_text(item) if is_text else self._of_image(picture_of(item, turns))
+            return torch.nn.functional.normalize(pooled.flatten(), dim=0)
+
+    def _of(self, item: Any, turns: int) -> Array:
+        """Return an item's features [width], of norm 1."""
+        features, title = self._pooled(item, turns), self.card.title
         if not bool(features.isfinite().all()):
             raise UserError(f"{title} makes features that are not finite", "take another model")
-        return features.numpy(force=True)
+        return np.asarray(features.numpy(force=True))
 
 
 class Features(ItemSource):
@@ -135,63 +180,3 @@ class Features(ItemSource):
         """See `RowSource`."""
         keys = [key + bytes([turns]) for key in self.keys(rows)]
         return self._encoder.features(keys, self.items, rows.tolist(), turns)
-
-
-_WRITE_EVERY = 2.0
-"""Seconds of work that kill -9 can lose."""
-
-
-class FeatureCache:
-    """Features on the disk, by the content of their text or image: a SQLite file for each base.
-
-    Processes share it, and an interrupted pass goes on where it was. Unless it `writes`, or where
-    the file cannot be used, new features are kept in memory alone.
-    """
-
-    def __init__(self, name: str, *, writes: bool = True) -> None:
-        self._writes = writes
-        folder = cache_folder()
-        self._path = None if folder is None else folder / "features" / f"{name}.sqlite"
-        self.known: dict[bytes, Array] = {}
-        self._unwritten: list[tuple[bytes, bytes]] = []
-        self._written = time.monotonic()
-
-    def load(self, keys: Iterable[bytes]) -> None:
-        """Make `known` those of the keys that the file has."""
-        wanted = [key for key in dict.fromkeys(keys) if key not in self.known]
-        found = self._run("SELECT key, value FROM features WHERE key = ?", [(k,) for k in wanted])
-        self.known.update((key, np.frombuffer(value, "<f4")) for key, value in found)
-
-    def add(self, key: bytes, features: Array) -> None:
-        """Keep a vector. Call `write` after the last."""
-        self.known[key] = features
-        if not self._writes:
-            return
-        self._unwritten.append((key, features.astype("<f4").tobytes()))
-        if time.monotonic() > self._written + _WRITE_EVERY:
-            self.write()
-
-    def write(self) -> None:
-        """Put on the disk what was added."""
-        rows, self._unwritten, self._written = self._unwritten, [], time.monotonic()
-        self._run("INSERT OR IGNORE INTO features VALUES (?, ?)", rows)
-
-    def _run(self, statement: str, rows: list[Any]) -> list[Any]:
-        """Run a statement for each row, in one transaction; return all results."""
-        if self._path is None or not rows:
-            return []
-        try:
-            # Features tell much about their texts and images.
-            self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with closing(sqlite3.connect(self._path, timeout=60)) as file, file:
-                file.execute(
-                    "CREATE TABLE IF NOT EXISTS features (key BLOB PRIMARY KEY, value BLOB)"
-                )
-                return [found for row in rows for found in file.execute(statement, row)]
-        except (OSError, sqlite3.Error) as error:
-            warn_once(
-                f"cannot use {self._path} ({error}), so features are computed at every start; "
-                "delete it, or set PANMESH_CACHE to another folder"
-            )
-            self._path = None
-            return []

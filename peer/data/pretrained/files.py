@@ -1,34 +1,27 @@
-"""Finds a base's files in a folder or in the hub's cache, downloads them, and makes their digest.
-
-Only what the owner of the device has named is downloaded. A plan or an export may come from
-anybody: what they name is only looked for.
-"""
+"""The files of a base in a folder: which of them count, and their digest."""
 
 from __future__ import annotations
 
 import hashlib
 import json
-import logging
 import re
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
 from peer.base.files.cache import derived_file
 from peer.base.files.user_files import user_path
-from peer.base.progress import counted, tell
-from peer.base.user_code import first_line, import_module
+from peer.base.user_code import import_module
 from peer.data.dataset.card import Reads
 from peer.errors import UserError, install
 from peer.plan.catalog import HUB, HUB_NAME
 
 CONFIG: Final = "config.json"
-_WEIGHTS, _INDEX = "model.safetensors", "model.safetensors.index.json"
-_POOLING = "1_Pooling/config.json"
-_PREPROCESSING: Final[dict[Reads, tuple[str, ...]]] = {
+WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
+POOLING, MODULES = "1_Pooling/config.json", "modules.json"
+PROMPTS = "config_sentence_transformers.json"
+PREPROCESSING: Final[dict[Reads, tuple[str, ...]]] = {
     "text": (
         "tokenizer.json", "vocab.txt", "vocab.json", "spiece.model", "sentencepiece.bpe.model",
         "tokenizer.model",
@@ -36,13 +29,8 @@ _PREPROCESSING: Final[dict[Reads, tuple[str, ...]]] = {
     "images": ("preprocessor_config.json",),
 }  # fmt: skip
 """The files that say how inputs are prepared; a base has at least one."""
-_SETTINGS: Final = {"text": "tokenizer_config.json", "images": "processor_config.json"}
-_BESIDE_VOCABULARY: Final = ("merges.txt", "added_tokens.json", "special_tokens_map.json")
-_DOWNLOADED: Final = (
-    CONFIG, _WEIGHTS, _INDEX, "model-*-of-*.safetensors", _POOLING, *_SETTINGS.values(),
-    *_BESIDE_VOCABULARY, *_PREPROCESSING["text"], *_PREPROCESSING["images"],
-)  # fmt: skip
-"""Neither code nor a pickle is among them."""
+SETTINGS: Final = {"text": "tokenizer_config.json", "images": "processor_config.json"}
+BESIDE_VOCABULARY: Final = ("merges.txt", "added_tokens.json", "special_tokens_map.json")
 
 
 def names_base(model: str | None) -> bool:
@@ -68,127 +56,34 @@ def given_folder(model: str) -> Path | None:
     return None
 
 
-def require_extra() -> None:
+def require_extra(*others: str) -> None:
     """Raise UserError without the packages that pretrained models need."""
-    if not all(map(find_spec, ("transformers", "peft"))):
+    if not all(map(find_spec, ("transformers", "peft", *others))):
         raise UserError("pretrained models need extra packages", install("pretrained"))
 
 
-def hub_folder(name: str, revision: str | None, reads: Reads, *, download: bool) -> Path:
-    """Return the folder of a model in the hub's cache. A whole copy there is never updated.
-
-    Raises UserError where it is not there, and must not or cannot be downloaded.
-    """
-    require_extra()
-    from huggingface_hub import snapshot_download, try_to_load_from_cache
-
-    cached = None
-    with suppress(OSError, ValueError):
-        cached = try_to_load_from_cache(name, CONFIG, revision=revision)
-    if isinstance(cached, str) and _is_whole(folder := Path(cached).parent, reads, sure=download):
-        return folder
-    if not download:
-        raise UserError(
-            f"the model {HUB}{name} is not on this device, and is downloaded only if you agree",
-            f"to download it from huggingface.co, add --model {HUB}{name}; or name a copy: "
-            f"--model {HUB}FOLDER",
-        )
-    try:
-        with _quiet("httpx", "httpx2", "huggingface_hub"), _shown(name):
-            return Path(snapshot_download(name, revision=revision, allow_patterns=[*_DOWNLOADED]))
-    except Exception as error:  # the hub's client has its own errors, and those of its transport
-        raise UserError(
-            f"cannot download {HUB}{name}: {_cause(error)}",
-            f"check the name and the network, or copy the model here: --model {HUB}FOLDER",
-        ) from None
-
-
-def _is_whole(folder: Path, reads: Reads, *, sure: bool) -> bool:
-    """Tell whether a cached model can be used. Unless `sure`, one for the other kind of inputs
-    counts, too: it is refused for that reason."""
-    kinds = [_PREPROCESSING[reads]] if sure else _PREPROCESSING.values()
-    try:
-        _weights(folder, "")
-    except UserError:
-        return False
-    return any((folder / name).is_file() for names in kinds for name in names)
-
-
-@contextmanager
-def _quiet(*names: str) -> Iterator[None]:
-    """Keep libraries from logging every request and retry."""
-    levels = {logger: logger.level for logger in map(logging.getLogger, names)}
-    for logger in levels:
-        logger.setLevel(logging.ERROR)
-    try:
-        yield
-    finally:
-        for logger, level in levels.items():
-            logger.setLevel(level)
-
-
-@contextmanager
-def _shown(name: str) -> Iterator[None]:
-    """Show the megabytes of a download. The hub's own bars would garble a live view, and pipes."""
-    from huggingface_hub import constants, utils
-
-    blobs = Path(constants.HF_HUB_CACHE, f"models--{name.replace('/', '--')}", "blobs")
-    done, had_bars = threading.Event(), not utils.are_progress_bars_disabled()
-
-    def megabytes() -> Iterator[int]:
-        told = 0
-        while not done.wait(0.2):
-            with suppress(OSError):  # a file is renamed when it is whole
-                size = sum(file.stat().st_size for file in blobs.iterdir()) // 10**6
-                yield from range(told, size)
-                told = max(told, size)
-
-    watcher = threading.Thread(target=lambda: sum(counted(megabytes(), None, "MB")), daemon=True)
-    tell(f"downloading {HUB}{name}")
-    if had_bars:
-        utils.disable_progress_bars()
-    watcher.start()
-    try:
-        yield
-    finally:
-        done.set()
-        watcher.join()
-        if had_bars:
-            utils.enable_progress_bars()
-
-
-def _cause(error: BaseException) -> str:
-    while True:
-        status = getattr(getattr(error, "response", None), "status_code", None)
-        if status in (401, 403, 404):
-            return f"the hub has no such model, or not for you (HTTP {status})"
-        if status is not None or error.__cause__ is None:
-            return first_line(error)
-        error = error.__cause__
-
-
-def settings_in(folder: Path, name: str) -> dict[str, Any]:
-    """Return a JSON object of a base, empty if it has no such file. Raises UserError."""
+def settings_in(folder: Path, name: str, kind: type = dict) -> Any:
+    """Return a JSON object of a base, or a `list` of objects; empty if it has no such file.
+    Raises UserError."""
     try:
         found = json.loads((folder / name).read_bytes())
     except FileNotFoundError:
-        return {}
+        return kind()
     except (OSError, ValueError, RecursionError):
         found = None
-    if not isinstance(found, dict):
+    objects = found if kind is list and isinstance(found, list) else [found]
+    if not isinstance(found, kind) or not all(isinstance(own, dict) for own in objects):
         raise UserError(f"{folder / name} is damaged", "download or copy the model again")
     return found
 
 
-def pools_first_token(folder: Path) -> bool:
-    """Tell whether a model of sentence-transformers was trained to sum up a text in its first
-    token."""
-    pooling = settings_in(folder, _POOLING)
-    return bool(pooling.get("pooling_mode_cls_token")) or pooling.get("pooling_mode") == "cls"
+def digest_of(parts: Iterable[str]) -> str:
+    """Return the 32 hex digits that stand for a base with these files and this pooling."""
+    return hashlib.sha256(" ".join(parts).encode()).hexdigest()[:32]
 
 
-def digest_of(folder: Path, reads: Reads, title: str) -> str:
-    """Return 32 hex digits of all files that decide what the base `title` computes.
+def model_files(folder: Path, reads: Reads, title: str) -> list[Path]:
+    """Return all files that decide the last states of the base `title`.
 
     Raises UserError for a folder that is no model for these inputs, or one that would run code.
     """
@@ -206,17 +101,15 @@ def digest_of(folder: Path, reads: Reads, title: str) -> str:
             "take a model with plain weights in model.safetensors",
         )
     files = [folder / CONFIG, *_weights(folder, title)]
-    found = [name for name in _PREPROCESSING[reads] if (folder / name).is_file()]
+    found = [name for name in PREPROCESSING[reads] if (folder / name).is_file()]
     if not found:
         raise UserError(
-            f"{title} does not take {reads}: it has no {_PREPROCESSING[reads][0]}",
+            f"{title} does not take {reads}: it has no {PREPROCESSING[reads][0]}",
             "a table's text needs a model of text, and images a model of images",
         )
     # tokenizer.json has all that the older files have, and not every copy has these.
-    names = found[:1] if found[0] == "tokenizer.json" else [*found, *_BESIDE_VOCABULARY]
-    files += [path for name in (*names, _SETTINGS[reads]) if (path := folder / name).is_file()]
-    parts = [*map(_file_digest, files), str(pools_first_token(folder))]
-    return hashlib.sha256(" ".join(parts).encode()).hexdigest()[:32]
+    names = found[:1] if found[0] == "tokenizer.json" else [*found, *BESIDE_VOCABULARY]
+    return files + [path for name in (*names, SETTINGS[reads]) if (path := folder / name).is_file()]
 
 
 def _asks_for_more(config: dict[str, Any]) -> bool:
@@ -229,13 +122,17 @@ def _asks_for_more(config: dict[str, Any]) -> bool:
     )
 
 
+def weight_names(folder: Path) -> list[str]:
+    """Return the one file of weights, or the shards of the index; none unless all are safetensors.
+    Raises UserError."""
+    listed = None if (folder / WEIGHTS).is_file() else settings_in(folder, INDEX).get("weight_map")
+    names = sorted(set(map(str, listed.values()))) if isinstance(listed, dict) else [WEIGHTS]
+    return names if all(re.fullmatch(r"[\w.-]+\.safetensors", name) for name in names) else []
+
+
 def _weights(folder: Path, title: str) -> list[Path]:
-    names = [_WEIGHTS]
-    if not (folder / _WEIGHTS).is_file():
-        listed = settings_in(folder, _INDEX).get("weight_map")
-        names = sorted(set(map(str, listed.values()))) if isinstance(listed, dict) else names
-    plain = (re.fullmatch(r"[\w.-]+\.safetensors", n) and (folder / n).is_file() for n in names)
-    if not (names and all(plain)):
+    names = weight_names(folder)
+    if not (names and all((folder / name).is_file() for name in names)):
         raise UserError(
             f"{title} has no weights as safetensors, and other formats can run code",
             "take another model, or convert one that you trust: model.save_pretrained(FOLDER)",
@@ -243,7 +140,7 @@ def _weights(folder: Path, title: str) -> list[Path]:
     return [folder / name for name in names]
 
 
-def _file_digest(path: Path) -> str:
+def file_digest(path: Path) -> str:
     """Return the SHA-256 of a file. That of large weights is kept until the file changes."""
 
     def made() -> str:

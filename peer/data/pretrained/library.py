@@ -6,13 +6,14 @@ import inspect
 import threading
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import BaseCard
 from peer.data.dataset.lazy_rows import Array
@@ -22,12 +23,14 @@ from peer.errors import UserError
 _LOCAL: Final = {"local_files_only": True, "trust_remote_code": False}
 _LOADING = threading.RLock()
 """transformers imports lazily and changes global settings while it loads."""
+_MOST_RESERVED: Final = 8
+"""[choice] A text that leaves so many of a base's positions free needs no look at the model."""
 
 
 @contextmanager
-def loading(title: str, failure: str = "cannot load") -> Iterator[Any]:
+def loading(title: str, failure: str = "cannot load", needs: str = "transformers") -> Iterator[Any]:
     """Yield transformers, silenced; whatever goes wrong with the base `title` is a UserError."""
-    require_extra()
+    require_extra(needs)
     hint = "it must be a model that transformers has the code for; docs/pretrained.md names some"
     with _LOADING, warnings.catch_warnings(), user_code_errors(f"{failure} {title}", hint):
         warnings.simplefilter("ignore")
@@ -60,10 +63,17 @@ def _model(
     import torch
 
     with loading(title) as transformers, torch.random.fork_rng(devices=[]):
-        if settings_in(folder, CONFIG).get("model_type") not in transformers.CONFIG_MAPPING:
+        settings = settings_in(folder, CONFIG)
+        if settings.get("model_type") not in transformers.CONFIG_MAPPING:
             raise UserError(
                 f"{title} needs code that transformers lacks, and a model's own is never run",
                 "take another model, or upgrade transformers",
+            )
+        if {kind, "AutoModel"} & set(settings.get("auto_map") or ()):
+            warn_once(
+                f"{title} has code of its own, which is never run: transformers' class of "
+                f"{settings['model_type']} takes its place, and may compute something else than "
+                "its makers meant; take another model unless they say that it needs no remote code"
             )
         model, found = getattr(transformers, kind).from_pretrained(
             folder, use_safetensors=True, dtype=torch.float32, output_loading_info=True,
@@ -88,19 +98,39 @@ def image_options(model: Any, card: BaseCard) -> dict[str, bool]:
     return {name: True} if takes and card.options.image_size else {}
 
 
+def _reserved_places(card: BaseCard, folder: Path) -> int:
+    """Return the positions that no token gets: RoBERTa's kin begin behind the padding index."""
+    import torch
+
+    with loading(card.title) as transformers, suppress(ValueError), torch.device("meta"):
+        config = transformers.AutoConfig.from_pretrained(folder, **_LOCAL)
+        model = transformers.AutoModel.from_config(config, trust_remote_code=False)
+        for name, part in model.named_modules():
+            if (
+                name.endswith("position_embeddings")
+                and getattr(part, "padding_idx", -1) is not None
+            ):
+                return int(getattr(part, "padding_idx", -1)) + 1
+    return 0
+
+
 class Tokeniser:
-    """The base's own tokeniser. `length` is the most tokens of a text, `pad` the id that fills
-    up."""
+    """The base's own tokeniser. A text is cut after `most` tokens, and filled up to `length` by
+    the id `pad`."""
 
     def __init__(self, card: BaseCard, folder: Path) -> None:
         """Raises UserError."""
         with loading(card.title) as transformers:
             self._own = own = transformers.AutoTokenizer.from_pretrained(folder, **_LOCAL)
         config = settings_in(folder, CONFIG)
+        config = config.get("text_config") or config
         places = config.get("max_position_embeddings") or config.get("n_positions")
         self.length = int(
             min(filter(None, (card.options.max_tokens, own.model_max_length, places)))
         )
+        self.most = self.length
+        if places and self.length > places - _MOST_RESERVED:
+            self.most = min(self.length, places - _reserved_places(card, folder))
         self.end: int | None = own.eos_token_id
         self.pad: int = next(i for i in (own.pad_token_id, self.end, 0) if i is not None)
         self._lock = threading.Lock()  # a fast tokeniser keeps its truncation as state
@@ -114,22 +144,27 @@ class Tokeniser:
         own = self._own
         with self._lock:
             ids: list[int] = own(
-                text, truncation=True, max_length=self.length, add_special_tokens=not whole
+                text, truncation=True, max_length=self.most, add_special_tokens=not whole
             )["input_ids"]
         if whole:
             first = self.end if own.bos_token_id is None else own.bos_token_id
-            ids = [i for i in (first, *ids, self.end) if i is not None][: self.length]
+            ids = [i for i in (first, *ids, self.end) if i is not None][: self.most]
         return ids or [self.pad]
+
+    def prompt_length(self, prompt: str) -> int:
+        """Return the tokens that a prompt and the marks before it take at the start of a text."""
+        ids = self.ids(prompt)
+        return len(ids) - (ids[-1] in self._own.all_special_ids) if prompt else 0
 
     def losses(self, text: str) -> tuple[bool, bool]:
         """Tell whether a text is cut, and whether over a fifth of its tokens are unknown."""
         own = self._own
         with self._lock:
-            ids = own(text, truncation=True, max_length=self.length + 1)["input_ids"]
+            ids = own(text, truncation=True, max_length=self.most + 1)["input_ids"]
         words = len(ids) - own.num_special_tokens_to_add()
         # GPT-2 reads any bytes, and calls its mark of the end unknown.
         unknown = 0 if own.unk_token_id == self.end else ids.count(own.unk_token_id)
-        return len(ids) > self.length, 5 * unknown > words
+        return len(ids) > self.most, 5 * unknown > words
 
     def text(self, ids: list[int]) -> str:
         """Return the text of token ids."""

@@ -43,6 +43,8 @@ MAX_PIXELS = 1 << 26
 """Pixels of one image at most, checked before it is decoded."""
 
 _MEND = "remove it, or save it again"
+_LISTED = 50
+"""Damaged images that a warning names."""
 
 SCALE = 1 / 255
 BANDS = {"grey": 1, "rgb": 3}
@@ -176,10 +178,45 @@ def _files(folder: Path) -> tuple[list[str], list[list[Path]]]:
     _warn_of_others(folder, parts)
     classes = sorted({path.name for part in parts for path in part.iterdir() if _is_class(path)})
     files = [[path for name in classes for path in _images(part / name)] for part in parts]
+    files = [without_broken(own, part) for own, part in zip(files, parts, strict=True)]
     if not files[0]:
         known = ", ".join(sorted(SUFFIXES))
         raise UserError(f"there are no images in {parts[0]}/<class>/", f"images end in {known}")
     return classes, files
+
+
+def without_broken(files: list[Path], folder: Path) -> list[Path]:
+    """Return the images of a folder that are not damaged, and name the others.
+
+    Raises UserError for an image that is refused, and if over a fifth are damaged.
+    """
+    found = zip(files, mapped(_damage, files, "checking images"), strict=True)
+    broken = {path: error for path, error in found if error is not None}
+    if 5 * len(broken) > max(5, len(files)) or (broken and len(broken) == len(files)):
+        first = next(iter(broken.values()))
+        raise UserError(f"{first.message} ({len(broken):,} of {len(files):,} are damaged)", _MEND)
+    if broken:
+        names = ", ".join(printable(str(path.relative_to(folder))) for path in [*broken][:_LISTED])
+        more = f", and {len(broken) - _LISTED:,} more" * (len(broken) > _LISTED)
+        count = f"{len(broken):,} damaged image{'s' * (len(broken) > 1)}"
+        warn_once(f"{folder}: skipped {count}: {names}{more}")
+    return [path for path in files if path not in broken]
+
+
+def _damage(path: Path) -> UserError | None:
+    """Return what is wrong with an image's file. Whole JPEG and PNG files are not decoded."""
+    try:
+        with opened(path) as image:
+            if image.format == "PNG":
+                image.verify()
+            elif image.format not in ("JPEG", "MPO") or not path.read_bytes().endswith(b"\xff\xd9"):
+                image.draft(None, (1, 1))
+                image.load()
+    except UserError as error:
+        if error.hint != _MEND:
+            raise
+        return error
+    return None
 
 
 def read_image_inputs(files: list[Path], schema: Schema) -> Array:

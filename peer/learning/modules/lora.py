@@ -72,6 +72,24 @@ class Adapted(InParts):
             if tensor.ndim == 1 or re.search(r"lora_B|lora_embedding_A", name):
                 tensor.data.zero_()
             _register(self, name, tensor)
+        if self._text and not self._ignores_padding():
+            self.at_once = 1
+
+    def _ignores_padding(self) -> bool:
+        """Tell whether a text gives the same outputs alone and beside a longer one. Some bases
+        have no mask of attention. Raises UserError for one that draws random numbers."""
+        tokeniser, title = self._base.tokeniser, self._base.card.title
+        texts = [torch.tensor(tokeniser.ids(text)) + 1.0 for text in ("a the", 4 * "the a ")]
+        pair = nn.utils.rnn.pad_sequence(texts, batch_first=True).to(self._peft.device)
+        with GLOBAL_RNG, torch.random.fork_rng(devices=[]), torch.no_grad():
+            with user_code_errors(f"{title} cannot read a text"):
+                alone, again, beside = (self(x)[0] for x in (pair[:1], pair[:1], pair))
+            if not torch.allclose(alone, again, atol=1e-4, equal_nan=True):
+                raise UserError(
+                    f"{title} gives one text other outputs each time",
+                    "take a model that draws no random numbers in evaluation",
+                )
+        return torch.allclose(alone, beside, rtol=1e-3, atol=1e-3)
 
     @property
     def _peft(self) -> Any:
@@ -82,8 +100,7 @@ class Adapted(InParts):
         card, folder, outputs = self._base.card, self._base.folder, self._outputs
         assert card.lora is not None
         config = {} if outputs is None else {"num_labels": outputs}
-        kinds = map(str, settings_in(folder, CONFIG).get("architectures") or ())
-        if outputs is None and not any(k.endswith(("ForCausalLM", "LMHeadModel")) for k in kinds):
+        if outputs is None and not _is_causal(self._base):
             raise UserError(
                 f"{card.title} is no causal language model",
                 "take one that predicts the next token, such as hf:distilbert/distilgpt2",
@@ -91,13 +108,17 @@ class Adapted(InParts):
         shared, lacking = library.load_model(card, folder, self.loader, **config)
         if needed := {name for name in lacking if not _NEW.search(name)}:
             raise library.lacks_weights(card, needed)
-        with library.loading(card.title):
+        with library.loading(card.title) as transformers:
             import peft
 
             tensors = (*shared.parameters(), *shared.buffers())
             model = copy.deepcopy(shared, {id(tensor): tensor for tensor in tensors})
-        if self._text and model.config.pad_token_id is None:
-            model.config.pad_token_id = self._base.tokeniser.pad
+            if outputs is None:  # the base's generation_config.json is no part of its digest
+                model.generation_config = transformers.GenerationConfig()
+        text_config = model.config.get_text_config()
+        self._lacked_pad = self._text and getattr(text_config, "pad_token_id", None) is None
+        if self._lacked_pad:
+            text_config.pad_token_id = model.config.pad_token_id = self._base.tokeniser.pad
         new = {name[: found.end() - 1] for name in lacking if (found := _NEW.search(name))}
         heads = sorted(new | {name for name in _HEADS if outputs and hasattr(model, name)})
         hint = "lora.targets are ends of the names of its layers, as print(model) shows them"
@@ -126,11 +147,15 @@ class Adapted(InParts):
         if not self._text:
             options = library.image_options(model, self._base.card)
             return cast(Tensor, model(pixel_values=x, **options).logits)
+        if not (x[:, 0] > 0).all():  # the blank inputs of a trial; T5 needs its mark of the end
+            empty = torch.tensor(self._base.tokeniser.ids("")).to(x) + 1
+            empty = nn.functional.pad(empty, (0, x.shape[1] - len(empty)))
+            x = torch.where(x[:, :1] > 0, x, empty)
         present = x > 0
-        present[:, 0] = True  # the blank inputs of a trial have no token
         length = int(present.sum(dim=1).max())
         present = present[:, :length]
-        ids = torch.where(x[:, :length] > 0, x[:, :length].long() - 1, model.config.pad_token_id)
+        pad = model.config.get_text_config().pad_token_id
+        ids = torch.where(present, x[:, :length].long() - 1, pad)
         if self._outputs is not None:
             return cast(Tensor, model(input_ids=ids, attention_mask=present.long()).logits)
         logits = model(input_ids=ids, attention_mask=present.long(), use_cache=False).logits
@@ -148,7 +173,8 @@ class Adapted(InParts):
         ids = (x[x > 0].long() - 1).tolist()
         if len(ids) > 1 and ids[-1] == tokeniser.end:
             ids.pop()
-        places = getattr(model.config, "max_position_embeddings", None) or len(ids) + NEW_TOKENS
+        places = getattr(model.config.get_text_config(), "max_position_embeddings", None)
+        places = (places or len(ids) + NEW_TOKENS) - (tokeniser.length - tokeniser.most)
         new = min(NEW_TOKENS, places - 1)
         prompt = torch.tensor([ids[max(0, len(ids) + new - places) :]], device=model.device)
         with library.loading(self._base.card.title, "cannot write with") as transformers:
@@ -166,6 +192,13 @@ class Adapted(InParts):
         more = f", revision={card.options.revision!r}" if card.options.revision else ""
         if self._outputs is not None:
             more += f", num_labels={self._outputs}, ignore_mismatched_sizes=True"
+        if self._outputs is not None and self._lacked_pad:  # it finds each text's last token by it
+            config, pad = self._peft.get_base_model().config, self._base.tokeniser.pad
+            more += (
+                f", pad_token_id={pad}"
+                if config.get_text_config() is config
+                else (f", text_config={{'pad_token_id': {pad}}}")
+            )
         base = f"{self.loader}.from_pretrained({card.name or card.folder!r}{more})"
         lines = [f"PeftModel.from_pretrained({base}, FOLDER)"]
         if not self._text and card.options.image_size:
@@ -193,6 +226,21 @@ class Adapted(InParts):
             raise unwritable(out, error) from None
         for name, content in (files | {"card.json": card.encode()}).items():
             write_output(out / name, content, mode=OWNER_ONLY)
+
+
+def _is_causal(base: Base) -> bool:
+    """Tell whether a base was trained to predict the next token."""
+    config = settings_in(base.folder, CONFIG)
+    kinds = map(str, config.get("architectures") or ())
+    if any(kind.endswith(("ForCausalLM", "LMHeadModel")) for kind in kinds):
+        return True
+    with library.loading(base.card.title):
+        from transformers.models.auto import modeling_auto as known
+
+    # BERT and BART have a causal class, too, for which their weights were not trained.
+    kind, causal = str(config.get("model_type")), known.MODEL_FOR_CAUSAL_LM_MAPPING_NAMES
+    is_masked = kind in known.MODEL_FOR_MASKED_LM_MAPPING_NAMES
+    return kind in causal and not is_masked and not config.get("is_encoder_decoder")
 
 
 def _usual_targets(model: Any, heads: list[str]) -> list[str] | None:

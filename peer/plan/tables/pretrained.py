@@ -8,7 +8,7 @@ from pydantic import Field
 
 from peer.plan.tables.common import PlanTable
 
-REVISION = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$"
+REVISION = r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}(/[A-Za-z0-9][A-Za-z0-9._-]{0,63}){0,3}$"
 USUAL_RANK = 8
 """[choice] Rank of a language model's adapter, unless the plan says."""
 
@@ -19,7 +19,7 @@ class PretrainedPlan(PlanTable):
     revision: str | None = Field(
         default=None,
         pattern=REVISION,
-        description="commit, tag or branch on the hub; main if not given",
+        description="commit, tag, branch or refs/pr/N on the hub; main if not given",
     )
     max_tokens: int = Field(
         default=256,

@@ -7,8 +7,9 @@ at the next peer. Its names are in `classes`, where other Datasets have theirs, 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence, Sized
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from operator import length_hint
 from typing import Any
 
 import numpy as np
@@ -75,14 +76,14 @@ def _origins(loader: Loader, count: int) -> Iterator[tuple[Any, int | None]]:
 def _origin(dataset: Any, row: int) -> tuple[Any, int]:
     """Look through Subsets, ConcatDatasets, and the wrappers that give a Subset a transform."""
     if isinstance(dataset, torch_data.Subset):
-        return _origin(dataset.dataset, int(dataset.indices[row]) % len(dataset.dataset))
+        return _origin(dataset.dataset, int(dataset.indices[row]) % length_hint(dataset.dataset))
     if isinstance(dataset, torch_data.ConcatDataset):
         part = bisect_right(dataset.cumulative_sizes, row)
         before = [0, *dataset.cumulative_sizes][part]
         return _origin(dataset.datasets[part], row - before)
     parts = getattr(dataset, "__dict__", {}).values()
-    inner = [own for own in parts if isinstance(own, Sized) and isinstance(own, torch_data.Dataset)]
-    if len(inner) == 1 and not hasattr(dataset, "classes") and len(inner[0]) == len(dataset):
+    inner: list[Any] = [own for own in parts if isinstance(own, torch_data.Dataset)]
+    if not hasattr(dataset, "classes") and [*map(length_hint, inner)] == [length_hint(dataset)]:
         return _origin(inner[0], row)
     return dataset, row
 

@@ -12,6 +12,7 @@ import pytest
 from panmesh import Plan, load_model
 from peer.data.dataset.schema import difference
 from peer.data.pretrained import files
+from peer.data.pretrained.pooling import poolings
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.network.wire.description import describe, open_description
@@ -84,9 +85,9 @@ def test_a_copy_and_the_hubs_cache_are_the_same_base(base, data, copied, tmp_pat
 
 
 def test_the_tokenisers_settings_are_part_of_the_digest(copied):
-    before = files.digest_of(copied, "text", "")
+    before = poolings(copied, "text", "", frozen=True).keys()
     (copied / "tokenizer_config.json").write_text('{"model_max_length": 4}')
-    assert files.digest_of(copied, "text", "") != before
+    assert not poolings(copied, "text", "", frozen=True).keys() & before
 
 
 def test_an_export_needs_the_base_that_it_was_trained_on(base, data, copied, tmp_path):

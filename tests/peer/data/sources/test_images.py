@@ -16,7 +16,7 @@ from PIL import Image, ImageOps
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import Schema, difference
 from peer.data.loading.loading import load_dataset
-from peer.data.sources.images import SUFFIXES, read_image_inputs
+from peer.data.sources.images import SUFFIXES, read_image_inputs, without_broken
 from peer.errors import UserError
 
 ORIENTATION = 0x0112
@@ -289,12 +289,17 @@ def test_mistakes(spec: str, message: str) -> None:
         (b"%!PS-Adobe-3.0 EPSF-3.0\n%%BoundingBox: 0 0 9 9\n", "no image that can be read"),
     ],
 )
-def test_files_that_are_no_images(content: bytes, message: str) -> None:
+def test_files_that_are_no_images(content: bytes, message: str, caplog) -> None:
     write_images(Path("g"), {"a": 2, "b": 2})
+    Path("g/b/8.jpg").write_bytes(content)
+    data = load("images:g")
+    assert len(data.train_y) + len(data.test_y) == 4
+    assert "g: skipped 1 damaged image: b/8.jpg" in caplog.text
     Path("g/b/9.jpg").write_bytes(content)
     text = refusal("images:g")
-    assert "g/b/9.jpg" in text
+    assert "g/b/8.jpg" in text
     assert message in text
+    assert "2 of 6 are damaged" in text
 
 
 def encoded(image: Image.Image, form: str, **options: Any) -> bytes:
@@ -303,12 +308,15 @@ def encoded(image: Image.Image, form: str, **options: Any) -> bytes:
     return file.getvalue()
 
 
-def test_damaged_and_odd_files() -> None:
+def test_damaged_and_odd_files(caplog) -> None:
     write_images(Path("g"), {"a": 2, "b": 2})
     noise = Image.fromarray(np.random.default_rng(0).integers(256, size=(64, 64), dtype=np.uint8))
     path = Path("g/b/9.png")
-    path.write_bytes(encoded(noise, "PNG")[:1500])
-    assert "cannot read the image g/b/9.png" in refusal("images:g")
+    for form in ("PNG", "JPEG", "BMP"):
+        (cut := Path(f"g/b/cut.{form}")).write_bytes(encoded(noise, form)[:1500])
+        assert len(load("images:g#test=0.5").train_x) == 2
+        assert f"skipped 1 damaged image: b/cut.{form}" in caplog.text
+        cut.unlink()
     path.write_bytes(encoded(noise, "GIF", save_all=True, append_images=[noise, noise.rotate(90)]))
     assert "g/b/9.png holds several images" in refusal("images:g")
     path.write_bytes(encoded(Image.new("F", (4, 4), 0.5), "TIFF"))
@@ -382,6 +390,11 @@ def read_or_refuse(folder: Path, spec: str, found: list[tuple[str, Any]]) -> Non
     stored = [*data.train_x, *data.test_x]
     for path in folder.glob("*/*"):
         if path.suffix in SUFFIXES and not path.parent.name.startswith((".", "__")):
+            try:
+                without_broken([path], folder)
+            except UserError:
+                assert len(stored) < len([*folder.glob("*/*")]), "a damaged image was not skipped"
+                continue
             (read,) = np.asarray(read_image_inputs([path], data.schema))
             assert any(np.allclose(read, x) for x in stored), "training read it otherwise"
             # Of a path, Pillow maps the pixels of a turned TIFF in the wrong shape.
