@@ -29,7 +29,14 @@ from pydantic_settings import (
 
 from peer.base.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREFIX
 from peer.base.files.secrets import read_secret
-from peer.base.files.user_files import UserPath, decode_text, parse_toml, text_of, user_text
+from peer.base.files.user_files import (
+    UserPath,
+    decode_text,
+    parquet_parts,
+    parse_toml,
+    text_of,
+    user_text,
+)
 from peer.errors import UserError
 from peer.network.security.ticket import Ticket, is_ticket, ticket_text
 from peer.network.wire.address import (
@@ -306,7 +313,8 @@ class PeerSettings(BaseSettings):
             )
         if self.plan is not None and self.index is None and self.mqtt is None:
             raise UserError("--plan needs --index I", "each peer of a plan file has its own index")
-        if self.data is not None and Path(user_text(self.data)).is_dir():
+        data = Path(user_text(self.data or ""))
+        if self.data and data.is_dir() and not any(parquet_parts(data)):
             raise UserError(
                 f"--data {self.data} is a folder, not a specification of data",
                 f"write images:FOLDER, for example; the folder of data sets is set by {DATASETS}",

@@ -9,8 +9,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from peer.base.files.spreadsheet import csv_text
+from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
 from peer.base.names import natural, shown
+from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.sources.texts import prompt_inputs
 from peer.data.tables.reading import read_prose
@@ -40,7 +42,7 @@ def predictions(
     parts = [*_parts(model, paths, given)]
     if texts:
         parts.append(_Part(_text_inputs(model, texts), [""] * len(texts)))
-    named = len(paths) + bool(texts) > 1 or any(path.is_dir() for path in paths)
+    named = len(paths) + bool(texts) > 1 or any(_holds_samples(path, model.card) for path in paths)
     header, rows = list[str](), list[list[str]]()
     for inputs, files in parts:
         if scores:
@@ -68,7 +70,8 @@ def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator
         suffixes = SUFFIXES
 
     def is_sample(path: Path) -> bool:
-        return path.is_dir() or (suffixes is not TEXT_SUFFIXES and path.suffix.lower() in suffixes)
+        is_image = suffixes is not TEXT_SUFFIXES and path.suffix.lower() in suffixes
+        return is_image or _holds_samples(path, card)
 
     for together, group in groupby(paths, is_sample):
         if not together:
@@ -82,6 +85,11 @@ def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator
         else:
             inputs = image_inputs(files, card)
         yield _Part(inputs, [*map(str, files)])
+
+
+def _holds_samples(path: Path, card: ModelCard) -> bool:
+    """Tell a folder of images or texts from a file, and from a table in several Parquet files."""
+    return path.is_dir() and not (card.schema.features and any(parquet_parts(path)))
 
 
 def _text_inputs(model: LearnedModel, texts: Sequence[str]) -> Array:

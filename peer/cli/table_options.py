@@ -70,6 +70,7 @@ _DIALECT = _DialectGroup(
     encoding=_written("Character encoding, such as cp1250."),
     header=_written("Whether there is a header: yes, no, or the number of its line."),
     sheet=_written("Name or number of a workbook's sheet."),
+    quotes=_written("Whether quotes enclose cells: yes or no."),
     rename=_rules("Give a column another name, which all other flags then use.", "OLD:NEW"),
     recode=_rules("Replace a value or a label.", "COLUMN:OLD:NEW"),
     convert=_rules("Change a unit: value * FACTOR + OFFSET.", "COLUMN:FACTOR[:OFFSET]"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -108,3 +109,11 @@ def unwritable(path: Path, error: OSError) -> UserError:
     if isinstance(error, FileNotFoundError) and not path.parent.exists():
         return UserError(f"cannot write {path}: there is no folder {path.parent}", "make it first")
     return UserError(f"cannot write {path}: {os.strerror(error.errno) if error.errno else error}")
+
+
+def parquet_parts(folder: Path) -> Iterator[Path]:
+    """Yield the Parquet files in and below a folder, but for what Spark and others hide."""
+    for parent, folders, names in os.walk(folder):
+        folders[:] = [name for name in folders if "=" in name or not name.startswith((".", "_"))]
+        parts = (name for name in names if name.endswith((".parquet", ".pq")))
+        yield from (Path(parent, name) for name in parts if not name.startswith((".", "_")))

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from importlib import import_module
+from pathlib import Path
 
-from peer.base.files.user_files import user_text
+from peer.base.files.user_files import parquet_parts, user_text
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
 from peer.data.sources import arrays, functions, tables, texts
@@ -64,6 +65,7 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
         raise UserError(f"a NUL character is in {spec!r}", "no file has such a name")
     text, name, options = split_spec(spec)
     is_path = "/" in name or (":" not in text and "." in name)
+    is_path = is_path or (name not in SOURCES and bool(text) and any(parquet_parts(Path(text))))
     if name not in SOURCES and is_path and not text.partition(":")[2].isidentifier():
         name = "npz" if text.endswith(".npz") else "table"
         text = f"{name}:{text}"

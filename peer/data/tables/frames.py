@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -9,7 +10,9 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.logs import warn_once
 from peer.base.names import printable
+from peer.base.user_code import user_code_errors
 from peer.data.tables.cells import clean, written
 from peer.data.tables.columns import typed
 from peer.data.tables.layout import INDEX, is_blank, named
@@ -17,6 +20,11 @@ from peer.data.tables.mending import converted
 from peer.data.tables.options import Options, check_shape
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
+
+_PERIODS: dict[str, Any] = {
+    "Y": "Y", "A": "Y", "M": "M", "D": "D", "h": "m", "H": "m", "min": "m", "T": "m", "s": "s",
+}  # fmt: skip
+"""numpy's unit for each frequency of pandas."""
 
 
 def is_frame(value: object) -> bool:
@@ -38,7 +46,8 @@ def read_frame(frame: Any, options: Options) -> Table:
     if not is_frame(frame):
         raise UserError(f"{source} is no data frame", "give a data frame or a dict of columns")
     if hasattr(type(frame), "to_arrow") and not hasattr(frame, "iloc"):
-        frame = frame.to_arrow()
+        with user_code_errors(f"cannot read {source}", "cast that column to Float64 or String"):
+            frame = frame.to_arrow()
     pairs = list(
         frame.items()
         if hasattr(frame, "items")
@@ -52,9 +61,11 @@ def read_frame(frame: Any, options: Options) -> Table:
     names = named([clean(str(name)) for name, _ in pairs], source)
     options = options.among(names)
     header, columns = [], []
-    for name, (_, values) in zip(names, pairs, strict=True):
+    for j, (name, (_, values)) in enumerate(zip(names, pairs, strict=True)):
         if name not in options.skip:
-            column = _column(name, values, options)
+            # A stored model may have taken a period's ordinal as a number.
+            periods = None if name in options.numbers else _periods(frame, j, values, source)
+            column = _column(name, values if periods is None else periods, options)
             if name.startswith("Unnamed: ") and (
                 is_blank(column.levels) if column.kind == "text" else np.isnan(column.values).all()
             ):
@@ -91,6 +102,26 @@ def _pandas_index(frame: Any) -> list[str]:
     return []
 
 
+def _periods(frame: Any, j: int, column: Any, source: str) -> list[str | None] | None:
+    """Return the texts of pandas' Periods, of which pyarrow has only the ordinals since 1970; None
+    for any other column."""
+    if not hasattr(column, "chunks"):
+        return None
+    # The type is an extension once pandas is imported, and otherwise a note beside the column.
+    noted = (frame.field(j).metadata if hasattr(frame, "field") else None) or {}
+    found = re.match(rb'\{"freq": "(.*)"', noted.get(b"ARROW:extension:metadata", b""))
+    if not (frequency := getattr(column.type, "freq", found and found[1].decode())):
+        return None
+    unit, ordinals = re.sub(r"^\d*|E?(-.*)?$", "", frequency), column.to_pylist()
+    if unit == "Q":
+        return [None if n is None else f"{1970 + n // 4}Q{n % 4 + 1}" for n in ordinals]
+    if unit not in _PERIODS:
+        warn_once(f"{source}: the periods in column {j + 1} are read as their numbers")
+        return None
+    steps = 60 if unit in ("h", "H") else 1
+    return [None if n is None else str(np.datetime64(steps * n, _PERIODS[unit])) for n in ordinals]
+
+
 def _column(name: str, values: Any, options: Options) -> Column:
     as_text = name in options.text
     if hasattr(values, "iloc"):
@@ -103,7 +134,7 @@ def _column(name: str, values: Any, options: Options) -> Column:
     elif hasattr(values, "to_pylist"):
         values = _from_arrow(values, as_text=as_text)
     elif hasattr(values, "__array__"):
-        values = np.asarray(values)
+        values = _unmasked(values) if np.ma.is_masked(values) else np.asarray(values)
     kind = values.dtype.kind if isinstance(values, np.ndarray) else "O"
     if kind == "m":
         values, kind = values / np.timedelta64(1, "h"), "f"
@@ -124,6 +155,13 @@ def _column(name: str, values: Any, options: Options) -> Column:
     levels: dict[str, int] = {}
     codes = [levels.setdefault(written(cell), len(levels)) for cell in cells]
     return Column(name, "text", np.array(codes, np.int32), tuple(levels))
+
+
+def _unmasked(values: Any) -> Any:
+    """Return the values of a masked array, with NaN, NaT or None for those that are masked."""
+    if values.dtype.kind not in "fMm":
+        return values.tolist()
+    return values.filled(np.array("NaN" if values.dtype.kind == "f" else "NaT", values.dtype))
 
 
 def _from_arrow(column: Any, *, as_text: bool) -> Sequence[object] | npt.NDArray[Any]:

@@ -96,6 +96,7 @@ def validated(dialect: Dialect) -> Dialect:
         decimal=_word("decimal", dialect.decimal, MARKS, "decimal mark"),
         dates=_word("dates", dialect.dates, {order: order for order in ORDERS}, "order of dates"),
         header=header,
+        quotes=_word("quotes", dialect.quotes, {"yes": "yes", "no": "no"}, "answer"),
     )
 
 

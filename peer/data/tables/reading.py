@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
 from peer.base.names import name_key
 from peer.data.tables.formats import arrow, signatures, statistical
@@ -51,7 +52,7 @@ def read_table(
     sites: Collection[str] = (),
     aliases: Mapping[str, str] | None = None,
 ) -> Table:
-    """Read a file of one of the `formats`, gzipped or not.
+    """Read a file of one of the `formats`, gzipped or not, or a folder of Parquet files.
 
     What `dialect` leaves open is found out; `fallback` settles what the file does not prove.
     The columns `text` stay text, with numbers spelled as Python reads them. The columns `skip` are
@@ -82,7 +83,8 @@ def read_table(
         frozenset(numbers),
     )
     try:
-        return _read(path, options)
+        is_set = any(parquet_parts(path))
+        return arrow.read_parquet_set(path, options) if is_set else _read(path, options)
     except MemoryError:
         raise UserError(f"{path} does not fit into memory", "give a part of it") from None
 

@@ -42,8 +42,10 @@ _DIGITS = {
 _GROUPING = str.maketrans("", "", ".,' ")
 _GROUPED = re.compile(r"\s*[+-]?[1-9]\d{0,2}[.,]\d{3}\s*")
 
-_CLOCK = r"(\d{1,3}):([0-5]\d)(?::([0-5]\d(?:[.,]\d+)?))?(?: ?([ap])\.?m\.?)?"
-_TIME = re.compile(_CLOCK, re.I)
+_PAST_HOUR = r":([0-5]\d)(?::([0-5]\d(?:[.,]\d+)?))?(?: ?([ap])\.?m\.?)?"
+_CLOCK = r"(\d{1,3})" + _PAST_HOUR
+_TIME = re.compile(r"(-?)(\d{1,6}(?=:\d\d:)|\d{1,3})" + _PAST_HOUR, re.I)
+"""With seconds it may be a long duration; 1000:10 is rather a ratio or a code."""
 _STAMP = re.compile(
     rf"(.{{6,40}}?)(?:T|,? | at ){_CLOCK} ?(?:Z|UTC|GMT)?(?:([+-])(\d\d):?(\d\d)?)?", re.I
 )
@@ -132,7 +134,7 @@ def number(cell: str) -> tuple[float, ...]:
 def hours(cell: str) -> tuple[float, ...]:
     """Return the one reading of a time of day or a duration, in hours."""
     clock = _TIME.fullmatch(clean(cell))
-    return (_seconds(*clock.groups()) / 3600 if clock else nan,)
+    return (int(f"{clock[1]}1") * _seconds(*clock.groups()[1:]) / 3600 if clock else nan,)
 
 
 def date(cell: str) -> tuple[float, ...]:

@@ -16,14 +16,14 @@ from pydantic import Field
 from peer.base.names import name_key
 
 _Rules = Annotated[str | None, Field(exclude_if=lambda rules: rules is None)]
-"""A stored card without rules keeps its bytes, which enter checksums and digests."""
+"""A stored card without such a key keeps its bytes, which enter checksums and digests."""
 
 
 @dataclass(frozen=True)
 class Dialect:
     """How a file is written, in the words of the options. None: it is found out.
 
-    The last four hold the site's rules, between `|`; see `peer.data.tables.rules`.
+    `rename` to `missing` hold the site's rules, between `|`; see `peer.data.tables.rules`.
     """
 
     separator: str | None = None
@@ -36,6 +36,7 @@ class Dialect:
     recode: _Rules = None
     convert: _Rules = None
     missing: _Rules = None
+    quotes: _Rules = None
 
 
 class Column(NamedTuple):

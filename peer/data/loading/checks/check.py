@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import compress
 
 import numpy as np
 
@@ -193,6 +194,10 @@ def check_cells(where: str, x: Array, cells: Encoding, card: ModelCard) -> None:
     converted = {name_key(rule.column) for rule in rules if rule.key == "convert"}
     notes: list[Note] = []
     scales = {c.name: c for one in (cells, own) if one and one.clip for c in one.columns}
+    # [choice] Where training met missing cells, a few rows may all lack one by chance.
+    blank = compress(cells.columns, np.isnan(x).all(axis=0).ravel().tolist())
+    if empty := [c.name for c in blank if not c.optional and len(x) >= (10 if c.indicator else 2)]:
+        warn_once(f"{where}: no row has a value of {shown(empty)}, which the model takes")
     for column, values in zip(cells.columns[:MOST_COLUMNS], x.T, strict=False):
         if (wanted := scales.get(column.name)) and wanted.kind == column.kind == "number":
             # A few rows do not show what is ordinary.

@@ -6,7 +6,10 @@ import io
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime
+from itertools import zip_longest
 
+from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.data.tables.cells import clean
 from peer.data.tables.layout import Layout, Record, head_of
@@ -18,7 +21,16 @@ from peer.errors import UserError
 _START = re.compile(rb"(?:\s|%[^\n]*+)*+@(relation|attribute)\s", re.I)
 _QUOTED = r"""'(?:[^'\\]|\\.)*+'|"(?:[^"\\]|\\.)*+\""""
 _ATTRIBUTE = re.compile(rf"@attribute\s+({_QUOTED}|[^\s{{]+)\s*(.*)", re.I)
-_CELL = re.compile(rf"""\s*+((?:\d++\s++)?(?:{_QUOTED})|(?!['"])[^,]*+)\s*+(,|%.*|$)""")
+_TOKEN = re.compile(rf"""{_QUOTED}|%.*|[{{}}'"]|[^\s,%{{}}'"]+""")
+"""Weka's ArffLoader parts at commas and at all blanks, and begins a comment at any %."""
+_SPECIAL = re.compile(r"""['"%{]""")
+_CELL = re.compile(rf"""\s*+({_QUOTED}|(?!['"])(?:(?!\s%)[^,])*+)\s*+(,|%.*|$)""")
+_DATE = re.compile(rf"date\s+({_QUOTED}|[^\s%]+)", re.I)
+_FIELDS = {
+    "yy": "%y", "y": "%Y", "MMM": "%b", "MMMM": "%B", "M": "%m", "d": "%d", "D": "%j", "H": "%H",
+    "h": "%I", "m": "%M", "s": "%S", "S": "%f", "a": "%p", "EEEE": "%A", "E": "%a", "Z": "%z",
+    "X": "%z", "z": "%Z",
+}  # fmt: skip
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t"}
 
 
@@ -31,7 +43,7 @@ def read_arff(data: bytes, options: Options) -> Table:
     """Return the table of UTF-8 text; nominal attributes are text. Raises UserError."""
     source = options.source
     names: list[str] = []
-    nominal, zeros = [], []
+    nominal, zeros, dates = [], [], {}
     for start, text in _lines(data):
         if text.lower().startswith("@data") and names:
             break
@@ -41,8 +53,10 @@ def read_arff(data: bytes, options: Options) -> Table:
             zeros.append("0")
             if found[2].startswith("{"):
                 nominal.append(names[-1])
-                first = _CELL.match(found[2][1:].rsplit("}", 1)[0])
-                zeros[-1] = _unquoted(first[1]) if first else ""
+                first = _TOKEN.search(found[2], 1)
+                zeros[-1] = _unquoted(first[0]) if first and first[0] != "}" else ""
+            elif (date := _DATE.match(found[2])) and (form := _date_format(_unquoted(date[1]))):
+                dates[len(names) - 1] = form
             elif found[2].lower().startswith("relational"):
                 raise UserError(f"{source}, line {start}: a relational attribute", "flatten it")
     else:
@@ -51,9 +65,15 @@ def read_arff(data: bytes, options: Options) -> Table:
     def records() -> Iterator[Record]:
         for line, text in _lines(data):
             if line > start:
-                yield line, _row(text, zeros, f"{source}, line {line}")
+                row = _row(text, zeros, f"{source}, line {line}")
+                for j in dates if len(row) == len(names) else ():
+                    row[j] = _iso(row[j], dates[j])
+                yield line, row
 
-    renamed = options.among(names).mending.names
+    known = options.among(names)
+    # A stored model may have taken such dates as numbers or categories.
+    dates = {j: form for j, form in dates.items() if names[j] not in known.numbers | known.text}
+    renamed = known.mending.names
     options = replace(options, text=options.text | {renamed[name] for name in nominal})
     options = options.found(decimal=options.dialect.decimal or "point", header="yes")
     return read_rows(
@@ -73,20 +93,29 @@ def _lines(data: bytes) -> Iterator[tuple[int, str]]:
 
 
 def _row(text: str, zeros: list[str], where: str) -> list[str]:
-    if not text.startswith("{"):
-        if "'" in text or '"' in text:
-            return [_unquoted(cell) for cell in _split(text, where)]
-        text = text.partition(" %")[0]
-        return text.split("," if "," in text else None)
-    row = zeros.copy()
-    for entry in filter(None, _split(text[1:].removesuffix("}"), where)):
-        found = re.fullmatch(r"(\d{1,9})\s+(.+)", entry)
-        if found is None or int(found[1]) >= len(row):
+    """Return a line's cells. Weka's rules come first; other writers leave blanks unquoted."""
+    if not _SPECIAL.search(text) and text.count(",") == len(zeros) - 1:
+        return text.split(",")
+    tokens = [token for token in _TOKEN.findall(text) if not token.startswith("%")]
+    if len(tokens) > 3 and tokens[-3::2] == ["{", "}"]:
+        warn_once(f"{where.rpartition(',')[0]}: the weights of its rows are not used")
+        del tokens[-3:]
+    if tokens[:1] == ["{"]:
+        return _sparse(tokens, zeros, where)
+    if len(tokens) == len(zeros) and not {"'", '"'} & set(tokens):
+        return [*map(_unquoted, tokens)]
+    return [_unquoted(cell) for cell in _split(text, where)]
+
+
+def _sparse(tokens: list[str], zeros: list[str], where: str) -> list[str]:
+    row, entries = zeros.copy(), tokens[1 : -1 if tokens[-1] == "}" else None]
+    for number, value in zip_longest(entries[::2], entries[1::2]):
+        if value is None or not re.fullmatch(r"\d{1,9}", number) or int(number) >= len(row):
             raise UserError(
-                f"{where}: cannot read {printable(entry)!r}",
+                f"{where}: cannot read the entry {printable(number)!r}",
                 "a sparse row lists an attribute's number from 0 and its value",
             )
-        row[int(found[1])] = _unquoted(found[2])
+        row[int(number)] = _unquoted(value)
     return row
 
 
@@ -98,6 +127,23 @@ def _split(text: str, where: str) -> list[str]:
             return cells
         at = found.end()
     raise UserError(f"{where}: a quote is not closed before a comma", "write \\' within quotes")
+
+
+def _date_format(declared: str) -> str | None:
+    """Return strptime's format for one of Java's SimpleDateFormat, if it has a year."""
+    parts = [
+        _FIELDS.get(run[:4], _FIELDS.get(run[0])) if run else (quoted + other).replace("%", "%%")
+        for quoted, run, _, other in re.findall(r"'([^']*)'|(([A-Za-z])\3*)|(.)", declared)
+    ]
+    return "".join(map(str, parts)) if {"%y", "%Y"} & {*parts} and None not in parts else None
+
+
+def _iso(cell: str, form: str) -> str:
+    """Return a date in the order that nobody can mistake; a cell of another form as it is."""
+    try:
+        return datetime.strptime(cell.strip(), form).isoformat(" ", "seconds")
+    except (ValueError, re.error):
+        return cell
 
 
 def _unquoted(cell: str) -> str:

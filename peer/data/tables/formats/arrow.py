@@ -8,10 +8,14 @@ import re
 import subprocess
 import sys
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from peer.base.files.user_files import parquet_parts
+from peer.base.logs import warn_once
+from peer.base.names import shown
 from peer.data.tables.frames import read_frame
 from peer.data.tables.options import (
     MAX_LINE,
@@ -24,6 +28,9 @@ from peer.data.tables.options import (
 from peer.data.tables.table import Table
 from peer.errors import UserError
 
+_INT96 = {"coerce_int96_timestamp_unit": "us"}
+"""Spark's timestamps. As nanoseconds, those outside 1677 to 2262 would overflow."""
+_PARTITION = re.compile(r"([^=]+)=.*")
 _STREAM = b"\xff\xff\xff\xff"
 FEATHER = (b"ARROW1\0\0", b"FEA1\0\0\0\0", _STREAM)
 """How Feather 2 (Arrow's file format), Feather 1 and an Arrow stream begin."""
@@ -53,8 +60,49 @@ def read_parquet(data: bytes, options: Options) -> Table:
         check_bytes(options.source, sum(group.total_byte_size for group in groups))
         # A long text that many rows repeat is stored once, and must stay so.
         texts = [field.name for field in file.schema_arrow if "string" in str(field.type)[-6:]]
-        file = ParquetFile(pa.BufferReader(data), read_dictionary=texts)
-        return read_frame(file.read(use_threads=False), options)
+        file = ParquetFile(pa.BufferReader(data), read_dictionary=texts, **_INT96)
+        table = read_frame(file.read(use_threads=False), options)
+    except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
+        raise unreadable(options.source, "Parquet", error) from None
+    root, keys = Path(options.source).parent, list[str]()
+    while found := _PARTITION.fullmatch(root.name):
+        root, keys = root.parent, [found[1], *keys]
+    if lost := [key for key in keys if key not in table.header]:
+        warn_once(f"{root}: {shown(lost)} is only in its folders' names; name {root} to read it")
+    return table
+
+
+def read_parquet_set(folder: Path, options: Options) -> Table:
+    """Return the one table in the Parquet files of a folder, with the columns that only the names
+    of its folders hold, as in region=north. Raises UserError."""
+    import pyarrow as pa
+    from pyarrow import dataset
+
+    if any((folder / name).exists() for name in ("_delta_log", ".hoodie", "metadata")):
+        raise UserError(
+            f"{folder} is of Delta Lake, Hudi or Iceberg, whose files hold deleted rows, too",
+            "export it as plain Parquet",
+        )
+    files = sorted(parquet_parts(folder))
+    names = (name for file in files for name in file.relative_to(folder).parent.parts)
+    keys = dict.fromkeys(found[1] for name in names if (found := _PARTITION.fullmatch(name)))
+    try:
+        parts = [*dataset.dataset([*map(str, files)], format="parquet").get_fragments()]
+        about = [part.metadata for part in parts]
+        rows, width = sum(own.num_rows for own in about), max(own.num_columns for own in about)
+        check_shape(options.source, rows, width + len(keys))
+        check_bytes(options.source, sum(g.total_byte_size for p in parts for g in p.row_groups))
+        texts = {f.name for p in parts for f in p.physical_schema if "string" in str(f.type)[-6:]}
+        form = dataset.ParquetFileFormat(dictionary_columns=texts, **_INT96)
+        schemas = [dataset.dataset(str(file), format=form).schema for file in files]
+        stored = pa.unify_schemas(schemas, promote_options="permissive")
+        # As text, so that a code keeps its leading zeros.
+        named = pa.schema([(key, pa.string()) for key in keys if key not in stored.names])
+        whole = dataset.dataset(
+            [*map(str, files)], pa.unify_schemas([stored, named]), form,
+            partitioning=dataset.partitioning(named, flavor="hive"), partition_base_dir=str(folder),
+        )  # fmt: skip
+        return read_frame(whole.to_table(use_threads=False), options)
     except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
         raise unreadable(options.source, "Parquet", error) from None
 

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
 from peer.data.tables.cells import MISSING, clean, is_numeric
 from peer.data.tables.frames import as_numpy
@@ -47,6 +48,8 @@ _MARKS = {
 }
 _WINDOWS = {0xDC00 + b: bytes([b]).decode("cp1252", "ignore") or chr(b) for b in range(128, 256)}
 _SEP_LINE = re.compile(rb'"?sep=([,;|\t ])"?[,;\t ]*\n', re.I)
+_OPEN_QUOTE = re.compile(rb'"(?<![^\t\n]")(?!(?:[^"\t\n]|"")*+" *+(?:[\t\n]|\Z))')
+"""A cell between tabs that begins with a quote, and does not end with the closing one."""
 _NULLS = sorted({"NaN", *MISSING, *map(str.upper, MISSING), *map(str.title, MISSING)})
 
 
@@ -133,15 +136,27 @@ def read_delimited(data: Content, options: Options) -> Table:
         data = data[declared.end() - 1 :]
     word = word or _find_separator(data, options)
     options = options.found(separator=word)
+    if word == "tab" and not options.dialect.quotes and _has_no_quoting(data, options):
+        options = options.found(quotes="no")
     separator = SEPARATORS[word] if word else _NONE
-    head = head_of(_Cursor(data, separator, options.source).records(), options)
+    head = head_of(_Cursor(data, separator, options).records(), options)
     layout = find_layout(head, options, "line")
     capacity = min(count_lines(data), len(data) // max(1, sum(map(bool, layout.names)))) + 1
 
     def feed(rows: Rows) -> None:
-        _Cursor(data, separator, options.source).feed(rows)
+        _Cursor(data, separator, options).feed(rows)
 
     return read_rows(feed, layout, options, capacity=capacity, sample=head)
+
+
+def _has_no_quoting(data: Content, options: Options) -> bool:
+    """Tell whether tab-separated text is of the registered format, in which a quote is a character
+    like any other: its lines are all as wide, and it cannot be Excel's or the model's was not."""
+    if options.fallback.quotes != "no" and not _OPEN_QUOTE.search(data):
+        return False
+    widths = (line[0].count(b"\t") for line in re.finditer(rb"[^\n]+", data))
+    first = next(widths, 0)
+    return all(width == first for width in widths)
 
 
 class _Fit(NamedTuple):
@@ -176,7 +191,7 @@ def _find_separator(data: Content, options: Options) -> str | None:
 def _fit(data: Content, separator: str, options: Options) -> _Fit | None:
     def records() -> Iterator[Record]:
         with suppress(UserError):  # it is raised again if this separator is chosen
-            yield from _Cursor(data, separator, options.source).records(MAX_LINE, strict=False)
+            yield from _Cursor(data, separator, options).records(MAX_LINE, strict=False)
 
     rows = [row for _, row in head_of(records(), options)]
     width = usual_width(rows)
@@ -210,9 +225,11 @@ def _fit(data: Content, separator: str, options: Options) -> _Fit | None:
 class _Cursor:
     """A position in a text, and the number of lines before it."""
 
-    def __init__(self, data: Content, separator: str, source: str) -> None:
-        self.data, self.separator, self.source = data, separator, source
+    def __init__(self, data: Content, separator: str, options: Options) -> None:
+        self.data, self.separator, self.source = data, separator, options.source
+        self.quoting: Any = csv.QUOTE_NONE if options.dialect.quotes == "no" else csv.QUOTE_MINIMAL
         self.at = self.line = 0
+        self.warned = False
 
     def feed(self, rows: Rows) -> None:
         """Add all records to `rows`."""
@@ -239,12 +256,25 @@ class _Cursor:
                 row = self._padded(start, line, printable(str(error), 200))
             if row is None:
                 return
+            if strict and self.line > line and len(row) > 1:
+                self._warn_of_joined(start, line, len(row))
             yield line, row
+
+    def _warn_of_joined(self, start: int, line: int, width: int) -> None:
+        """Warn once of a record of several lines, each of which could be a row."""
+        lines = self.data[start : self.at].splitlines()
+        if not self.warned and {own.count(self.separator.encode()) for own in lines} == {width - 1}:
+            self.warned = True
+            warn_once(
+                f"{self.source}, line {line}: a quoted cell joins {len(lines)} lines that look "
+                "like rows; if quotes are ordinary characters in this file, add #quotes=no"
+            )
 
     def _reader(self, *, strict: bool) -> Iterator[list[str]]:
         return csv.reader(
-            self._lines(), delimiter=self.separator, skipinitialspace=True, strict=strict
-        )
+            self._lines(), delimiter=self.separator, skipinitialspace=True, strict=strict,
+            quoting=self.quoting,
+        )  # fmt: skip
 
     def _padded(self, start: int, line: int, why: str) -> list[str]:
         """Return a title, or a record with blanks behind closing quotes. Raises UserError."""
@@ -263,7 +293,7 @@ class _Cursor:
             why = "a quote that begins here is not closed"
         raise UserError(
             f"{self.source}, line {line}: {why}",
-            "quotes are closed before a separator, and doubled within a cell",
+            "quotes are closed before a separator, and doubled within a cell; or add #quotes=no",
         ) from None
 
     def _lines(self) -> Iterator[str]:
@@ -326,6 +356,7 @@ class _Blocks:
 
     def __init__(self, data: Content, separator: str, rows: Rows) -> None:
         self.data, self.separator, self.rows = data, separator, rows
+        self.quote = rows.options.dialect.quotes != "no" and '"'
         self.nulls: list[str] = []  # looking for them costs a fifth more
 
     def parsed(self, start: int) -> Iterator[tuple[int, int, Any]]:
@@ -345,7 +376,8 @@ class _Blocks:
 
     def _block(self, start: int, end: int) -> tuple[int, int, Any]:
         block, nulls = memoryview(self.data)[start:end], self.nulls
-        if self.data.find(b'"', start, end) >= 0 and not _well_quoted(block, self.separator):
+        has_quotes = self.quote and self.data.find(b'"', start, end) >= 0
+        if has_quotes and not _well_quoted(block, self.separator):
             return start, end, None
         table = self._table(block, nulls)
         if table is None and not nulls:
@@ -367,7 +399,7 @@ class _Blocks:
                 arrow.ReadOptions(
                     use_threads=False, block_size=BLOCK, column_names=list(map(str, range(width)))
                 ),
-                arrow.ParseOptions(delimiter=self.separator),
+                arrow.ParseOptions(delimiter=self.separator, quote_char=self.quote),
                 arrow.ConvertOptions(
                     column_types=types,
                     include_columns=list(types),

@@ -6,12 +6,15 @@ import io
 import re
 import zipfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import date, datetime, time, timedelta
 from functools import reduce
+from itertools import islice
 from typing import IO, Any
 from xml.parsers import expat
 
+from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
 from peer.data.tables.cells import written
 from peer.data.tables.layout import Record, filled, find_layout, head_of
@@ -21,22 +24,44 @@ from peer.data.tables.table import Table
 from peer.errors import UserError
 
 _CELL = re.compile(rb"""<(?:\w+:)?c\s[^<>]*?\br=["']([A-Za-z]{1,9})(\d{1,12})["'][^<>]*(?<!/)>""")
+_FORMULA = re.compile(
+    rb"""<c\s(?![^<>]*t="str")[^<>]*><f\b[^<>]*+>(?:[^<>]*</f>)?(?:<v>([^<>]*)</v>|<v ?/>)?</c>"""
+    rb"|<table:table-cell\s(?![^<>]*office:[\w-]*value)[^<>]*table:formula=[^<>]*/>"
+)
+"""A cell with a formula, and its value; one that gives a text may well give an empty one."""
+_DURATION = re.compile(r"(-?)P(?:(\d+)D)?T(?=\d)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?")
+_EPOCHS = {1900: datetime(1899, 12, 31), 1904: datetime(1904, 1, 1)}
+_LOOKED_AT = 200
+"""[choice] Rows that tell whether a column holds hours."""
 
 
 def read_workbook(data: bytes, options: Options) -> Table:
     """Return the table of the sheet that is named, or that fits best. Raises UserError."""
-    from python_calamine import CalamineError, CalamineWorkbook
+    from python_calamine import CalamineError
 
     try:
-        if data.startswith(b"PK"):
-            _check_size(data, options.source)
-        book = CalamineWorkbook.from_filelike(io.BytesIO(data))
-        sheet, others = _choose(book, options)
+        return _read(data, options)
     except (
         CalamineError, zipfile.BadZipFile, zlib.error, expat.ExpatError, ValueError, OSError,
-        EOFError, RuntimeError,
+        EOFError, RuntimeError, OverflowError,
     ) as error:  # fmt: skip
         raise unreadable(options.source, "a workbook", error) from None
+    except BaseException as error:
+        if type(error).__name__ != "PanicException":  # of Rust, whose class cannot be imported
+            raise
+        raise UserError(
+            unreadable(options.source, "a workbook", error).message,
+            "look for a huge number in the format of a date or a time, or save the sheet as CSV",
+        ) from None
+
+
+def _read(data: bytes, options: Options) -> Table:
+    from python_calamine import CalamineWorkbook
+
+    if data.startswith(b"PK"):
+        _check_size(data, options.source)
+        _warn_of_formulas(data, options.source)
+    sheet, others = _choose(CalamineWorkbook.from_filelike(io.BytesIO(data)), options)
     options = options.found(sheet=sheet.name)
     layout = find_layout(head_of(_records(sheet), options), options, "row")
     # No sample: a stored number says nothing about the decimal mark of cells of text.
@@ -55,8 +80,55 @@ def read_workbook(data: bytes, options: Options) -> Table:
 
 def _records(sheet: Any) -> Iterator[Record]:
     if sheet.start is not None:
+        first = zip(*islice(filter(any, sheet.iter_rows()), _LOOKED_AT), strict=True)
+        clocks = [j for j, cells in enumerate(first) if _holds_hours(cells)]
         for line, row in enumerate(sheet.iter_rows(), 1):
+            for j in clocks if any(row) else ():
+                row[j] = _hours(row[j])
             yield line, [written(cell) for cell in row]
+
+
+def _holds_hours(cells: Sequence[object]) -> bool:
+    """Tell whether a column begins with times of day or durations, and without any real date."""
+    dates = [cell for cell in cells if isinstance(cell, date)]
+    has_clock = any(
+        isinstance(cell, time | datetime) or (isinstance(cell, str) and _DURATION.fullmatch(cell))
+        for cell in cells
+    )
+    return has_clock and not any(isinstance(_hours(cell), date) for cell in dates)
+
+
+def _hours(cell: object) -> object:
+    """Return a duration as a clock shows it. From 24 hours on, calamine gives that of an ods file
+    as ISO text, and that of an xlsx file as a date just after its calendar begins."""
+    if isinstance(cell, date) and cell.year in _EPOCHS and cell.month == 1:
+        cell = datetime.fromisoformat(cell.isoformat()) - _EPOCHS[cell.year]
+    elif isinstance(cell, str) and (found := _DURATION.fullmatch(cell)):
+        days, hours, minutes, seconds = (float(part or 0) for part in found.groups()[1:])
+        cell = int(f"{found[1]}1") * timedelta(days, seconds, minutes=minutes, hours=hours)
+    if not isinstance(cell, timedelta):
+        return cell
+    whole, rest = divmod(round(abs(cell.total_seconds())), 3600)
+    return f"{'-' * (cell.days < 0)}{whole}:{rest // 60:02}:{rest % 60:02}"
+
+
+def _warn_of_formulas(data: bytes, source: str) -> None:
+    """Warn of formulas that no program has computed. openpyxl stores no value, and XlsxWriter 0."""
+    with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        for name in archive.namelist():
+            if name == "content.xml" or name.startswith("xl/worksheets/"):
+                with archive.open(name) as part:
+                    text, values = b"", set[bytes]()
+                    while more := part.read(1 << 20):
+                        text = text[-1000:] + more
+                        if b"<f" in text or b":formula" in text:
+                            values.update(found[:2] for found in _FORMULA.findall(text))
+                is_stale = values == {b"0"} and b"fullCalcOnLoad" in archive.read("xl/workbook.xml")
+                if b"" in values or is_stale:
+                    warn_once(
+                        f"{source} has formulas that were never computed, and count as "
+                        f"{'0' if is_stale else 'missing'}; open and save it in a spreadsheet"
+                    )
 
 
 def _unmerged(sheet: Any, start: int) -> Iterator[Record]:
