@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import socket
 from dataclasses import dataclass
-from ipaddress import ip_address
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Final, Self
 
@@ -31,6 +31,8 @@ from peer.storage.run_directory import INVITATIONS, NODE_KEY, PLAN, START
 NODE: Final = "node.toml"
 _VIRTUAL: Final = ("docker", "br-", "veth", "virbr", "cni", "flannel")
 """How the interfaces begin that lead only to containers."""
+_PASSING: Final = 0x01 | 0x20 | 0x08
+"""IFA_F_TEMPORARY, IFA_F_DEPRECATED and IFA_F_DADFAILED of linux/if_addr.h."""
 
 
 class Addresses(BaseModel):
@@ -65,15 +67,27 @@ class Addresses(BaseModel):
         return HostPort("127.0.0.1" if host in WILDCARDS else host, port)
 
 
+def _passing_addresses() -> set[IPv6Address]:
+    """Return the addresses that Linux will drop before a ticket expires: those that are temporary
+    (RFC 8981), deprecated, or also another machine's."""
+    try:
+        lines = Path("/proc/net/if_inet6").read_text("ascii", "replace").splitlines()
+    except OSError:
+        return set()
+    flags = {IPv6Address(int(own[0], 16)): int(own[4], 16) for own in map(str.split, lines)}
+    return {address for address, own in flags.items() if own & _PASSING}
+
+
 def _own_hosts(*, ipv6: bool) -> list[str]:
     """Return an address of each family of each interface that is up; else that of loopback."""
     families = (socket.AF_INET, socket.AF_INET6)[: 1 + ipv6]
     up = {name for name, status in psutil.net_if_stats().items() if status.isup}
     found: dict[tuple[str, int], str] = {}
+    passing = _passing_addresses()
     for name, entries in psutil.net_if_addrs().items():
         for entry in entries if name in up and not name.startswith(_VIRTUAL) else ():
             own = ip_address(entry.address.partition("%")[0]) if entry.family in families else None
-            if own is not None and not (own.is_loopback or own.is_link_local):
+            if own is not None and not (own.is_loopback or own.is_link_local or own in passing):
                 found.setdefault((name, own.version), str(own))
     return sorted(found.values(), key=lambda host: not ip_address(host).is_global) or ["127.0.0.1"]
 

@@ -28,6 +28,8 @@ NONCE: Final = 16
 MAX_FRAME: Final = 1024
 PATIENCE: Final = 3.0
 """Seconds for a connection, and for each step of its handshake."""
+LOOK_UP: Final = 20.0
+"""Seconds for a name. glibc waits 5 s for each silent name server, of which it asks three."""
 STAGGER: Final = 0.15
 """Seconds by which an address has the lead over the next one (RFC 8305)."""
 
@@ -89,6 +91,7 @@ def tune(connection: socket.socket) -> socket.socket:
     """Return a TCP socket that is non-blocking, sends at once, and notices a vanished host."""
     connection.setblocking(False)
     options = {"NODELAY": 1, "KEEPIDLE": 15, "KEEPINTVL": 5, "KEEPCNT": 3, "USER_TIMEOUT": 30_000}
+    options["KEEPALIVE"] = options["KEEPIDLE"]  # as macOS calls it
     with suppress(OSError):  # macOS refuses options of a connection that has ended
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in options.items():
@@ -158,19 +161,42 @@ async def connect(address: HostPort) -> socket.socket:
     return connection
 
 
+async def _looked_up(address: HostPort) -> list[HostPort]:
+    """Return the IP addresses of a host. Raises UnreachableError."""
+    if is_ip(address.host):
+        return [address]
+    try:
+        async with asyncio.timeout(LOOK_UP):
+            loop = asyncio.get_running_loop()
+            entries = await loop.getaddrinfo(address.host, None, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        why = getattr(error, "strerror", None) or str(error) or "no name server answers"
+        raise UnreachableError(f"the name {address.host} has no address ({why})") from None
+    return [HostPort(str(entry[4][0]), address.port) for entry in entries]
+
+
+def _in_order(addresses: Iterable[HostPort]) -> list[HostPort]:
+    return sorted(dict.fromkeys(addresses), key=lambda address: ":" not in address.host)
+
+
 async def resolved(addresses: Iterable[HostPort]) -> list[HostPort]:
     """Return the IP addresses of hosts, IPv6 first; a name without one is left out."""
-    found: dict[HostPort, None] = {}
-    for host, port in addresses:
-        hosts = [host] if is_ip(host) else []
-        with suppress(OSError, UnicodeError):
-            if not hosts:
-                async with asyncio.timeout(PATIENCE):
-                    loop = asyncio.get_running_loop()
-                    entries = await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-                hosts = [str(entry[4][0]) for entry in entries]
-        found |= dict.fromkeys(HostPort(own, port) for own in hosts)
-    return sorted(found, key=lambda address: ":" not in address.host)
+    found = await asyncio.gather(*map(_looked_up, addresses), return_exceptions=True)
+    return _in_order(address for own in found if isinstance(own, list) for address in own)
+
+
+async def _first_greeted(addresses: Iterable[HostPort], node: str) -> Answered:
+    """Return `_greeted` of the quickest address. A name is looked up within the race, so that a
+    slow name server delays no other address."""
+
+    async def attempt(address: HostPort) -> Answered:
+        if is_ip(address.host):
+            return await _greeted(address, node)
+        return await _first_greeted(await _looked_up(address), node)
+
+    places = enumerate(_in_order(addresses))
+    attempts = [(STAGGER * place, partial(attempt, address)) for place, address in places]
+    return await race(attempts, lambda lost: lost.connection.close())
 
 
 async def _greeted(address: HostPort, node: str) -> Answered:
@@ -207,11 +233,7 @@ async def call(
 
     Raises DeniedError for that node's refusal, and UnreachableError for all else.
     """
-    attempts = [
-        (STAGGER * place, partial(_greeted, address, node))
-        for place, address in enumerate(await resolved(addresses))
-    ]
-    connection, (nonce,) = await race(attempts, lambda lost: lost.connection.close())
+    connection, (nonce,) = await _first_greeted(addresses, node)
     try:
         texts = [nonce, node, secrets.token_hex(NONCE), verb, *arguments]
         signed = key.sign(SignedPurpose.CALL, msgpack.packb(texts))
