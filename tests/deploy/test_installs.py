@@ -213,6 +213,14 @@ def test_a_federation_with_keys_and_quantisation_learns_tables(
     assert np.std(prices - predicted) < 0.5 * np.std(prices)
 
 
+def test_the_mlp_of_scikit_learn_takes_class_weights(install: Install) -> None:
+    plan = 'n = 2\nrounds = 1\nmethod = "local"\nmodel = "sklearn-mlp"\n'
+    plan += '[task]\nclass_weights = "balanced"\n'
+    (install.folder / "weighted.toml").write_text(plan, encoding="utf-8")
+    install.run(["simulate", "run", "weighted.toml", "--backend", "laboratory", "--out", "mlp"])
+    assert json.loads((install.folder / "mlp" / "summary.json").read_text())["finished"] == 2
+
+
 def test_the_laboratory_writes_its_reports(install: Install, prices: pd.Series) -> None:
     assert "north" in (install.folder / "lab" / "report.html").read_text(encoding="utf-8")
     plan = 'n = 4\nrounds = 3\nmethod = "kith"\n[matching]\nl = 3\nk = 1\n'
