@@ -83,8 +83,7 @@ def read_table(
         frozenset(numbers),
     )
     try:
-        is_set = any(parquet_parts(path))
-        return arrow.read_parquet_set(path, options) if is_set else _read(path, options)
+        return arrow.read_parquet_set(path, options) if _is_set(path) else _read(path, options)
     except MemoryError:
         raise UserError(f"{path} does not fit into memory", "give a part of it") from None
 
@@ -151,6 +150,12 @@ def named_files(parts: Iterable[str]) -> list[Path]:
         for each in found:
             paths.setdefault(each.resolve(), each)
     return list(paths.values())
+
+
+def _is_set(path: Path) -> bool:
+    """Tell whether a path is a folder of Parquet files, and of no other tables."""
+    others = (own for own in path.glob("*") if own.suffix not in (".parquet", ".pq"))
+    return any(parquet_parts(path)) and not any(map(is_table, filter(Path.is_file, others)))
 
 
 def _read(path: Path, options: Options) -> Table:

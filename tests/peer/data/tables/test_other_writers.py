@@ -108,6 +108,9 @@ def test_the_files_of_a_folder_may_have_other_columns_and_types():
     pq.write_table(pa.table({"a": [1], "t": pa.nulls(1)}), "set/0.parquet")
     pq.write_table(pa.table({"a": [2.5], "t": ["x"], "b": [3]}), "set/1.parquet")
     assert cells(read_table(Path("set"))) == {"a": [1, 2.5], "t": ["", "x"], "b": [None, 3]}
+    Path("set/2.csv").write_text("a\n1\n")
+    with pytest.raises(UserError, match="Is a directory"):
+        read_table(Path("set"))
 
 
 def test_formulas_that_were_never_computed_are_warned_of(caplog):
