@@ -1,5 +1,7 @@
 # A federation of containers on one machine:
 #   docker compose up --build --scale peer=8       (docker-compose 1.29 does as well)
+#   docker compose stop                            stops it, as Ctrl-C does
+#   docker compose start                           resumes it, with its keys and rounds
 #   docker compose down --volumes                  ends it and forgets the state
 # PLAN is any plan file; its n is the number to scale to. TORCH_INDEX is where the build of the image
 # takes torch from: the CPU build of PyTorch's own index; empty: wherever pip looks anyway. Every
@@ -32,6 +34,8 @@ x-plan: &plan
 
 services:
   # Before anything else starts: is the plan one that can be run? Then the keys, once.
+  # Replicas can only have volumes without names, which no container mounts again after `down`. This
+  # /state is lost with theirs, and so tells when the node would wait for peers that never return.
   setup:
     <<: *contained
     build:
@@ -44,12 +48,20 @@ services:
     command:
       - |
         bootstrap check /plan.toml
+        if [ -e /node/registry.json ] && [ ! -e /state/begun ]; then
+          echo "error: the containers were removed, and the peers' keys and rounds with them" >&2
+          echo "hint: begin anew after docker compose down --volumes; to pause, use stop and start" >&2
+          exit 2
+        fi
+        touch /state/begun
         peer federation new /federation/federation.toml --keys /authority --if-missing
     mem_limit: 256m
     volumes:
       - *plan
       - federation:/federation
       - authority:/authority
+      - node:/node:ro
+      - /state
 
   bootstrap:
     <<: *contained
@@ -78,7 +90,7 @@ services:
       - *plan
       - federation:/federation:ro
       - authority:/authority:ro
-      - /state
+      - node:/state
 
   peer:
     <<: *contained
@@ -143,3 +155,4 @@ services:
 volumes:
   federation:
   authority:
+  node:

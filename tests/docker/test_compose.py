@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import tomli_w
 
 from peer.storage.run_directory import merge, read_metrics
 from tests.support.compose import (
@@ -86,6 +87,54 @@ def test_the_command_of_the_readme_from_no_image_to_results(
     again = project.run("up", "--scale", f"peer={PEERS}", timeout=RUN_SECONDS)
     assert "has finished before; to begin anew" in again
     assert table(again) == table(output)
+
+
+def copied_states(project: Project, folder: Path) -> list[Path]:
+    """Return copies of the peers' state directories, by the ids of their containers."""
+    (folder / "states").mkdir(parents=True)
+    project.shell(documented("docs/deployment.md", ":/state states/"), folder=folder)
+    return sorted((folder / "states").iterdir())
+
+
+@pytest.mark.parametrize("method", ["random", "fedavg"])
+def test_a_federation_is_stopped_half_way_and_resumed(
+    image: None, project: Project, tmp_path: Path, method: str
+) -> None:
+    rounds, plan = 400, tmp_path / "plan.toml"
+    keys = {"n": 2, "rounds": rounds, "method": method, "model": "mlp", "data": "digits"}
+    plan.write_text(tomli_w.dumps(keys | {"partition": {"train_per_peer": 400}}))
+    project.environment["PLAN"] = str(plan)
+    project.run("up", "--detach", "--scale", "peer=2", timeout=RUN_SECONDS)
+
+    def has_begun(container: str) -> bool:
+        command = ["docker", "exec", container, "test", "-s", "/state/metrics.jsonl"]
+        return not subprocess.run(command, capture_output=True, check=False).returncode
+
+    peers = project.containers("peer")
+    wait_for(lambda: all(map(has_begun, peers)), RUN_SECONDS)
+    project.shell(documented("docs/deployment.md", "compose stop"))
+    stopped = copied_states(project, tmp_path / "stopped")
+    assert "finished" not in project.run("logs", "bootstrap")
+
+    project.shell(documented("docs/deployment.md", "compose start"))
+    output = project.shell(documented("docs/deployment.md", "logs --follow"), timeout=RUN_SECONDS)
+    assert f"2 of 2 peers have finished {rounds} rounds" in output
+    for before, after in zip(stopped, copied_states(project, tmp_path / "ended"), strict=True):
+        assert (after / "identity.pem").read_bytes() == (before / "identity.pem").read_bytes()
+        # A row has its time, so a round that was done again would differ. The stop may come
+        # between the last row and its checkpoint.
+        kept, rows = read_metrics(before)[:-1], read_metrics(after)
+        assert len(kept) < rounds - 1
+        assert rows[: len(kept)] == kept
+        assert [row.t for row in rows] == [*range(1, rounds + 1)]
+
+    # `down` loses the peers. The node keeps its state, and is not started with others.
+    project.run("down")
+    project.shell(" ".join([*compose_command(), "up", "--scale", "peer=2"]), expected=1)
+    assert "hint: begin anew after docker compose down --volumes" in project.run("logs", "setup")
+    assert all(state["Status"] == "created" for state in project.states("peer"))
+    read = "run --rm --no-deps -T --entrypoint cat bootstrap /state/results.json 2>/dev/null"
+    assert json.loads(project.run(read))["finished"] == 2
 
 
 def test_a_plan_that_cannot_be_run_ends_before_anything_starts(
