@@ -69,7 +69,7 @@ async def serve(logs: Sequence[FederationLog], address: str, token: str | None =
     guard = Guard(app, token)
     config = uvicorn.Config(
         guard, host=target.host, port=target.port, log_level="warning", ws_max_size=1 << 20,
-        lifespan="on",
+        lifespan="on", timeout_graceful_shutdown=1,
     )  # fmt: skip
     server = uvicorn.Server(config)
     # Signals are the owner's affair.
@@ -92,9 +92,11 @@ async def serve(logs: Sequence[FederationLog], address: str, token: str | None =
             port = listener.getsockname()[1]
             query = "" if token is None else f"?token={quote(token)}"
             log.info("the page is at http://%s:%d/%s", target.host, port, query)
-        await running
+        # Cancelled, or forced to exit, uvicorn skips the application's shutdown, whose task then
+        # dies with a traceback.
+        await asyncio.shield(running)
     finally:
-        server.should_exit = server.force_exit = True
+        server.should_exit = True
         await asyncio.gather(running, return_exceptions=True)
         listener.close()
 

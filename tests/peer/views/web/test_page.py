@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import shutil
+import signal
 import socket as sockets
 import subprocess
 import sys
@@ -241,6 +242,48 @@ def test_a_bootstrap_node_shows_its_own_page(tmp_path: Path) -> None:
     command = ["bootstrap", "--plan", str(plan), "--listen", listen, "--web", "127.0.0.1:0"]
     with served(*command) as url:
         assert get(url) == 200
+
+
+@pytest.mark.system
+def test_a_node_that_is_done_ends_its_page_without_a_traceback(tmp_path: Path) -> None:
+    plan, listen = tmp_path / "plan.toml", f"127.0.0.1:{free_port()}"
+    plan.write_text(small(n=2, rounds=2, matching={}).to_toml(), encoding="utf-8")
+    flags = ["--plan", str(plan), "--listen", listen, "--web", "127.0.0.1:0", "--exit-when-done"]
+    command = [sys.executable, "-m", "bootstrap", *flags]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as node:
+        try:
+            peers = ["--bootstrap", listen, "--replicas", "2", "--state", str(tmp_path / "peers")]
+            subprocess.run([sys.executable, "-m", "peer", *peers], timeout=90, check=True)
+            errors = node.communicate(timeout=60)[1]
+        finally:
+            node.kill()
+    assert node.returncode == 0
+    assert "the page is at" in errors
+    assert "Traceback" not in errors
+
+
+@pytest.mark.system
+@needs_browser
+@pytest.mark.parametrize("command", ["simulations view", "peer watch"])
+def test_ctrl_c_ends_an_open_page_without_an_error(
+    tmp_path: Path, browser: Any, command: str
+) -> None:
+    run = record(tmp_path / "run", small(n=4, rounds=8))
+    words = [sys.executable, "-m", *command.split(), str(run), "--web", "127.0.0.1:0"]
+    with subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stderr is not None
+            url = next(line for line in process.stderr if "the page is at" in line).split()[-1]
+            page = browser.new_page()
+            page.goto(url)
+            page.wait_for_function("window.socket?.connected")
+            process.send_signal(signal.SIGINT)
+            errors = process.communicate(timeout=60)[1]
+        finally:
+            process.kill()
+    assert process.returncode == 130
+    assert "Traceback" not in errors
+    assert "ERROR" not in errors
 
 
 def status(*arguments: str) -> subprocess.CompletedProcess[str]:
