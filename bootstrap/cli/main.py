@@ -21,7 +21,7 @@ from peer.base.logs import configure_logging
 from peer.base.user_code import import_module
 from peer.cli.entry_points import make_callable
 from peer.cli.parsing import VERSION_HELP, WEB_TOKEN_HELP, Commands, name_of
-from peer.cli.process import end_on_signal, run_command
+from peer.cli.process import end_on_signal, run_command, state_kept
 from peer.errors import UserError
 from peer.metrics.formatting import rounds_of
 from peer.network.wire.address import BOOTSTRAP_PORT
@@ -156,7 +156,7 @@ def bootstrap(
             )
         directory, own = _directory(state, listen, advertise)
         nodes = partial(_node_with_tickets, make, directory, own, relay_limit, file=plan)
-        end_on_signal(serve_directory(directory, plan, nodes, page))
+        end_on_signal(serve_directory(directory, plan, nodes, page), kept=state_kept(state))
         return
     if plan is None:
         raise UserError(
@@ -172,7 +172,7 @@ def bootstrap(
     node = make(
         served, state=state, credentials=credentials, insecure=insecure, observable=observable
     )
-    end_on_signal(serve(node, page))
+    end_on_signal(serve(node, page), kept=state_kept(state))
 
 
 def _node(

@@ -128,13 +128,20 @@ def _forget_output() -> None:
         os.close(nowhere)
 
 
-def end_on_signal(work: Coroutine[Any, Any, object], *, peers: int = 1) -> None:
+def state_kept(state: Path | None) -> str:
+    """Return what a node that is stopped leaves in its state directory, and how to go on."""
+    if state is None:
+        return "nothing was kept, since there is no --state"
+    return f"the state stays in {state}; repeat the command to resume"
+
+
+def end_on_signal(work: Coroutine[Any, Any, object], *, peers: int = 1, kept: str = "") -> None:
     """Run `work`; SIGTERM and SIGINT cancel it, a second one ends the process at once.
 
     After SIGTERM the process exits with 0, after Ctrl-C with 130, both as soon as `work` has
     cleaned up, `CLEAN_UP` seconds later at most: a training step that still runs in its thread is
     not waited for. `peers`: how many this process runs. Raises UserError where it may not open
-    enough files for them.
+    enough files for them. `kept` is for the last line of the log after a signal.
     """
     try:
         allow_open_files(peers)
@@ -168,6 +175,8 @@ def end_on_signal(work: Coroutine[Any, Any, object], *, peers: int = 1) -> None:
         if not received:
             raise
     if received:
+        if kept:
+            log.info("stopped; %s", kept)
         logging.shutdown()
         sys.stdout.flush()
         os._exit(_code(received[0]))

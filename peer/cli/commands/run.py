@@ -14,7 +14,7 @@ import typer
 from peer.base.files.environment import CONFIG
 from peer.base.logs import configure_logging
 from peer.base.user_code import import_module
-from peer.cli.process import end_on_signal
+from peer.cli.process import end_on_signal, state_kept
 from peer.cli.setting_options import PROCESS, PeerFlags, settings_of
 from peer.metrics.formatting import round_of
 from peer.metrics.headline import score_fields
@@ -63,7 +63,9 @@ def run(
         check_plan(Plan.load(settings.plan), data=settings.data)
     targets = [Target.parse(text) for text in settings.track]
     return_freed_memory()
-    end_on_signal(_host(settings, targets), peers=settings.replicas)
+    end_on_signal(
+        _host(settings, targets), peers=settings.replicas, kept=state_kept(settings.state)
+    )
 
 
 async def _host(settings: PeerSettings, targets: Sequence[Target]) -> None:

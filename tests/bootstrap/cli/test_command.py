@@ -89,6 +89,19 @@ def test_ctrl_c_is_quiet(plan: Path) -> None:
         assert "Traceback" not in process.stderr.read()
 
 
+@pytest.mark.parametrize("has_state", [True, False])
+def test_the_last_line_after_ctrl_c_says_what_was_kept(
+    plan: Path, tmp_path: Path, has_state: bool
+) -> None:
+    state = tmp_path / "state"
+    with started("--plan", str(plan), *FREE, *["--state", str(state)] * has_state) as process:
+        first_line(process)
+        process.send_signal(signal.SIGINT)
+        last = json.loads(process.communicate(timeout=60)[1].splitlines()[-1])["message"]
+    kept = f"the state stays in {state}; repeat" if has_state else "nothing was kept"
+    assert last.startswith(f"stopped; {kept}")
+
+
 async def test_kill_and_restart_keep_indices(plan: Path, tmp_path: Path) -> None:
     flags = ("--plan", str(plan), *FREE, "--state", str(tmp_path / "state"))
     with started(*flags) as process:

@@ -108,6 +108,7 @@ def test_sigterm_ends_a_peer_that_trains_and_the_others_know_at_once(tmp_path: P
                 assert "suspected" not in log(stays)
         assert time.monotonic() - asked < 10
         assert "Traceback" not in log(goes) + log(stays)
+        assert f"stopped; the state stays in {tmp_path / 'stays'}" in log(stays).splitlines()[-1]
     finally:
         stays.kill()
         goes.kill()
