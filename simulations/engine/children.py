@@ -6,7 +6,10 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from importlib.machinery import PathFinder
 from pathlib import Path
 
@@ -26,6 +29,16 @@ def python(module: str) -> list[str]:
 def environment() -> dict[str, str]:
     """Return the variables of a child: this process's, with its search path."""
     return os.environ | {"PYTHONPATH": os.pathsep.join(search_path())}
+
+
+@contextmanager
+def deaf_to_ctrl_c() -> Iterator[None]:
+    """Let Ctrl-C pass by the children that the block starts, even while they import."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def search_path() -> list[str]:

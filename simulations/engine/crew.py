@@ -7,7 +7,6 @@ pipe does.
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 import traceback
@@ -82,14 +81,14 @@ class Processes(Crew):
         for job in jobs:
             ours, theirs = Pipe()
             command = children.python("simulations.engine.crew")
-            self._processes.append(
-                subprocess.Popen(
+            with children.deaf_to_ctrl_c():  # Ctrl-C is the parent's: it ends the pipe
+                process = subprocess.Popen(
                     [*command, str(theirs.fileno()), str(memory)],
                     env=environment,
                     pass_fds=(theirs.fileno(), memory),
                     stdin=subprocess.DEVNULL,
                 )
-            )
+                self._processes.append(process)
             theirs.close()
             self._connections.append(ours)
             ours.send(job)
@@ -156,7 +155,6 @@ def _mebibytes(pid: int) -> float:
 
 def main() -> None:
     """Serve the parent whose pipe and memory were inherited as the descriptors of argv."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the parent's: it ends the pipe
     torch.set_num_threads(1)
     connection, memory = Connection(int(sys.argv[1])), int(sys.argv[2])
     try:

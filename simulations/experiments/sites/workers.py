@@ -6,7 +6,6 @@ import importlib
 import logging
 import multiprocessing
 import os
-import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -16,7 +15,7 @@ from typing import Any, Self
 
 from peer.base.user_code import import_module
 from peer.errors import FederationError
-from simulations.engine.children import ONE_THREAD, search_path
+from simulations.engine.children import ONE_THREAD, deaf_to_ctrl_c, search_path
 from simulations.engine.machine import cores
 
 MOST_WORKERS = 8
@@ -74,14 +73,13 @@ def _starting_workers() -> Iterator[None]:
     """Give new workers one thread each, and a mask by which Ctrl-C reaches the command alone."""
     before = {name: os.environ[name] for name in ONE_THREAD if name in os.environ}
     os.environ.update(ONE_THREAD)
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
-        yield
+        with deaf_to_ctrl_c():
+            yield
     finally:
         for name in ONE_THREAD:
             del os.environ[name]
         os.environ.update(before)
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _start(modules: Sequence[str]) -> None:

@@ -493,6 +493,18 @@ def test_ctrl_c_ends_everything(tmp_path: Path) -> None:
     assert not alive
 
 
+@pytest.mark.slow
+def test_ctrl_c_passes_by_workers_that_are_starting(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Interrupted(subprocess.Popen[bytes]):
+        def __init__(self, *arguments: Any, **options: Any) -> None:
+            super().__init__(*arguments, **options)
+            self.send_signal(signal.SIGINT)
+
+    monkeypatch.setattr(subprocess, "Popen", Interrupted)
+    with Engine(Plan(n=4, model="mlp", data="digits"), workers=2) as engine:
+        engine.train(1)
+
+
 @needs_fashion
 def test_every_built_in_model_of_images_is_stacked() -> None:
     for model in {name for name in MODELS if not model_of(name).text}:
