@@ -44,8 +44,11 @@ def demo(
 ) -> None:
     """Run eight real peers in two hidden clusters, which find the peers with similar data."""
     from simulations.experiments.demo import run_demo
+    from simulations.running.jobs import on_ctrl_c
+    from simulations.running.run import kept_in
 
-    files = run_demo(out, peers=peers, rounds=rounds, seed=seed, overwrite=overwrite)
+    with on_ctrl_c(lambda: kept_in(out)):
+        files = run_demo(out, peers=peers, rounds=rounds, seed=seed, overwrite=overwrite)
     if show and _has_screen():
         typer.launch(str(files[0].resolve()))
 

@@ -30,12 +30,12 @@ from simulations.experiments.sweep import run_sweep, sweep_table, write_csv
 from simulations.reports.report import write_report
 from simulations.reports.tables import comparison_table, make_console
 from simulations.running.divergence import tell_divergence
-from simulations.running.jobs import progress_bar
+from simulations.running.jobs import on_ctrl_c, progress_bar
 from simulations.running.launcher import ProcessInputs
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.ray_cluster import RayCluster, RayOptions
 from simulations.running.ray_shards import sharded_engine
-from simulations.running.run import run_population, run_processes
+from simulations.running.run import kept_in, run_population, run_processes
 from simulations.scenarios.run_scenario import Isolation, run_real, run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from simulations.scenarios.spec.topology import describe_graph
@@ -104,7 +104,9 @@ def run_plan(
         if evaluate_every != 1:
             raise UserError("live peers evaluate in every round", "use --backend laboratory")
         request.refuse_models()
-    with FederationTrackers(targets, out.name, plan) as trackers, ExitStack() as stack:
+    console = Console(highlight=False)
+    with on_ctrl_c(partial(kept_in, out)), ExitStack() as stack:
+        trackers = stack.enter_context(FederationTrackers(targets, out.name, plan))
         if backend is Backend.PROCESSES:
             run = partial(run_processes, inputs=request.inputs)
         else:
@@ -113,12 +115,15 @@ def run_plan(
                 ray = stack.enter_context(RayCluster(cluster))
                 sharded = partial(sharded_engine, ray, compute=compute, shards=shards)
             maker = stack.enter_context(PopulationMaker(compute, sharded=sharded))
+            bar = progress_bar(console, plan.last, "rounds", what=plan.method, transient=True)
+            update = stack.enter_context(bar)
             run = partial(
-                run_population, maker=maker, models=request.models, evaluate_every=evaluate_every
-            )
+                run_population, maker=maker, models=request.models, evaluate_every=evaluate_every,
+                progress=lambda _, t: update(completed=t),
+            )  # fmt: skip
         on_row = trackers.add if targets else None
         summary = run(plan, out, overwrite=request.overwrite, on_row=on_row)
-    Console(highlight=False).print(comparison_table([(backend.value, summary)]))
+    console.print(comparison_table([(backend.value, summary)]))
     if "attack" in summary:
         names = ", ".join(map(str, summary["attackers"]))
         print(f"Attack:   {summary['attack']} by peers {names}; all figures are of the others")
@@ -159,7 +164,8 @@ def run_one_scenario(
         run = partial(run_scenario, compute=request.compute, models=request.models)
     else:
         run = partial(run_real, isolation=isolation, inputs=request.inputs)
-    with progress_bar(console, scenario.plan.rounds * scenario.plan.n) as update:
+    rows = scenario.plan.rounds * scenario.plan.n
+    with on_ctrl_c(partial(kept_in, out)), progress_bar(console, rows) as update:
 
         def show(row: MetricRow) -> None:
             passed = f"{row.time:.1f} virtual s" if isolation is None else f"round {row.t}"
@@ -179,7 +185,8 @@ def _conclude(
     if "verdicts" in summary:
         print(*summary_lines(headline, summary["verdicts"]), sep="\n")
     print(f"Summary:  {out / SUMMARY}")
-    print(f"Report:   {write_report(out, animate=animate)[0]}")
+    with on_ctrl_c(partial(kept_in, out)):
+        print(f"Report:   {write_report(out, animate=animate)[0]}")
     tell_divergence([summary])
 
 

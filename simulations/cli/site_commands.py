@@ -71,8 +71,9 @@ def sites(
     """Run one peer per site of your data, and compare with training alone and with pooling."""
     from peer.data.tables.table import Dialect
     from simulations.experiments.grid import parse_seeds, parse_single
-    from simulations.experiments.sites.planning import check_out, plan_sites
+    from simulations.experiments.sites.planning import check_out, kept_in, plan_sites
     from simulations.experiments.sites.workers import Workers
+    from simulations.running.jobs import on_ctrl_c
     from simulations.running.study import check_methods
 
     import_methods(modules)
@@ -104,7 +105,8 @@ def sites(
             "which column is the label?",
             "give --label COLUMN; folders of images need no label, but they need --model hf:NAME",
         )
-    with table.in_terms_of_flags() as notes, Workers(modules or ()) as workers:
+    stopping = on_ctrl_c(lambda: kept_in(out))
+    with stopping, table.in_terms_of_flags() as notes, Workers(modules or ()) as workers:
         from simulations.experiments.sites.experiment import run_sites
 
         planned = plan_sites(spec, roles, task, names, changes, model=model)

@@ -42,12 +42,14 @@ from simulations.reports.latex import Sheet, latex, run_sheet, study_sheet
 from simulations.reports.partners import has_partners, partner_table
 from simulations.reports.tables import write_csv, write_rows
 from simulations.reports.verdicts import verdict_table
-from simulations.running.run import check_out
+from simulations.running.run import SITES, check_out
 from simulations.scenarios.spec.scenario import SCENARIO
 
 PLOTS = "plots"
-REPORT = "report"
+REPORT, PAGE = "report", "report.html"
 ROUNDS = "rounds.csv"
+SITES_PAGE = f".{PAGE}"
+"""The copy of the page of `simulate sites`, which cannot be made again without the data."""
 MEASURES: tuple[Measure, ...] = ("accuracy", "loss", "precision", "recall", "payload_received")
 
 
@@ -132,7 +134,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     )  # fmt: skip
     labels = {"method": plan.method}
     return [
-        write_page(page, run / f"{REPORT}.html"),
+        write_page(page, run / PAGE),
         _write_rounds([(labels, [rows])], run / ROUNDS, [headline_of(plan)]),
         _write_latex(sheet, run),
         *files,
@@ -180,12 +182,21 @@ def _report_collection(path: Path) -> list[Path]:
         for group in collection.groups
     ]
     return [
-        write_page(page, path / f"{REPORT}.html"),
+        _write_unless_of_sites(page, path),
         write_csv(lines, path / f"{REPORT}.csv"),
         _write_rounds(told, path / ROUNDS, [run.headline for run in collection.runs]),
         _write_latex(sheet, path),
         *files,
     ]
+
+
+def _write_unless_of_sites(page: Page, path: Path) -> Path:
+    """Write the page of many runs. That of `simulate sites` says more: it stays, or is restored."""
+    if (path / SITES_PAGE).is_file() and not (path / PAGE).exists():
+        write_atomically(path / PAGE, (path / SITES_PAGE).read_bytes())
+    if (path / SITES).is_file() and (path / PAGE).is_file():
+        return path / PAGE
+    return write_page(page, path / PAGE)
 
 
 def save_pictures(path: Path, drawn: Iterator[Drawn]) -> tuple[list[Path], list[Picture]]:

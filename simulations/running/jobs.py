@@ -5,14 +5,17 @@ Studies and sweeps differ only in what a run is, and in how this machine works t
 
 from __future__ import annotations
 
+import sys
+import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
-from functools import partial
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from rich import progress
-from rich.console import Console
+from rich.console import Console, RenderableType
+
+from peer.base.progress import LINE_EVERY, bars, drawn_by_view, tell
 
 if TYPE_CHECKING:
     from simulations.running.ray_cluster import RayOptions, RemoteRun
@@ -37,22 +40,50 @@ class Job(Protocol):
 AnyJob = TypeVar("AnyJob", bound=Job)
 
 
+class _Bars(progress.Progress):
+    """Draws the bars of passes over data, too: two displays would erase each other."""
+
+    def get_renderables(self) -> Iterator[RenderableType]:
+        yield from super().get_renderables()
+        yield from bars().get_renderables()
+
+
 @contextmanager
 def progress_bar(
-    console: Console, total: int | None, unit: str = "peer rounds", *, transient: bool = False
-) -> Iterator[Callable[..., None]]:
-    """Show a bar on a terminal, and yield its `update`, which takes rich's keywords."""
+    console: Console, total: int | None, unit: str = "peer rounds",
+    *, what: str = "", transient: bool = False,
+) -> Iterator[Callable[..., None]]:  # fmt: skip
+    """Show a bar, or lines without a terminal; yield its `update`, which takes rich's keywords."""
     columns = (
         progress.TextColumn("{task.description}"), progress.BarColumn(),
         progress.MofNCompleteColumn(), unit, progress.TimeElapsedColumn(), "left",
         progress.TimeRemainingColumn(),
     )  # fmt: skip
     # Runs differ in speed: the time left is by the last hour's mean, not the last seconds'.
-    with progress.Progress(
+    with drawn_by_view() if console.is_terminal else nullcontext(), _Bars(
         *columns, console=console, disable=not console.is_terminal, transient=transient,
         speed_estimate_period=3600,
     ) as bar:  # fmt: skip
-        yield partial(bar.update, bar.add_task("", total=total))
+        task, due = bar.add_task(what, total=total), time.monotonic() + LINE_EVERY
+
+        def update(**changes: Any) -> None:
+            nonlocal due
+            bar.update(task, **changes)
+            if not console.is_terminal and time.monotonic() >= due:
+                due, (own,) = time.monotonic() + LINE_EVERY, bar.tasks
+                tell(f"{own.description}: {own.completed:,} of {own.total:,} {unit}")
+
+        yield update
+
+
+@contextmanager
+def on_ctrl_c(kept: Callable[[], str]) -> Iterator[None]:
+    """After Ctrl-C in the block, print a last line of what is `kept` and how to go on."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        print(f"stopped; {kept()}", file=sys.stderr, flush=True)
+        raise
 
 
 def run_jobs(
@@ -70,22 +101,18 @@ def run_jobs(
     others when it is closed. Finished runs stay when this is interrupted or a run fails.
     """
     done: list[int] = []
-    try:
-        with progress_bar(console, sum(job.rows for job in jobs)) as update:
+    kept = f"finished runs stay in {out}; repeat the command, without --overwrite, to resume"
+    with on_ctrl_c(lambda: kept), progress_bar(console, sum(job.rows for job in jobs)) as update:
 
-            def show(rows: int, running: str) -> None:
-                text = f"{len(done)} of {len(jobs)} runs done{running and ', '}{running}"
-                update(completed=sum(done) + rows, description=text)
+        def show(rows: int, running: str) -> None:
+            text = f"{len(done)} of {len(jobs)} runs done{running and ', '}{running}"
+            update(completed=sum(done) + rows, description=text)
 
-            with closing(_on_ray(jobs, ray, show) if ray and jobs else here(show)) as ended:
-                for job in ended:
-                    finished(job)
-                    done.append(job.rows)
-                    show(0, "")
-    except KeyboardInterrupt:
-        if console.is_terminal:
-            console.print(f"stopped; finished runs stay in {out}; repeat the command to resume")
-        raise
+        with closing(_on_ray(jobs, ray, show) if ray and jobs else here(show)) as ended:
+            for job in ended:
+                finished(job)
+                done.append(job.rows)
+                show(0, "")
 
 
 def _on_ray(jobs: Sequence[AnyJob], ray: RayOptions, show: Show) -> Generator[AnyJob]:

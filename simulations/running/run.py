@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
@@ -23,6 +23,7 @@ from peer.plan.mistakes import describe, meant_key
 from peer.storage.run_directory import (
     COMPARISON,
     INTERRUPTED,
+    METRICS,
     PLAN,
     SUMMARY,
     RunWriter,
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
     from simulations.populations.attacks import Threat
 
 PROCESSES = "processes"
+SITES = "sites.json"
+"""The file by which the directory of `simulate sites` is known."""
 STATES = (IDENTITY, COORDINATOR, REGISTRY)
 """Files by which the state directory of a peer, a coordinator or a bootstrap node is known."""
 MAX_MODELS = 100
@@ -94,6 +97,8 @@ def check_out(out: Path, *, overwrite: bool = False) -> None:
     plans = (out / PLAN, out / PROCESSES / PLAN)
     if not out.is_dir() or (not any(plan.is_file() for plan in plans) and any(out.iterdir())):
         raise UserError(f"{out} exists and is not a run directory", "name another with --out")
+    if (out / SITES).exists():
+        raise UserError(f"{out} holds the results of simulate sites", "name another with --out")
     if any((out / file).exists() for file in STATES):
         raise UserError(f"{out} is the state directory of a node", "name another with --out")
     if not overwrite and is_finished(out):
@@ -108,6 +113,16 @@ def check_out(out: Path, *, overwrite: bool = False) -> None:
 def is_finished(run: Path) -> bool:
     """Tell whether a run directory holds a run that came to its end."""
     return (run / SUMMARY).is_file() and not read_json(run / SUMMARY).get(INTERRUPTED)
+
+
+def kept_in(out: Path) -> str:
+    """Return what the directory of an interrupted run holds, and how to go on."""
+    if is_finished(out):
+        return f"{out} holds a finished run, and simulate report {out} draws it"
+    kept = "no round was finished"
+    if (out / METRICS).is_file() and (out / METRICS).stat().st_size:
+        kept = f"the finished rounds stay, and simulate report {out} draws them"
+    return f"{kept}; the same command starts anew"
 
 
 def clear_run(out: Path, *, overwrite: bool = False) -> Path:
@@ -147,20 +162,26 @@ def run_processes(
         peer_flags=inputs.peer_flags,
         bootstrap_flags=inputs.bootstrap_flags,
     )
+    with keeping_rounds(federation, out), federation, FederationView(plan) as view:
+
+        def tell(_: object, row: MetricRow) -> None:
+            view.update(row)
+            if on_row is not None:
+                on_row(row)
+
+        federation.wait(timeout, on_row=tell)
+    return federation.collect(out, extra=extra)
+
+
+@contextmanager
+def keeping_rounds(federation: FederationProcesses, out: Path) -> Iterator[None]:
+    """After Ctrl-C in the block, merge the rounds until then into the run directory `out`."""
     try:
-        with federation, FederationView(plan) as view:
-
-            def tell(_: object, row: MetricRow) -> None:
-                view.update(row)
-                if on_row is not None:
-                    on_row(row)
-
-            federation.wait(timeout, on_row=tell)
+        yield
     except KeyboardInterrupt:
         with suppress(FederationError):  # ended before anybody had finished a round
             federation.collect(out, extra={INTERRUPTED: True})
         raise
-    return federation.collect(out, extra=extra)
 
 
 def run_population(

@@ -21,7 +21,7 @@ from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import SUMMARY, RunWriter, final_rows, read_metrics, write_json
 from simulations.running.launcher import NO_INPUTS, ProcessInputs
 from simulations.running.maker import ComputeOptions
-from simulations.running.run import PROCESSES, check_out, clear_run, wants_models
+from simulations.running.run import PROCESSES, check_out, clear_run, keeping_rounds, wants_models
 from simulations.scenarios.spec.scenario import SCENARIO, Scenario
 
 if TYPE_CHECKING:
@@ -162,7 +162,7 @@ def run_real(
     clear_run(out, overwrite=overwrite)
     with made or nullcontext():
         federation = RealFederation(scenario, out / PROCESSES, made, inputs=inputs)
-        with federation:
+        with keeping_rounds(federation, out), federation:
             federation.play(lambda _, row: progress(row) if progress is not None else None)
     summary = federation.collect(out)
     rows = read_metrics(out)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import itertools
 import shutil
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ from peer.views.status_text import verdict_parts
 from simulations.experiments.sites.jobs import BEST, Trial, run_trial
 from simulations.experiments.sites.planning import (
     REPORT,
-    SITES,
+    SCORES,
     Planned,
     read_sites,
     with_public_ranges,
@@ -41,16 +41,16 @@ from simulations.reports.gallery import pictures_of_collection
 from simulations.reports.html import Page, write_page
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import partner_table
-from simulations.reports.report import PLOTS, save_pictures
+from simulations.reports.report import PLOTS, SITES_PAGE, save_pictures
 from simulations.reports.tables import make_console
 from simulations.reports.verdicts import VerdictTable
 from simulations.running.divergence import tell_divergence
 from simulations.running.jobs import progress_bar
 from simulations.running.maker import ComputeOptions
-from simulations.running.run import changed
+from simulations.running.run import SITES, changed
 from simulations.running.study import CELLS
 
-PREDICTIONS, SCORES, VERDICTS = "predictions.csv", "scores.csv", "verdicts.json"
+PREDICTIONS, VERDICTS = "predictions.csv", "verdicts.json"
 _PRINTED_SITES = 40
 
 
@@ -82,7 +82,11 @@ def run_sites(
     for method in methods:
         compute.check(changed(plan, {"method": method}))
     console, results = make_console(), None
-    with workers or Workers(modules) as pool:
+
+    def done(_job: str, of_a_seed: int) -> None:
+        update(total=of_a_seed * len(seeds), advance=1)
+
+    with workers or Workers(modules) as pool, ExitStack() as stack:
         for seed in seeds:
             seeded = with_public_ranges(changed(plan, {"seed": seed}), spec, task, model, device)
             data = read_sites(spec, seeded, task, model, device)
@@ -94,7 +98,9 @@ def run_sites(
                 results = Results(trial, methods)
                 print(*_introduction(planned, trial), sep="\n", flush=True)
                 _begin(trial, {site.name: site.table.source for site in data.sites})
-            _run(trial, methods, pool, console)
+                bar = progress_bar(console, None, "steps", what="training", transient=True)
+                update = stack.enter_context(bar)
+            run_trial(trial, methods, pool, done)
             results.add(trial, data)
             write_output(out / PREDICTIONS, csv_text(results.predictions))
             write_output(out / SCORES, csv_text(results.records()))
@@ -198,7 +204,7 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     """Remove an earlier experiment's files, and no others; write the plan."""
     out, plan = trial.out, trial.plan
     out.mkdir(parents=True, exist_ok=True)
-    for name in (REPORT, PREDICTIONS, SCORES, VERDICTS):
+    for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS):
         (out / name).unlink(missing_ok=True)
     for name in (CELLS, MODELS, PLOTS):
         shutil.rmtree(out / name, ignore_errors=True)
@@ -217,19 +223,6 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
         f"# I is the site's place in partition.names, from 0; {SITES} lists them.\n"
         + tomli_w.dumps(named | plan.model_dump(mode="json", exclude_defaults=True)),
     )
-
-
-def _run(trial: Trial, methods: Sequence[str], workers: Workers, console: Console) -> None:
-    seed, count = f"seed {trial.plan.seed}", itertools.count(1)
-    with progress_bar(console, None, "jobs", transient=True) as update:
-        update(description=seed)
-
-        def done(name: str, total: int) -> None:
-            update(total=total, advance=1)
-            if not console.is_terminal:
-                print(f"{seed}, job {next(count)} of {total}: {name}", flush=True)
-
-        run_trial(trial, methods, workers, done)
 
 
 def _print(sheet: Sheet, console: Console) -> None:
@@ -274,4 +267,5 @@ def _report(
             (PLAN, (out / PLAN).read_text("utf-8")),
         ],
     )
+    write_page(page, out / SITES_PAGE)
     write_page(page, out / REPORT)

@@ -28,9 +28,9 @@ from peer.plan.catalog import OWN
 from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
 from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import Encoding, TablePlan
-from simulations.running.run import changed
+from simulations.running.run import SITES, changed
 
-SITES, REPORT = "sites.json", "report.html"
+REPORT, SCORES = "report.html", "scores.csv"
 
 ROUNDS = 30
 BATCH = 32
@@ -77,6 +77,16 @@ def check_out(out: Path, *, overwrite: bool) -> None:
             f"{out} holds a finished experiment",
             "name another directory with --out, or replace it with --overwrite",
         )
+
+
+def kept_in(out: Path) -> str:
+    """Return what the directory of an interrupted experiment holds, and how to go on."""
+    if (out / REPORT).exists():
+        return f"{out / REPORT} is the report of a finished experiment"
+    kept = "no seed was finished"
+    if (out / SCORES).exists():
+        kept = f"the scores and predictions of the finished seeds stay in {out}"
+    return f"{kept}; the same command starts anew"
 
 
 def plan_sites(

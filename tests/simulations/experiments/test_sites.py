@@ -19,7 +19,7 @@ from peer.cli.main import app as peer
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
 from simulations.cli.main import app as simulate
-from simulations.experiments.sites import jobs, workers
+from simulations.experiments.sites import experiment, jobs, workers
 from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.launcher import FederationProcesses
 from tests.support.live_federation import rows
@@ -109,6 +109,51 @@ def test_plan_and_report_name_the_sites(study):
     assert "Who learned with whom" in page
     assert "&lt;b&gt;2" in page
     assert "<b>2" not in page
+
+
+def test_the_report_of_the_folder_is_the_same_page_again(study, tmp_path):
+    out = shutil.copytree(study[1], tmp_path / "out")
+    page = out / "report.html"
+    first = page.read_bytes()
+    assert call(simulate, "report", out).splitlines()[0] == str(page)
+    assert page.read_bytes() == first
+    page.unlink()
+    call(simulate, "report", out)
+    assert page.read_bytes() == first
+    (out / ".report.html").unlink()  # as in a folder of an earlier release
+    call(simulate, "report", out)
+    assert page.read_bytes() == first
+
+
+def test_a_run_does_not_replace_the_folder(study, tmp_path):
+    out = shutil.copytree(study[1], tmp_path / "out")
+    with pytest.raises(UserError, match="holds the results of simulate sites"):
+        call(simulate, "run", "demo", "--rounds", 1, "--backend", "one-process", "--out", out)
+    assert (out / "scores.csv").exists()
+
+
+def test_one_count_for_all_seeds_and_ctrl_c_says_what_stays(tmp_path, monkeypatch):
+    def until_the_second_seed(trial, *rest):
+        if trial.plan.seed:
+            raise KeyboardInterrupt
+        jobs.run_trial(trial, *rest)
+
+    monkeypatch.setattr(experiment, "run_trial", until_the_second_seed)
+    monkeypatch.setattr(workers, "MOST_WORKERS", 1)
+    monkeypatch.setattr("simulations.running.jobs.LINE_EVERY", 0, raising=False)
+    clinic(0, 60).assign(site=["a", "b"] * 30).to_csv(tmp_path / "all.csv", index=False)
+    out = tmp_path / "out"
+    flags = ["--label=cost", "--site=site", "--methods=fedavg", "--rounds=1", "--seeds=0,1"]
+    done = CliRunner().invoke(
+        simulate, ["sites", str(tmp_path / "all.csv"), *flags, f"--out={out}"]
+    )
+    assert "job" not in done.stdout
+    assert done.exit_code == 130
+    *told, last = done.stderr.splitlines()
+    steps = [line for line in told if line.startswith("training")]
+    assert steps == [f"training: {step} of 10 steps" for step in range(1, 6)]
+    assert last.startswith("stopped; the scores and predictions of the finished seeds stay in")
+    assert set(pd.read_csv(out / "scores.csv").seed) == {0}
 
 
 def test_predict_and_the_exports_agree_on_raw_rows(study, tmp_path):

@@ -8,11 +8,13 @@ import signal
 import subprocess
 import sys
 import time
+import tomllib
 from importlib.resources import files
 from pathlib import Path
 
 import psutil
 import pytest
+import tomli_w
 
 from bootstrap.methods.tree_store import INDEX, TREE, read_index
 from peer.errors import UserError
@@ -98,13 +100,19 @@ def test_what_ends_the_command_ends_all_that_it_started(
 
 
 @pytest.mark.slow
-def test_ctrl_c_keeps_the_rounds_until_then(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", ["plan", "scenario"])
+def test_ctrl_c_keeps_the_rounds_until_then(tmp_path: Path, kind: str) -> None:
     plan, out = tmp_path / "plan.toml", tmp_path / "run"
     changes = {"n": 2, "rounds": 5000, "method": "random"}
     plan.write_text(Plan.model_validate(PLAN.model_dump() | changes).to_toml())
+    if kind == "scenario":
+        plan.write_text(tomli_w.dumps({"name": "long", "plan": tomllib.loads(plan.read_text())}))
     code = "from simulations.cli.main import main; main()"
     arguments = ["run", str(plan), "--backend", "processes", "--out", str(out)]
-    running = subprocess.Popen([sys.executable, "-c", code, *arguments], start_new_session=True)
+    running = subprocess.Popen(
+        [sys.executable, "-c", code, *arguments],
+        stderr=subprocess.PIPE, text=True, start_new_session=True,
+    )  # fmt: skip
     try:
         rows = [out / "processes" / f"peer-{i}" / "metrics.jsonl" for i in range(2)]
         deadline = time.monotonic() + 50
@@ -112,9 +120,11 @@ def test_ctrl_c_keeps_the_rounds_until_then(tmp_path: Path) -> None:
             assert time.monotonic() < deadline
             time.sleep(0.1)
         os.killpg(running.pid, signal.SIGINT)
-        assert running.wait(30) == 130
+        errors = running.communicate(timeout=30)[1]
+        assert running.returncode == 130
     finally:
         running.kill()
+    assert f"the finished rounds stay, and simulate report {out} draws" in errors.splitlines()[-1]
     assert {row.index for row in read_metrics(out)} == {0, 1}
     assert json.loads((out / "summary.json").read_text())["rounds"] >= 1
     assert not simulate("report", str(out)).returncode

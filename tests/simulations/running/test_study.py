@@ -147,7 +147,9 @@ def test_a_study_runs_each_plan_once_and_goes_on_where_it_was(
     assert [(plan.method, plan.seed) for plan in runs] == [("oracle", 5)]
 
 
-def test_ctrl_c_loses_no_finished_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_loses_no_finished_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     done: list[Path] = []
 
     def interrupted(plan: Plan, out: Path, **options: Any) -> dict[str, Any]:
@@ -159,6 +161,7 @@ def test_ctrl_c_loses_no_finished_run(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(run_tasks, "run_population", interrupted)
     with pytest.raises(KeyboardInterrupt):
         run_study(STUDY, tmp_path, compute=REFERENCE)
+    assert f"stopped; finished runs stay in {tmp_path}; repeat" in capsys.readouterr().err
     before = {out: (out / SUMMARY).stat().st_mtime_ns for out in done}
     monkeypatch.setattr(run_tasks, "run_population", run_population)
     run_study(STUDY, tmp_path, compute=REFERENCE)

@@ -1,0 +1,67 @@
+"""What `simulate run` shows while it works, and after Ctrl-C."""
+
+from __future__ import annotations
+
+import io
+from pathlib import Path
+from typing import Any
+
+import pytest
+from rich.console import Console
+from typer.testing import CliRunner
+
+from peer.base import progress
+from peer.storage.run_directory import RunWriter, read_metrics
+from simulations.cli.main import app
+from simulations.running import jobs
+
+RUN = ["run", "demo", "--peers", "2", "--rounds", "3", "--backend", "one-process", "--out"]
+
+
+@pytest.fixture(autouse=True)
+def without_report(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("simulations.cli.runs.write_report", lambda out, **_: [out])
+
+
+def test_the_laboratory_shows_a_bar_on_a_terminal(tmp_path: Path) -> None:
+    terminal = {"FORCE_COLOR": "1", "TERM": "xterm", "COLUMNS": "100"}
+    shown = CliRunner().invoke(app, [*RUN, str(tmp_path)], env=terminal).stdout
+    assert "━" in shown
+    assert "3/3" in shown
+
+
+def test_the_laboratory_tells_its_rounds_elsewhere(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(jobs, "LINE_EVERY", 0, raising=False)
+    told = CliRunner().invoke(app, [*RUN, str(tmp_path)]).stderr
+    assert told.splitlines()[-3:] == [f"panm-grad: {t} of 3 rounds" for t in (1, 2, 3)]
+
+
+def test_a_pass_over_data_is_drawn_with_the_bar(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(progress, "BAR_AFTER", 0)
+    screen = io.StringIO()
+    with jobs.progress_bar(Console(file=screen, force_terminal=True, width=100), 3) as update:
+        for _ in progress.counted(range(3), 3, "reading images"):
+            update(advance=1, refresh=True)
+    assert "reading images" in screen.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("t", "kept"), [(1, "no round was finished"), (3, "the finished rounds stay")]
+)
+def test_the_last_line_after_ctrl_c_says_what_was_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, t: int, kept: str
+) -> None:
+    append = RunWriter.append
+
+    def until_ctrl_c(writer: RunWriter, row: Any, choice: Any) -> None:
+        if row.t == t:
+            raise KeyboardInterrupt
+        append(writer, row, choice)
+
+    monkeypatch.setattr(RunWriter, "append", until_ctrl_c)
+    done = CliRunner().invoke(app, [*RUN, str(tmp_path)])
+    assert done.exit_code == 130
+    assert done.stderr.splitlines()[-1].startswith(f"stopped; {kept}")
+    assert t == 1 or len(read_metrics(tmp_path)) == 2 * (t - 1)
