@@ -32,7 +32,8 @@ def full_info(process):
 psutil.Process.memory_full_info = full_info
 
 def no_proc(event, arguments):  # psutil reads /proc/PID, as it must on Linux
-    if event == "open" and str(arguments[0]).startswith(("/proc/self/status", "/sys/fs/")):
+    absent = ("/proc/self/status", "/proc/net/if_inet6", "/sys/fs/")
+    if event == "open" and str(arguments[0]).startswith(absent):
         raise FileNotFoundError(2, "No such file or directory", str(arguments[0]))
 
 sys.addaudithook(no_proc)
@@ -87,11 +88,23 @@ def test_memory_is_measured_on_macos(tmp_path: Path) -> None:
     assert json.loads(on_macos(tmp_path, *reading))[0] > 0
 
 
+def test_a_node_finds_its_addresses_on_macos(tmp_path: Path) -> None:
+    program = (
+        "from bootstrap.tickets import directory\n"
+        "print(len(directory._passing_addresses()), directory.Addresses().advertised()[0].port)"
+    )
+    assert on_macos(tmp_path, "-c", program) == "0 7700\n"
+
+
 def test_no_other_module_calls_what_only_linux_has() -> None:
     words = ("sched_", "/proc/", "/dev/shm", "memory_full_info", "cpu_affinity", "fdatasync")
     files = [f for top in ("peer", "bootstrap", "simulations") for f in (ROOT / top).rglob("*.py")]
     using = [file for file in files if any(map(file.read_text().__contains__, words))]
-    assert using == [ROOT / "simulations/engine/machine.py"]
+    # Each of the two has a test above of what it does on macOS.
+    assert using == [
+        ROOT / "bootstrap/tickets/directory.py",
+        ROOT / "simulations/engine/machine.py",
+    ]
 
 
 def test_open_files_are_raised_where_no_infinite_limit_is_granted(
