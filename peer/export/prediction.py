@@ -150,6 +150,8 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
         inputs = packed_batch(inputs, card.fields, what)
     if schema.features is not None and is_frame(inputs):
         inputs = read_cells(inputs, card)
+    if np.ma.is_masked(inputs) and inputs.dtype.kind in "buif":
+        inputs = np.ma.filled(inputs.astype(np.float64), np.nan)
     x = np.asarray(inputs)
     if x.dtype.kind not in "buif" or x.ndim < 1:
         raise UserError(f"{what}: type {x.dtype} and shape {x.shape} are no inputs of a model")

@@ -66,8 +66,8 @@ def put_into_hub_cache(base, cache, name):
     """Lay a base into a hub's cache, as a download of `name` would."""
     root, commit = cache / f"models--{name.replace('/', '--')}", "0" * 40
     shutil.copytree(base.removeprefix("hf:"), root / "snapshots" / commit)
-    for name in ("1_Pooling/config.json", "modules.json", "config_sentence_transformers.json"):
-        (absent := root / ".no_exist" / commit / name).parent.mkdir(parents=True, exist_ok=True)
+    for file in ("1_Pooling/config.json", "modules.json", "config_sentence_transformers.json"):
+        (absent := root / ".no_exist" / commit / file).parent.mkdir(parents=True, exist_ok=True)
         absent.touch()
     (root / "refs").mkdir()
     (root / "refs" / "main").write_text(commit)

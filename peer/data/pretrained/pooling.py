@@ -32,6 +32,7 @@ from peer.data.pretrained.files import (
 
 _FOLLOWED: Final = ("Pooling", "Dense", "LayerNorm", "Normalize")
 """The modules of sentence-transformers that are loaded; modules.json may name any class."""
+_WIDTH: Final = "truncate_dim"
 _CLASS_TOKEN = re.compile(r"cls_?token|class_(token|embedding)")
 
 
@@ -57,7 +58,7 @@ def poolings(folder: Path, reads: Reads, title: str, *, frozen: bool) -> dict[st
     if frozen and reads == "text" and (own := _files_of_modules(folder)):
         found[digest_of([*digests, *map(file_digest, own)])] = Pooling.MODULES
     elif frozen and reads == "images":
-        if settings_in(folder, CONFIG).get("mask_ratio"):
+        if settings_in(folder, CONFIG).get("model_type") == "vit_mae":
             found[digest_of([*digests, "unmasked"])] = Pooling.UNMASKED
         elif _has_patches_alone(files):
             found[digest_of([*digests, "mean"])] = Pooling.MEAN
@@ -110,7 +111,8 @@ def _files_of_modules(folder: Path) -> list[Path]:
     settings = settings_in(folder, POOLING)
     modes = [key for key, value in settings.items() if key.startswith("pooling_mode_") and value]
     mode = settings.get("pooling_mode") or "".join(modes).removeprefix("pooling_mode_")
-    is_plain = mode in ("", "mean", "mean_tokens", "cls", "cls_token") and not _prompt(folder)
+    is_plain = mode in ("", "mean", "mean_tokens", "cls", "cls_token")
+    is_plain = is_plain and not (_prompt(folder) or settings_in(folder, PROMPTS).get(_WIDTH))
     if is_plain and modules in ([], [("Pooling", (folder / POOLING).parent)]):
         return []
     files = [own / name for _, own in modules for name in (CONFIG, WEIGHTS)]
@@ -126,6 +128,7 @@ class Modules:
         from sentence_transformers.sentence_transformer import modules
 
         self.prompt, own = _prompt(folder), _modules(folder)
+        self._width = settings_in(folder, PROMPTS).get(_WIDTH)
         layers = [getattr(modules, kind).load(str(path)) for kind, path in own if path.is_dir()]
         if not any(kind == "Pooling" for kind, _ in own):
             layers.insert(0, modules.Pooling(1))  # the mean
@@ -136,4 +139,4 @@ class Modules:
         values = {"token_embeddings": states[None], "prompt_length": prompt_length}
         for layer in self._layers:
             values = layer(values)
-        return values["sentence_embedding"][0]
+        return values["sentence_embedding"][0, : self._width]

@@ -95,3 +95,9 @@ def written(value: object) -> str:
     if isinstance(value, datetime.datetime):
         return str(value).removesuffix(" 00:00:00")
     return "" if value is None else str(value)
+
+
+def clock(seconds: float) -> str:
+    """Return a duration as a cell that is read in one way with times of day: -36:15:00."""
+    whole_hours, rest = divmod(round(abs(seconds)), 3600)
+    return f"{'-' * (seconds < 0)}{whole_hours}:{rest // 60:02}:{rest % 60:02}"

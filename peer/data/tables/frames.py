@@ -13,7 +13,7 @@ import numpy.typing as npt
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.base.user_code import user_code_errors
-from peer.data.tables.cells import clean, written
+from peer.data.tables.cells import clean, clock, written
 from peer.data.tables.columns import typed
 from peer.data.tables.layout import INDEX, is_blank, named
 from peer.data.tables.mending import converted
@@ -64,7 +64,7 @@ def read_frame(frame: Any, options: Options) -> Table:
     for j, (name, (_, values)) in enumerate(zip(names, pairs, strict=True)):
         if name not in options.skip:
             # A stored model may have taken a period's ordinal as a number.
-            periods = None if name in options.numbers else _periods(frame, j, values, source)
+            periods = None if name in options.numbers else _periods(frame, j, values, name)
             column = _column(name, values if periods is None else periods, options)
             if name.startswith("Unnamed: ") and (
                 is_blank(column.levels) if column.kind == "text" else np.isnan(column.values).all()
@@ -102,7 +102,7 @@ def _pandas_index(frame: Any) -> list[str]:
     return []
 
 
-def _periods(frame: Any, j: int, column: Any, source: str) -> list[str | None] | None:
+def _periods(frame: Any, j: int, column: Any, name: str) -> list[str | None] | None:
     """Return the texts of pandas' Periods, of which pyarrow has only the ordinals since 1970; None
     for any other column."""
     if not hasattr(column, "chunks"):
@@ -116,7 +116,7 @@ def _periods(frame: Any, j: int, column: Any, source: str) -> list[str | None] |
     if unit == "Q":
         return [None if n is None else f"{1970 + n // 4}Q{n % 4 + 1}" for n in ordinals]
     if unit not in _PERIODS:
-        warn_once(f"{source}: the periods in column {j + 1} are read as their numbers")
+        warn_once(f"the periods in the column {printable(name)!r} are read as their numbers")
         return None
     steps = 60 if unit in ("h", "H") else 1
     return [None if n is None else str(np.datetime64(steps * n, _PERIODS[unit])) for n in ordinals]
@@ -188,4 +188,9 @@ def _from_arrow(column: Any, *, as_text: bool) -> Sequence[object] | npt.NDArray
         return joined(pa.float64(), np.float64)
     if types.is_timestamp(kind) or types.is_date(kind):
         return joined(pa.timestamp("us"), "datetime64[us]", np.datetime64("NaT", "us"))
-    return list(column.to_pylist())
+    cells = list(column.to_pylist())
+    if types.is_time64(kind):  # fastparquet stores durations so, which pyarrow wraps at 24 hours
+        for row, ticks in enumerate(column.cast(pa.int64()).to_pylist()):
+            if not 0 <= (seconds := (ticks or 0) / (1e6 if kind.unit == "us" else 1e9)) < 86400:
+                cells[row] = clock(seconds)
+    return cells

@@ -44,8 +44,11 @@ _GROUPED = re.compile(r"\s*[+-]?[1-9]\d{0,2}[.,]\d{3}\s*")
 
 _PAST_HOUR = r":([0-5]\d)(?::([0-5]\d(?:[.,]\d+)?))?(?: ?([ap])\.?m\.?)?"
 _CLOCK = r"(\d{1,3})" + _PAST_HOUR
-_TIME = re.compile(r"(-?)(\d{1,6}(?=:\d\d:)|\d{1,3})" + _PAST_HOUR, re.I)
-"""With seconds it may be a long duration; 1000:10 is rather a ratio or a code."""
+_TIME = re.compile(
+    r"(?:(-?\d{1,6}) days?,? )?([+-]?)(\d{1,6}(?=:\d\d:)|\d{1,3})" + _PAST_HOUR, re.I
+)
+"""With seconds it may be a long duration, also as pandas writes it; 1000:10 is rather a code."""
+_ISO_DURATION = re.compile(r"(-?)P(?:(\d+)D)?T(?=\d)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?")
 _STAMP = re.compile(
     rf"(.{{6,40}}?)(?:T|,? | at ){_CLOCK} ?(?:Z|UTC|GMT)?(?:([+-])(\d\d):?(\d\d)?)?", re.I
 )
@@ -133,8 +136,13 @@ def number(cell: str) -> tuple[float, ...]:
 
 def hours(cell: str) -> tuple[float, ...]:
     """Return the one reading of a time of day or a duration, in hours."""
-    clock = _TIME.fullmatch(clean(cell))
-    return (int(f"{clock[1]}1") * _seconds(*clock.groups()[1:]) / 3600 if clock else nan,)
+    if iso := _ISO_DURATION.fullmatch(text := clean(cell)):
+        days, hour, minute, second = (float(part or 0) for part in iso.groups()[1:])
+        return (int(f"{iso[1]}1") * (24 * days + hour + minute / 60 + second / 3600),)
+    if (clock := _TIME.fullmatch(text)) is None:
+        return (nan,)
+    past = _seconds(*clock.groups()[2:]) / 3600
+    return (24 * int(clock[1] or 0) + (-past if clock[2] == "-" else past),)
 
 
 def date(cell: str) -> tuple[float, ...]:

@@ -1,7 +1,7 @@
 """The single samples of a Dataset or DataLoader, and the trial of a `collate_fn`.
 
 The plan decides on the size and the order of batches, so a DataLoader only gives its samples and
-its `collate_fn`. Its workers are never started: each would yield a whole IterableDataset.
+its `collate_fn`. Its workers are avoided: each may yield a whole IterableDataset.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Loader:
     def stream(self) -> Iterator[Any]:
         """Yield the samples where there are no `rows`. Raises UserError."""
         if isinstance(self.dataset, torch_data.IterableDataset):
-            items = iter(self.dataset)
+            items = self._iterated()
         else:
             items = (self.dataset[index] for index in self._loader.sampler)
         if self._is_unbatched:
@@ -76,6 +76,18 @@ class Loader:
             while batch := [*islice(items, self._loader.batch_size)]:
                 collated = self._collate(batch)
                 yield from (_taken(collated, row) for row in range(self._size(collated) or 0))
+
+    def _iterated(self) -> Iterator[Any]:
+        """Return the items of an IterableDataset. One that cannot begin without the loader's
+        workers divides its stream among them, and gets them."""
+        try:
+            items = iter(self.dataset)
+            return chain([*islice(items, 1)], items)
+        except Exception:
+            if not (workers := getattr(self._loader, "num_workers", 0)):
+                raise
+        how = {"collate_fn": copy.copy, "worker_init_fn": self._loader.worker_init_fn}
+        return iter(torch_data.DataLoader(self.dataset, None, num_workers=workers, **how))
 
     def _unbatched(self, items: Iterator[Any]) -> Iterator[Any]:
         """Yield the samples of a loader with batch_size=None, whose Dataset may make batches."""
@@ -108,7 +120,7 @@ class Loader:
                 raise UserError(
                     f"{self._name}: collate_fn gives a sample other values alone than in a pair, "
                     "and peers collate each sample alone",
-                    "use no statistics of the batch: scale in the Dataset, or add #standardise=yes",
+                    "neither mix samples nor use statistics of the batch; #standardise=yes scales",
                 )
 
     def _collated(self, items: list[Any], draw: int) -> dict[str, Array]:
@@ -119,8 +131,8 @@ class Loader:
                 raise UserError(
                     f"{self._name}: for a batch of {len(items)}, collate_fn gives {part} the shape "
                     f"{x.shape}, whose axis 0 is not the batch",
-                    "stack the samples on axis 0: pad_sequence(..., batch_first=True), and neither "
-                    "torch.cat nor squeeze()",
+                    "stack the samples on axis 0, without torch.cat or squeeze(); pad sequences to "
+                    "one length, or with batch_first=True and an attention_mask in a dict",
                 )
         return batch
 

@@ -16,7 +16,7 @@ from xml.parsers import expat
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
-from peer.data.tables.cells import written
+from peer.data.tables.cells import clock, written
 from peer.data.tables.layout import Record, filled, find_layout, head_of
 from peer.data.tables.options import MAX_SHEET_CELLS, Options, check_bytes, ordinal, unreadable
 from peer.data.tables.rows import read_rows
@@ -29,7 +29,6 @@ _FORMULA = re.compile(
     rb"|<table:table-cell\s(?![^<>]*office:[\w-]*value)[^<>]*table:formula=[^<>]*/>"
 )
 """A cell with a formula, and its value; one that gives a text may well give an empty one."""
-_DURATION = re.compile(r"(-?)P(?:(\d+)D)?T(?=\d)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?")
 _EPOCHS = {1900: datetime(1899, 12, 31), 1904: datetime(1904, 1, 1)}
 _LOOKED_AT = 200
 """[choice] Rows that tell whether a column holds hours."""
@@ -89,27 +88,17 @@ def _records(sheet: Any) -> Iterator[Record]:
 
 
 def _holds_hours(cells: Sequence[object]) -> bool:
-    """Tell whether a column begins with times of day or durations, and without any real date."""
-    dates = [cell for cell in cells if isinstance(cell, date)]
-    has_clock = any(
-        isinstance(cell, time | datetime) or (isinstance(cell, str) and _DURATION.fullmatch(cell))
-        for cell in cells
-    )
-    return has_clock and not any(isinstance(_hours(cell), date) for cell in dates)
+    """Tell whether a column begins with times of day, and without any real date."""
+    has_clock = any(isinstance(cell, time | datetime) for cell in cells)
+    return has_clock and not any(isinstance(_hours(cell), date) for cell in cells)
 
 
 def _hours(cell: object) -> object:
-    """Return a duration as a clock shows it. From 24 hours on, calamine gives that of an ods file
-    as ISO text, and that of an xlsx file as a date just after its calendar begins."""
+    """Return a duration as a clock shows it. From 24 hours on, calamine gives one in the format
+    h:mm as a date just after the workbook's calendar begins."""
     if isinstance(cell, date) and cell.year in _EPOCHS and cell.month == 1:
         cell = datetime.fromisoformat(cell.isoformat()) - _EPOCHS[cell.year]
-    elif isinstance(cell, str) and (found := _DURATION.fullmatch(cell)):
-        days, hours, minutes, seconds = (float(part or 0) for part in found.groups()[1:])
-        cell = int(f"{found[1]}1") * timedelta(days, seconds, minutes=minutes, hours=hours)
-    if not isinstance(cell, timedelta):
-        return cell
-    whole, rest = divmod(round(abs(cell.total_seconds())), 3600)
-    return f"{'-' * (cell.days < 0)}{whole}:{rest // 60:02}:{rest % 60:02}"
+    return clock(cell.total_seconds()) if isinstance(cell, timedelta) else cell
 
 
 def _warn_of_formulas(data: bytes, source: str) -> None:

@@ -84,6 +84,13 @@ def test_a_masked_autoencoder_sees_all_patches(hf, saved):
     )
 
 
+def test_a_base_that_masks_only_in_pretraining_keeps_its_features(hf, saved):
+    sizes = {"embed_dim": 8, "image_size": [16, 16], "depths": [1], "num_heads": [1]}
+    sizes |= {"masked_unit_size": [2, 2], "masked_unit_attention": [True], "num_query_pool": 0}
+    folder = saved(model := hf.HieraModel(hf.HieraConfig(mask_ratio=0.6, **sizes)), "vit")
+    assert_features(base_in(folder, "images"), [PICTURE], model(**pixels(hf, folder)).pooler_output)
+
+
 @pytest.mark.parametrize("keys", [{}, LORA])
 def test_a_base_that_draws_random_numbers_is_refused(base, hf, monkeypatch, tmp_path, keys):
     forward = hf.BertModel.forward
@@ -126,6 +133,7 @@ def test_features_are_those_of_sentence_transformers(base, tmp_path, mode, is_de
     layers = [modules.Transformer(base("bert")[3:]), modules.Pooling(32, mode, not prompt)]
     layers += [modules.Dense(32, 5), modules.Normalize()] * is_dense
     prompts = {"prompts": {"it": prompt}, "default_prompt_name": "it"} if prompt else {}
+    prompts["truncate_dim"] = 8 if mode == "max" else None
     theirs = SentenceTransformer(modules=layers, device="cpu", **prompts)
     theirs.save(str(tmp_path / "st"), create_model_card=False)
     ours = base_in(tmp_path / "st", "text")

@@ -44,6 +44,12 @@ class Stream(td.IterableDataset):
         return self.items
 
 
+class Divided(td.IterableDataset):
+    def __iter__(self):
+        worker = td.get_worker_info()
+        return zip(X[worker.id :: 2], Y[worker.id :: 2], strict=True)
+
+
 def inputs_of(data):
     x = np.concatenate([data.train_x, data.test_x])
     return x[np.argsort(x[:, 0])]
@@ -95,6 +101,7 @@ def changing(items):
         ),
         lambda: td.DataLoader(Stream(PAIRS), 8, num_workers=2),
         lambda: td.DataLoader(Stream(PAIRS), None, num_workers=2),
+        lambda: td.DataLoader(Divided(), 8, num_workers=2),
         lambda: td.DataLoader(td.TensorDataset(X, Y[:, None]), None),
         lambda: td.DataLoader(td.TensorDataset(X, torch.eye(8)[Y]), None),
         lambda: td.DataLoader(Stream(zip(X.split(7), Y.split(7), strict=True)), None),

@@ -130,8 +130,10 @@ def test_formulas_that_were_never_computed_are_warned_of(caplog):
 def test_a_prediction_warns_of_a_needed_column_without_values(caplog):
     SALES.to_csv("a.csv", index=False)
     plan = Plan.model_validate({"n": 2, "rounds": 1, "data": "own", "model": "mlp"})
-    trained(plan, "a.csv#label=y&keep=x")[0].predict(SALES[:3].assign(x=np.nan))
+    model, _ = trained(plan, "a.csv#label=y&keep=x&omit=zip|region")
+    missing = model.scores(SALES[:3].assign(x=np.nan))
     assert "no row has a value of x, which the model takes" in caplog.text
+    assert np.array_equal(model.scores(np.ma.array([[-999]] * 3, mask=True)), missing)
 
 
 def test_long_and_negative_durations_are_hours():
@@ -145,6 +147,19 @@ def test_long_and_negative_durations_are_hours():
     assert cells(read(xlsx([["a"], *zip(born)])))["a"] == [days(1900, 1, 2, 12), days(1980, 1, 1)]
     shifts = xlsx([["a", "y"], [time(6), 1], [time(14), 2]])
     assert cells(read(shifts, text=["a"]))["a"] == ["06:00:00", "14:00:00"]
+
+
+def test_durations_as_pandas_and_fastparquet_write_them_are_hours():
+    hours = [8.5, 85.5, -1.5]
+    frame = pd.DataFrame({"a": pd.to_timedelta(hours, "h"), "y": "up"})
+    assert cells(read(frame.to_csv(index=False)))["a"] == hours
+    assert (
+        cells(read(frame[:2].to_json(orient="records", lines=True, date_format="iso")))["a"]
+        == hours[:2]
+    )
+    times = pa.array([int(own * 3600e6) for own in hours] + [None]).cast(pa.time64("us"))
+    pq.write_table(pa.table({"a": times}), "t.parquet")
+    assert cells(read_table(Path("t.parquet")))["a"] == [*hours, None]
 
 
 @pytest.mark.parametrize(("value", "form"), [(-1e20, "yyyy-mm-dd"), (1e12, "[h]:mm")])
