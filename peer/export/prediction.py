@@ -133,7 +133,7 @@ def _check_unnamed(file: Path, card: ModelCard) -> None:
         )
 
 
-def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") -> Array:
+def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> Array:
     """Return inputs [m, ...] as the model takes them [m, *shape], as they were in training.
 
     A model of a table takes a data frame, or the numbers of `read_cells`; a pretrained one what
@@ -150,7 +150,9 @@ def model_inputs(inputs: Array, card: ModelCard, *, what: str = "the inputs") ->
         inputs = packed_batch(inputs, card.fields, what)
     if schema.features is not None and is_frame(inputs):
         inputs = read_cells(inputs, card)
-    if np.ma.is_masked(inputs) and inputs.dtype.kind in "buif":
+    if isinstance(inputs, list) and any(map(np.ma.isMaskedArray, inputs)):
+        inputs = np.ma.array(inputs)
+    if np.ma.isMaskedArray(inputs) and inputs.dtype.kind in "buif" and np.ma.is_masked(inputs):
         inputs = np.ma.filled(inputs.astype(np.float64), np.nan)
     x = np.asarray(inputs)
     if x.dtype.kind not in "buif" or x.ndim < 1:

@@ -12,6 +12,7 @@ from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from pydantic_core import PydanticSerializationError
 from rich import progress
 from rich.console import Console, RenderableType
 
@@ -81,9 +82,12 @@ def on_ctrl_c(kept: Callable[[], str]) -> Iterator[None]:
     """After Ctrl-C in the block, print a last line of what is `kept` and how to go on."""
     try:
         yield
-    except KeyboardInterrupt:
+    except (KeyboardInterrupt, PydanticSerializationError) as error:
+        # pydantic wraps whatever is raised while it writes a row.
+        if "KeyboardInterrupt" not in repr(error):
+            raise
         print(f"stopped; {kept()}", file=sys.stderr, flush=True)
-        raise
+        raise KeyboardInterrupt from None
 
 
 def run_jobs(

@@ -48,7 +48,7 @@ _TIME = re.compile(
     r"(?:(-?\d{1,6}) days?,? )?([+-]?)(\d{1,6}(?=:\d\d:)|\d{1,3})" + _PAST_HOUR, re.I
 )
 """With seconds it may be a long duration, also as pandas writes it; 1000:10 is rather a code."""
-_ISO_DURATION = re.compile(r"(-?)P(?:(\d+)D)?T(?=\d)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?")
+_ISO_DURATION = re.compile(r"(-?)P(?:(-?\d+)D)?T(?=\d)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?")
 _STAMP = re.compile(
     rf"(.{{6,40}}?)(?:T|,? | at ){_CLOCK} ?(?:Z|UTC|GMT)?(?:([+-])(\d\d):?(\d\d)?)?", re.I
 )

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pydantic import BaseModel, field_serializer
 from rich.console import Console
 from typer.testing import CliRunner
 
@@ -14,6 +15,7 @@ from peer.base import progress
 from peer.storage.run_directory import RunWriter, read_metrics
 from simulations.cli.main import app
 from simulations.running import jobs
+from simulations.running.jobs import on_ctrl_c
 
 RUN = ["run", "demo", "--peers", "2", "--rounds", "3", "--backend", "one-process", "--out"]
 
@@ -65,3 +67,16 @@ def test_the_last_line_after_ctrl_c_says_what_was_kept(
     assert done.exit_code == 130
     assert done.stderr.splitlines()[-1].startswith(f"stopped; {kept}")
     assert t == 1 or len(read_metrics(tmp_path)) == 2 * (t - 1)
+
+
+def test_ctrl_c_while_a_row_is_written_ends_as_any_other(capsys):
+    class Row(BaseModel):
+        t: int = 0
+
+        @field_serializer("t")
+        def interrupted(self, _):
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt), on_ctrl_c(lambda: "all stays"):
+        Row().model_dump_json()
+    assert capsys.readouterr().err == "stopped; all stays\n"

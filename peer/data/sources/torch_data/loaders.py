@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from itertools import chain, islice, permutations
 from typing import Any, Final
 
@@ -80,12 +80,17 @@ class Loader:
     def _iterated(self) -> Iterator[Any]:
         """Return the items of an IterableDataset. One that cannot begin without the loader's
         workers divides its stream among them, and gets them."""
-        try:
+        if not (workers := getattr(self._loader, "num_workers", 0)):
+            return chain(self.dataset)
+        with suppress(Exception):  # the workers raise it again, unless they were what it lacked
             items = iter(self.dataset)
-            return chain([*islice(items, 1)], items)
-        except Exception:
-            if not (workers := getattr(self._loader, "num_workers", 0)):
-                raise
+            first = next(items)
+            if self._loader.worker_init_fn:
+                warn_once(
+                    f"{self._name} is read without workers and their worker_init_fn; see to it "
+                    "that the Dataset yields all its samples then"
+                )
+            return chain([first], items)
         how = {"collate_fn": copy.copy, "worker_init_fn": self._loader.worker_init_fn}
         return iter(torch_data.DataLoader(self.dataset, None, num_workers=workers, **how))
 

@@ -152,7 +152,8 @@ def read_delimited(data: Content, options: Options) -> Table:
 def _has_no_quoting(data: Content, options: Options) -> bool:
     """Tell whether tab-separated text is of the registered format, in which a quote is a character
     like any other: its lines are all as wide, and it cannot be Excel's or the model's was not."""
-    if options.fallback.quotes != "no" and not _OPEN_QUOTE.search(data):
+    is_as_before = options.fallback.quotes == "no" and data.find(b'""') < 0
+    if not (is_as_before or _OPEN_QUOTE.search(data)):
         return False
     widths = (line[0].count(b"\t") for line in re.finditer(rb"[^\n]+", data))
     first = next(widths, 0)

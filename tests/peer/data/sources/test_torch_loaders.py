@@ -112,6 +112,11 @@ def test_every_sample_of_a_loader_is_read_once_and_whole(read, loader):
     np.testing.assert_allclose(inputs_of(read(loader())), X[X[:, 0].argsort()], atol=1e-6)
 
 
+def test_a_worker_init_fn_that_is_not_run_is_warned_of(read, caplog):
+    read(td.DataLoader(Stream(PAIRS), 8, num_workers=2, worker_init_fn=print))
+    assert "is read without workers and their worker_init_fn" in caplog.text
+
+
 @pytest.mark.parametrize("side", ["left", "right"])
 def test_padding_and_random_changes_in_collate_fn_are_no_fault(read, side):
     def collate(items):

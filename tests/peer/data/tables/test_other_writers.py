@@ -133,7 +133,8 @@ def test_a_prediction_warns_of_a_needed_column_without_values(caplog):
     model, _ = trained(plan, "a.csv#label=y&keep=x&omit=zip|region")
     missing = model.scores(SALES[:3].assign(x=np.nan))
     assert "no row has a value of x, which the model takes" in caplog.text
-    assert np.array_equal(model.scores(np.ma.array([[-999]] * 3, mask=True)), missing)
+    masked = np.ma.array([[-999]] * 3, mask=True)
+    assert all(np.array_equal(model.scores(own), missing) for own in (masked, [*masked]))
 
 
 def test_long_and_negative_durations_are_hours():
@@ -152,11 +153,8 @@ def test_long_and_negative_durations_are_hours():
 def test_durations_as_pandas_and_fastparquet_write_them_are_hours():
     hours = [8.5, 85.5, -1.5]
     frame = pd.DataFrame({"a": pd.to_timedelta(hours, "h"), "y": "up"})
-    assert cells(read(frame.to_csv(index=False)))["a"] == hours
-    assert (
-        cells(read(frame[:2].to_json(orient="records", lines=True, date_format="iso")))["a"]
-        == hours[:2]
-    )
+    lines = frame.to_json(orient="records", lines=True, date_format="iso")
+    assert cells(read(frame.to_csv(index=False)))["a"] == cells(read(lines))["a"] == hours
     times = pa.array([int(own * 3600e6) for own in hours] + [None]).cast(pa.time64("us"))
     pq.write_table(pa.table({"a": times}), "t.parquet")
     assert cells(read_table(Path("t.parquet")))["a"] == [*hours, None]
@@ -181,6 +179,8 @@ def test_a_quote_is_an_ordinary_character_of_tab_separated_text(texts, monkeypat
     content = "n\ttext\ty\n" + "".join(f"{i}\t{own}\tup\n" for i, own in enumerate(texts))
     table = read(content)
     assert (cells(table)["text"], table.dialect.quotes) == (texts, "no")
+    quoted = pd.DataFrame({"text": texts, "y": "up"}).to_csv(sep="\t", index=False)
+    assert cells(read(quoted, fallback=table.dialect))["text"] == texts
     commas = content.replace("\t", ",")
     assert cells(read(commas, Dialect(quotes="no")))["text"] == texts
 
