@@ -153,8 +153,10 @@ class Tokeniser:
 
     def prompt_length(self, prompt: str) -> int:
         """Return the tokens that a prompt and the marks before it take at the start of a text."""
+        if not prompt:
+            return 0
         ids = self.ids(prompt)
-        return len(ids) - (ids[-1] in self._own.all_special_ids) if prompt else 0
+        return len(ids) - (ids[-1] in self._own.all_special_ids)
 
     def losses(self, text: str) -> tuple[bool, bool]:
         """Tell whether a text is cut, and whether over a fifth of its tokens are unknown."""

@@ -39,7 +39,10 @@ _CLASS_TOKEN = re.compile(r"cls_?token|class_(token|embedding)")
 class Pooling(Enum):
     """MEAN and FIRST take the mean of the states, or the first one; an image's own pooled output
     comes before both. MODULES are those of sentence-transformers. UNMASKED is FIRST of a masked
-    autoencoder that is shown all patches."""
+    autoencoder that is shown all patches.
+
+    [choice] Where the files name no pooling, a text takes MEAN, and an image its class token.
+    """
 
     MEAN = auto()
     FIRST = auto()
