@@ -59,41 +59,41 @@ markdown_extensions:
 
 nav:
   - Home: README.md
-  - Tutorial: tutorial.md
-  - One peer per site: sites.md
-  - auto: auto.md
-  - Models from masked sums: sums.md
-  - The verdict: verdict.md
-  - Algorithms: algorithms.md
-  - kith: kith.md
+  - Tutorial: guides/tutorial.md
+  - One peer per site: guides/sites.md
+  - auto: reference/methods/auto.md
+  - Models from masked sums: reference/methods/sums.md
+  - The verdict: reference/running/verdict.md
+  - Algorithms: reference/methods/algorithms.md
+  - kith: reference/methods/kith.md
   - Researcher:
-      - The laboratory: laboratory.md
-      - Plans: plans.md
-      - Results: results.md
-      - Reports: reports.md
-      - Extending: extending.md
-      - Attacks and defences: attacks.md
-      - Scale: scale.md
-      - Performance: performance.md
+      - The laboratory: research/laboratory.md
+      - Plans: reference/methods/plans.md
+      - Results: research/results.md
+      - Reports: research/reports.md
+      - Extending: guides/extending.md
+      - Attacks and defences: research/attacks.md
+      - Scale: research/scale.md
+      - Performance: research/performance.md
       - Upgrades and releases: releasing.md
   - Device engineer:
-      - Running peers: peers.md
-      - Models: models.md
-      - Pretrained models: pretrained.md
-      - Data: data.md
-      - Table files: tables.md
-      - The check of the data: checks.md
-      - Training and test rows: splits.md
-      - Tasks: tasks.md
-      - Deployment: deployment.md
-      - What leaves a site: what-leaves.md
-      - Sums only, and noise: sums-only.md
-      - Security: security.md
-      - The coordinator: coordinator.md
-      - Reliability: reliability.md
+      - Running peers: reference/running/peers.md
+      - Models: reference/data/models.md
+      - Pretrained models: reference/data/pretrained.md
+      - Data: reference/data/data.md
+      - Table files: reference/data/tables.md
+      - The check of the data: reference/data/checks.md
+      - Training and test rows: reference/data/splits.md
+      - Tasks: reference/data/tasks.md
+      - Deployment: guides/deployment.md
+      - What leaves a site: guides/what-leaves.md
+      - Sums only, and noise: reference/running/sums-only.md
+      - Security: reference/running/security.md
+      - The coordinator: reference/running/coordinator.md
+      - Reliability: reference/running/reliability.md
   - Topology experimenter:
-      - Scenarios: scenarios.md
-      - The network: network.md
+      - Scenarios: research/scenarios.md
+      - The network: reference/running/network.md
   - Reference:
       - Keys of a plan: reference/plan.md
       - Keys of a scenario: reference/scenario.md

@@ -40,7 +40,7 @@ def first_column(text: str) -> set[str]:
 
 
 def test_every_data_source_and_option_is_documented() -> None:
-    text = (ROOT / "docs" / "data.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/data/data.md").read_text(encoding="utf-8")
     sources = set(re.findall(r"`([a-z0-9-]+)[:`\[]", text[: text.index("| option")]))
     assert sources >= set(SOURCES)
     table = text[text.index("| option") : text.index("take a spec apart")]
@@ -52,14 +52,14 @@ def test_every_data_source_and_option_is_documented() -> None:
 
 
 def test_every_method_and_the_differences_of_every_variant_are_documented() -> None:
-    text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/methods/plans.md").read_text(encoding="utf-8")
     methods, _, variants = section(text, "## Methods").partition("### Variants")
     assert first_column(methods) == set(METHODS)
     assert first_column(variants) == VARIANTS
 
 
 def test_the_methods_that_privacy_refuses_are_documented() -> None:
-    text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/methods/plans.md").read_text(encoding="utf-8")
     part = text[text.index("Methods and defences that choose") : text.index("Models with Batch")]
     refused = {name for name, own in METHODS.items() if own.chooses_by_loss or own.proximal}
     assert set(re.findall(r"`([a-z-]+)`", part)) == refused
@@ -79,7 +79,7 @@ def test_every_key_of_a_plan_is_in_the_reference(table: str) -> None:
 
 
 def test_every_key_that_the_page_of_plans_names_exists() -> None:
-    text = (ROOT / "docs" / "plans.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "reference/methods/plans.md").read_text(encoding="utf-8")
     examples = re.compile(r"```toml\n(.*?)```", flags=re.S)
     for example in examples.findall(text):
         Plan.model_validate(tomllib.loads(example))

@@ -1,4 +1,4 @@
-"""docs/extending.md does what it says: its files are written, its commands are run."""
+"""docs/guides/extending.md does what it says: its files are written, its commands are run."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from peer.rounds.program import round_of
 from tests.support.marks import first_in_ci
 
-PAGE = (Path(__file__).parents[1] / "docs" / "extending.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[1] / "docs" / "guides/extending.md").read_text(encoding="utf-8")
 
 
 def blocks(kind: str) -> list[str]:

@@ -84,8 +84,8 @@ def plan_page() -> str:
     """Return the page of a plan's keys."""
     parts = [
         f"{NOTE}\n# Keys of a plan\n",
-        "Every key with its type, its range and its default. [Plans](../plans.md) adds what this "
-        "page leaves out.\n",
+        "Every key with its type, its range and its default. [Plans](methods/plans.md) adds what "
+        "this page leaves out.\n",
         "## The federation\n",
         *key_table(Plan),
     ]
@@ -102,8 +102,8 @@ def scenario_page() -> str:
     """Return the page of a scenario's keys."""
     parts = [
         f"{NOTE}\n# Keys of a scenario\n",
-        "Every key with its type, its range and its default. [Scenarios](../scenarios.md) explains "
-        "them at length: how peers are named, what a distribution is, what happens when.\n",
+        "Every key with its type, its range and its default. [Scenarios](../research/scenarios.md) "
+        "explains them: how peers are named, what a distribution is, and what happens when.\n",
         "## The file\n",
         *key_table(Scenario, deep=False),
         "## `[topology]`\n",

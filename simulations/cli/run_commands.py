@@ -128,7 +128,7 @@ def run(
     if backend in (Backend.VIRTUAL, Backend.DOCKER) or animate or netns:
         raise UserError(
             f"{plan} is a plan, not a scenario: there is no network to simulate",
-            "docs/scenarios.md says how to make one of it",
+            "docs/research/scenarios.md says how to make one of it",
         )
     runs.run_plan(
         simulated(changed(chosen, changes), "--peers 8"), request,

@@ -46,7 +46,7 @@ UNATTACKED = 0.01
 
 
 DEFAULT: Mapping[str, Any] = {"rule": "median"}
-"""The defence that a matrix puts beside none, unless told otherwise: docs/attacks.md says why."""
+"""The defence that a matrix puts beside none, unless told otherwise: attacks.md says why."""
 
 
 def parse_defences(texts: Sequence[str] | None) -> dict[str, DefencePlan]:

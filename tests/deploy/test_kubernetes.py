@@ -78,7 +78,7 @@ def test_what_kustomize_builds_is_valid(version: str, with_prometheus: Path) -> 
 
 
 def test_every_object_and_every_thing_to_change_is_documented() -> None:
-    text = (ROOT / "docs" / "deployment.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs" / "guides/deployment.md").read_text(encoding="utf-8")
     documented = set(re.findall(r"`([A-Z]\w+/panmesh[\w-]*)`", text))
     there = {
         f"{own['kind']}/{own['metadata']['name']}" for own in read(BASE) + read(BASE / "prometheus")

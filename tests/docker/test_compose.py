@@ -61,7 +61,7 @@ def test_the_command_of_the_readme_from_no_image_to_results(
 
     states = tmp_path / "states"
     states.mkdir()
-    project.shell(documented("docs/deployment.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/guides/deployment.md", ":/state states/"), folder=tmp_path)
     summary = merge(sorted(states.iterdir()), tmp_path / "run")
     assert summary["finished"] == PEERS
     assert summary["precision"] == 1.0
@@ -73,7 +73,7 @@ def test_the_command_of_the_readme_from_no_image_to_results(
     assert [row[:2] for row in rows] == [[str(i), "16"] for i in range(PEERS)]
     assert mean == ["mean", *shares(summary, "accuracy_mean"), "1.00"]
     assert worst == ["worst", *shares(summary, "accuracy_worst"), "1.00"]
-    project.shell(documented("docs/deployment.md", "/state/results.json"), folder=tmp_path)
+    project.shell(documented("docs/guides/deployment.md", "/state/results.json"), folder=tmp_path)
     results = json.loads((tmp_path / "results.json").read_text())
     assert [results["peers"][row[0]]["accuracy"] for row in rows] == [
         pytest.approx(float(row[2]) / 100, abs=6e-4) for row in rows
@@ -92,7 +92,7 @@ def test_the_command_of_the_readme_from_no_image_to_results(
 def copied_states(project: Project, folder: Path) -> list[Path]:
     """Return copies of the peers' state directories, by the ids of their containers."""
     (folder / "states").mkdir(parents=True)
-    project.shell(documented("docs/deployment.md", ":/state states/"), folder=folder)
+    project.shell(documented("docs/guides/deployment.md", ":/state states/"), folder=folder)
     return sorted((folder / "states").iterdir())
 
 
@@ -112,12 +112,14 @@ def test_a_federation_is_stopped_half_way_and_resumed(
 
     peers = project.containers("peer")
     wait_for(lambda: all(map(has_begun, peers)), RUN_SECONDS)
-    project.shell(documented("docs/deployment.md", "compose stop"))
+    project.shell(documented("docs/guides/deployment.md", "compose stop"))
     stopped = copied_states(project, tmp_path / "stopped")
     assert "finished" not in project.run("logs", "bootstrap")
 
-    project.shell(documented("docs/deployment.md", "compose start"))
-    output = project.shell(documented("docs/deployment.md", "logs --follow"), timeout=RUN_SECONDS)
+    project.shell(documented("docs/guides/deployment.md", "compose start"))
+    output = project.shell(
+        documented("docs/guides/deployment.md", "logs --follow"), timeout=RUN_SECONDS
+    )
     assert f"2 of 2 peers have finished {rounds} rounds" in output
     for before, after in zip(stopped, copied_states(project, tmp_path / "ended"), strict=True):
         assert (after / "identity.pem").read_bytes() == (before / "identity.pem").read_bytes()
@@ -180,7 +182,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
     # Each has its own site. With no cluster of two peers, there is no precision to print.
     assert rows[0] == ["peer", "round", "accuracy"]
     (tmp_path / "states").mkdir()
-    project.shell(documented("docs/deployment.md", ":/state states/"), folder=tmp_path)
+    project.shell(documented("docs/guides/deployment.md", ":/state states/"), folder=tmp_path)
     states = [file.parent for file in tmp_path.glob("states/*/metrics.jsonl")]
     clusters = {(row.index, row.cluster) for state in states for row in read_metrics(state)}
     assert clusters == {(0, 0), (1, 1)}
@@ -189,7 +191,7 @@ def test_own_data_a_coordinator_and_one_peer_too_many(
 
 def documented_override() -> str:
     """Return the first override file of the documentation."""
-    page = (ROOT / "docs" / "deployment.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "guides/deployment.md").read_text(encoding="utf-8")
     return page.partition("```yaml\n")[2].partition("```")[0]
 
 

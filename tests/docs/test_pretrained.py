@@ -1,4 +1,4 @@
-"""The examples of docs/pretrained.md run as written, on little data. They download their models."""
+"""The examples of pretrained.md run as written, on little data. They download their models."""
 
 import csv
 import os
@@ -17,7 +17,9 @@ from sklearn.datasets import load_sample_image
 from peer.storage.run_directory import read_metrics
 from simulations.running.launcher import free_port
 
-PAGE = (Path(__file__).parents[2] / "docs" / "pretrained.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[2] / "docs" / "reference/data/pretrained.md").read_text(
+    encoding="utf-8"
+)
 REQUESTS = {
     "billing": ["Wrong invoice", "Refund my payment", "My card was charged", "The price went up"],
     "access": ["Forgot my password", "Cannot log in", "Account locked", "The code never comes"],

@@ -131,6 +131,6 @@ def test_every_public_name_is_on_the_page_of_the_api() -> None:
 def test_the_pictures_of_the_algorithms_can_be_drawn_again(tmp_path: Path) -> None:
     loaded(DOCS / "images" / "draw.py").main(tmp_path)
     drawn = {picture.name for picture in tmp_path.iterdir()}
-    text = (DOCS / "algorithms.md").read_text(encoding="utf-8")
+    text = (DOCS / "reference/methods/algorithms.md").read_text(encoding="utf-8")
     assert drawn and all(f"(images/{name})" in text for name in drawn)
     assert drawn <= {picture.name for picture in (DOCS / "images").iterdir()}

@@ -1,4 +1,4 @@
-"""docs/tutorial.md does what it says: its files are written, all its commands are run in order."""
+"""tutorial.md does what it says: its files are written, all its commands are run in order."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from simulations.running.launcher import free_port
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "guides/tutorial.md").read_text(encoding="utf-8")
 FILES = {
     block.splitlines()[0].removeprefix("# "): block
     for block in re.findall(r"^```(?:toml|python)\n(.*?)^```$", PAGE, flags=re.M | re.S)

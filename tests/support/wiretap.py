@@ -32,7 +32,7 @@ _PROGRESS = (
     "wire_sent wire_received exchanges late missing epsilon overall"
 )
 STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS}".split()}
-"""The fields that docs/what-leaves.md allows under share = "sums", by what they are part of."""
+"""The fields that what-leaves.md allows under share = "sums", by what they are part of."""
 _OPAQUE = {"overall", "members", "routes"}
 """The verdict over all sites, and the bootstrap node's signed lists of members and addresses."""
 _OFFER = {"member", "key", "serial", "steps", "history", "before", "missed", "proof"}

@@ -55,7 +55,10 @@ class ArrayData(LocalData):
                 f"{name} is text: there is nothing to standardise", "leave out standardise="
             )
         if self.targets != "classes" and (samples.text or samples.class_names is not None):
-            raise UserError(f"{name} has classes, but the task takes numbers", "see docs/tasks.md")
+            raise UserError(
+                f"{name} has classes, but the task takes numbers",
+                "see docs/reference/data/tasks.md",
+            )
         if self.standardise and (samples.base or samples.fields):
             raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
         share = fraction(request.options.get("test"))
@@ -298,7 +301,7 @@ def check_image_size(name: str, shape: tuple[int, ...], count: int, plan: Plan) 
             f"{name}: images of {shape[2]} x {shape[1]} pixels need over {human_bytes(needed)} of "
             f"memory with the model {plan.model}, and {human_bytes(free)} are free; #size=N makes "
             "them smaller",
-            "add #size=64, say; or start from a pretrained model (docs/pretrained.md)",
+            "add #size=64, say; or start from a pretrained model (pretrained.md)",
         )
 
 

@@ -155,11 +155,11 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
     if both := set(roles.omit) & set(roles.labels):
         raise UserError(f"the column {printable(both.pop())!r} is omitted, and used")
     if len(roles.labels) > 1 and request.targets != "numbers":
-        raise UserError(f"{request.text}: this task takes one label", "see docs/tasks.md")
-    if roles.text and not request.pretrained:
         raise UserError(
-            f"{request.text}: only a pretrained model reads text", "see docs/pretrained.md"
+            f"{request.text}: this task takes one label", "see docs/reference/data/tasks.md"
         )
+    if roles.text and not request.pretrained:
+        raise UserError(f"{request.text}: only a pretrained model reads text", "see pretrained.md")
     check_sites(_given(request), tables, roles.group)
     # A device's own file need not have the column that the plan's sites were found by.
     group = roles.group if "group" in request.options else None

@@ -1,1 +1,1 @@
-"""The masked sum among members: masks, meetings and steps, without I/O. See `docs/sums.md`."""
+"""The masked sum among members: masks, meetings and steps, without I/O. See `sums.md`."""

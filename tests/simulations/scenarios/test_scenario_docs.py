@@ -1,4 +1,4 @@
-"""docs/scenarios.md names every key of a scenario, and its example is one."""
+"""docs/research/scenarios.md names every key of a scenario, and its example is one."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from simulations.scenarios.spec.scenario import Scenario, load, shipped
 from simulations.scenarios.spec.script import EVENTS
 from simulations.scenarios.spec.topology import KINDS, Shape
 
-PAGE = (Path(__file__).parents[3] / "docs" / "scenarios.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "research/scenarios.md").read_text(encoding="utf-8")
 
 
 def table(start: str, end: str) -> dict[str, set[str]]:
