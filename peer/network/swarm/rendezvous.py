@@ -75,7 +75,7 @@ class Rendezvous:
         self._bootstrap = [dial_address(address) for address in bootstrap]
         self._remembered = {record.index: record.control for record in remembered}
         self._lost: set[str] = set()
-        """The bootstrap nodes that have not answered the last announcement."""
+        """The bootstrap nodes that have not answered the last two announcements."""
         self._is_back = asyncio.Event()
 
     def begin(self, start: Start) -> None:
@@ -127,6 +127,7 @@ class Rendezvous:
         pause, present, lost, refused = QUICK, 0, False, False
         node = node_title(address)
         while self._view.own.state is not State.LEFT:
+            was_lost = lost
             try:
                 known, _ = await self._transport.request(
                     address, Announce(update=self._view.own), timeout=RENDEZVOUS_TIMEOUT
@@ -158,7 +159,8 @@ class Rendezvous:
                 before, present = present, len(self._membership.living())
                 pause = STEADY if 0 < present == before else QUICK
                 lost = refused = False
-            (self._lost.add if lost else self._lost.discard)(address)
+            # After one broken connection, the node must still get this peer's last status.
+            (self._lost.add if lost and was_lost else self._lost.discard)(address)
             await wait_and_clear(self._is_back, self._jittered(pause))
 
     async def _seek(self) -> None:

@@ -211,11 +211,21 @@ async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
             await made.peer("late", data=sites.format(2))
 
 
+@pytest.mark.parametrize("loser", ["report", "announcement"])
 async def test_the_node_hears_of_the_end_although_the_first_words_of_it_are_lost(
-    tmp_path, sites, monkeypatch
+    tmp_path, sites, monkeypatch, loser
 ):
     monkeypatch.setattr(rendezvous, "STEADY", 600)
-    request, lost = Transport.request, set()
+    request, report, lost = Transport.request, rendezvous.Rendezvous.report, set()
+
+    async def report_after_announcement(self):
+        monkeypatch.setattr(self, "_jittered", lambda _: 600)
+        self.announce_soon()
+        await until(lambda: self._transport in lost)
+        await report(self)
+
+    if loser == "announcement":
+        monkeypatch.setattr(rendezvous.Rendezvous, "report", report_after_announcement)
 
     async def lossy(transport, address, message, **options):
         is_word = isinstance(message, Announce | Leave) and message.update.status.done
