@@ -90,6 +90,18 @@ class LearnedModel:
         """
         return self.classes_of(model_inputs(inputs, self.card))
 
+    def estimator(self) -> Any:
+        """Return the model as a fitted classifier or regressor of scikit-learn.
+
+        It takes raw data frames, or arrays with the columns `feature_names_in_`. A classifier
+        answers with labels, and has `predict_proba` in the order of its sorted `classes_`. It is
+        a `FrozenEstimator`: `fit` and `clone` change nothing. Raises UserError for a custom task
+        or a language model.
+        """
+        from peer.export.estimator import frozen_estimator
+
+        return frozen_estimator(self)
+
     def inputs(self, inputs: Any) -> npt.NDArray[Any]:
         """Return what `predict` takes as the model takes it, [m, *shape]: of a frozen base, the
         features. Raises UserError."""

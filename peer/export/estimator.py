@@ -1,0 +1,122 @@
+"""A learned model as a fitted estimator of scikit-learn."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, Self
+
+import numpy as np
+from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
+from sklearn.frozen import FrozenEstimator
+
+from peer.base.names import name_key, shown
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Array
+from peer.data.tables.cells import whole
+from peer.data.tables.rules import rules_of
+from peer.data.tables.table import Dialect
+from peer.errors import UserError
+
+if TYPE_CHECKING:
+    from peer.export.model import LearnedModel
+
+
+def frozen_estimator(model: LearnedModel) -> Any:
+    """Return what `LearnedModel.estimator` does. Raises UserError for a task of another kind."""
+    kinds = {"classification": Classifier, "regression": Regressor}
+    if (task := model.card.task) not in kinds:
+        raise UserError(
+            f"a model of the task {task!r} is neither a classifier nor a regressor",
+            "use its methods predict and scores",
+        )
+    return FrozenEstimator(kinds[task](model))
+
+
+def site_columns(card: ModelCard) -> list[str]:
+    """Return the names that the site's own table has for the model's columns."""
+    renames = (rule for rule in rules_of(card.dialect or Dialect()) if rule.key == "rename")
+    own = {name_key(rule.parts[0]): rule.column for rule in renames}
+    return [own.get(name_key(name), name) for name in card.columns]
+
+
+def class_labels(card: ModelCard) -> Array:
+    """Return the label [classes] of each class number, in the type that pandas reads it in."""
+    if (names := card.schema.class_names) is None:
+        return np.arange(card.schema.classes)
+    if None not in (numbers := [*map(whole, names)]):
+        return np.array(numbers)
+    if sorted(truths := [name.lower() for name in names]) == ["false", "true"]:
+        return np.array([name == "true" for name in truths])
+    return np.array(names, dtype=object)
+
+
+class _Fitted(BaseEstimator):  # type: ignore[misc]
+    """What classifiers and regressors share: a `model` that has learned already."""
+
+    def __init__(self, model: LearnedModel) -> None:
+        self.model = model
+
+    def fit(self, X: Any, y: Any = None) -> Self:  # noqa: ARG002
+        """Change nothing: the federation has trained the model."""
+        return self
+
+    def __sklearn_is_fitted__(self) -> bool:
+        return True
+
+    def __sklearn_tags__(self) -> Any:
+        tags = super().__sklearn_tags__()
+        inputs = tags.input_tags
+        inputs.allow_nan = inputs.string = inputs.categorical = bool(self.model.columns)
+        return tags
+
+    @property
+    def feature_names_in_(self) -> Array:
+        """The columns [n_features_in_] as the site's table names them; only of a table."""
+        if not self.model.columns:
+            raise AttributeError("a model that is not of a table has no feature_names_in_")
+        return np.array(site_columns(self.model.card), dtype=object)
+
+    @property
+    def n_features_in_(self) -> int:
+        """The number of columns, or of values in one input."""
+        return len(self.model.columns) or math.prod(self.model.card.schema.shape)
+
+    def _raw(self, rows: Any) -> Any:
+        """Return an array of a table as raw columns. `LearnedModel` would take its numbers as
+        cells that are converted and numbered already."""
+        if not self.model.columns or not isinstance(rows, np.ndarray | list | tuple):
+            return rows
+        if not isinstance(rows, np.ndarray):
+            rows = np.array(rows, dtype=object)
+        names = site_columns(self.model.card)
+        if rows.shape[1:] != (len(names),):
+            raise UserError(
+                f"the inputs have the shape {rows.shape}, not (rows, {len(names)})",
+                f"give a data frame, or an array with the columns {shown(names)}",
+            )
+        return dict(zip(names, rows.T, strict=True))
+
+
+class Classifier(ClassifierMixin, _Fitted):  # type: ignore[misc]
+    """A learned model of classes."""
+
+    @property
+    def classes_(self) -> Array:
+        """The labels [classes]. scikit-learn's metrics assume that they are sorted."""
+        return np.sort(class_labels(self.model.card))
+
+    def predict(self, X: Any) -> Array:
+        """Return the most probable label [m] of each row. Raises UserError."""
+        return class_labels(self.model.card)[self.model.predict(self._raw(X))]
+
+    def predict_proba(self, X: Any) -> Array:
+        """Return probabilities [m, classes], in the order of `classes_`. Raises UserError."""
+        return self.model.scores(self._raw(X))[:, np.argsort(class_labels(self.model.card))]
+
+
+class Regressor(RegressorMixin, _Fitted):  # type: ignore[misc]
+    """A learned model of a number."""
+
+    def predict(self, X: Any) -> Array:
+        """Return the value [m] of each row, in the federation's unit. Raises UserError."""
+        return self.model.predict(self._raw(X))
