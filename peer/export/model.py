@@ -437,6 +437,11 @@ def export_model(state: Path | str, out: Path | str, form: str | None = None) ->
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
     Raises UserError.
+
+    Example:
+        >>> from panmesh import export_model
+        >>> export_model("state", "model.safetensors")
+        'safetensors'
     """
     return write_export(state, user_path(out), form)[1]
 

@@ -200,6 +200,16 @@ class Learner(Protocol):
     Every method is deterministic: randomness comes from (seed, index, t, purpose). No method
     changes a vector it is given. Vectors have shape [manifest.size]; another size raises
     ValueError. The methods may be called from a worker thread, one call at a time.
+
+    Example:
+        A learner keeps its model in one vector. docs/guides/extending.md has a whole learner.
+
+        >>> import numpy as np
+        >>> from peer.learning.learner import Entry, Manifest
+        >>> manifest = Manifest((Entry("weight", (64, 10)), Entry("bias", (10,))))
+        >>> model = np.zeros(manifest.size, np.float32)  # what `initial` returns
+        >>> manifest.unflatten(model)["weight"].shape  # a view, for `fit` to train in a copy
+        (64, 10)
     """
 
     @property

@@ -21,7 +21,18 @@ _Class = TypeVar("_Class", bound="Callable[[MatcherSettings], Matcher]")
 
 
 def method(name: str) -> Callable[[_Class], _Class]:
-    """Register the decorated matcher class as `name`. Raises ValueError when the name is taken."""
+    """Register the decorated matcher class as `name`. Raises ValueError when the name is taken.
+
+    Example:
+        >>> from panmesh import Plan, run
+        >>> from peer.matching.common import BaseMatcher
+        >>> from peer.matching.registry import method
+        >>> @method("everybody")
+        ... class Everybody(BaseMatcher):
+        ...     def choose(self, now):
+        ...         return list(now.known)
+        >>> results = run(Plan(n=2, rounds=1, method="everybody"))
+    """
 
     def register(matcher: _Class) -> _Class:
         if name in _methods:

@@ -23,7 +23,15 @@ METRICS: dict[str, OwnMetric] = {}
 
 def metric(name: str) -> Callable[[OwnMetric], OwnMetric]:
     """Register the decorated function: every row of an evaluated round then has its figure, and the
-    summary its mean. Raises ValueError when the name is taken."""
+    summary its mean. Raises ValueError when the name is taken.
+
+    Example:
+        >>> from sklearn.metrics import cohen_kappa_score
+        >>> from peer.metrics import metric
+        >>> @metric("kappa")
+        ... def kappa(labels, predicted):
+        ...     return cohen_kappa_score(labels, predicted)
+    """
 
     def register(function: OwnMetric) -> OwnMetric:
         if name in METRICS or name in MetricRow.model_fields:

@@ -24,6 +24,13 @@ class Result:
 
     `keeps` keeps a temporary directory alive. `diverged` counts rounds with diverged training;
     `untrained`: all diverged. `headline` is the metric that the plan names.
+
+    Example:
+        >>> from panmesh import Plan, run
+        >>> result = run(Plan(n=2, rounds=1, data="digits"))[0]
+        >>> print(f"accuracy {result.score:.2f} after {result.rounds} round")
+        accuracy 0... after 1 round
+        >>> result.export("digits.safetensors")
     """
 
     index: int

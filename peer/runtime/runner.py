@@ -127,6 +127,12 @@ def run(
     Ctrl-C ends the peers cleanly and frees their ports and locks before KeyboardInterrupt is
     raised, after the current training step (at once when Ctrl-C comes again). Raises UserError and
     StateError.
+
+    Example:
+        >>> from panmesh import Plan, run
+        >>> results = run(Plan(n=2, rounds=1, data="digits"))  # both peers, in this process
+        >>> [result.index for result in results]
+        [0, 1]
     """
     scratch = None
     if "state" not in settings:

@@ -37,6 +37,15 @@ class Task(ABC):
     `targets` says how labels arrive. "numbers": the label columns as they are, float32 [m, labels].
     "classes": class numbers, int64 [m]. "number": one standardised number, float32 [m].
     Peers may share an instance, so it must keep no state.
+
+    Example:
+        >>> import torch
+        >>> from panmesh import Task
+        >>> class AbsoluteError(Task):  # run it with --task MODULE:AbsoluteError
+        ...     def loss(self, outputs, labels):
+        ...         return (outputs - labels).abs().mean(dim=1)
+        >>> AbsoluteError().loss(torch.zeros(2, 1), torch.tensor([[1.0], [-3.0]]))
+        tensor([1., 3.])
     """
 
     targets: Targets = "numbers"
