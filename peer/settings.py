@@ -103,7 +103,8 @@ class PeerSettings(BaseSettings):
         default=Path("peer-state"), description="directory of this peer's state"
     )
     data: str | None = Field(
-        default=None, description="this peer's own data; the plan's if not given"
+        default=None,
+        description="this peer's own data; those of its last start, else the plan's, if not given",
     )
     share: Literal["models", "sums"] | None = Field(
         default=None,

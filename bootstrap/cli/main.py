@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from bootstrap.cli.change import change
 from bootstrap.cli.serving import Page, serve, serve_directory
 from bootstrap.cli.status import status
 from bootstrap.cli.tickets import Advertise, addresses, init, invite, revoke, tell_of_founding
@@ -236,7 +237,7 @@ def check(plan: Annotated[Path, typer.Argument(help="Plan file.")]) -> None:
 
 
 # --help lists the commands in this order.
-for _command in (init, invite, revoke, status, check, tree, theory):
+for _command in (init, invite, change, revoke, status, check, tree, theory):
     app.command()(_command)
 
 

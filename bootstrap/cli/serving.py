@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bootstrap.cli.view import live_table
-from bootstrap.registry.results import front_in
 from bootstrap.server import BootstrapNode
 from peer.base.files.atomic import hold_directory
 from peer.base.tasks import background
@@ -62,7 +61,7 @@ async def serve_directory(
         check_change(directory, plan)
         async with background() as start:
             while True:
-                _clear_for(directory, plan)
+                directory.clear_for(plan)
                 async with make(plan) as node:
                     if page is not None and shown is None:
                         shown = start(_show_directory(directory.path, page), "page")
@@ -104,13 +103,9 @@ async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Pl
                     return changed
             except (UserError, StateError) as error:
                 log.error("%s; still serving the previous plan", error)
+                if error.hint:
+                    log.error("hint: %s", error.hint)
         seen = stamp
-
-
-def _clear_for(directory: FederationDirectory, plan: Plan) -> None:
-    served = directory.invitations.read().plan
-    if served and not front_in(directory.run) and Plan.from_toml(served).digest != plan.digest:
-        directory.forget_run()
 
 
 def _observer(node: BootstrapNode, page: Page) -> FederationObserver:

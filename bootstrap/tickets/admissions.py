@@ -76,7 +76,11 @@ class Admissions(Entrance):
         """Of the `options` only `data` counts: the directory has the addresses and the key."""
         listening = Listening(self.addresses.listening, relay=self._limits)
         self.overlay = self._admission.overlay(self._key, listening, data=options["data"])
-        self.overlay.gateway.guest_handlers |= {Verb.REDEEM: self._redeem, Verb.CHECK: self._check}
+        self.overlay.gateway.guest_handlers |= {
+            Verb.REDEEM: self._redeem,
+            Verb.CHECK: self._check,
+            Verb.LEAVE: self._let_go,
+        }
         self.overlay.transport.router.add(FetchStart, self._send_start)
         return self.overlay.transport
 
@@ -197,6 +201,20 @@ class Admissions(Entrance):
         name = self._decided(visit, lambda: invitations.redeem(ticket, card, self._card)).name
         log.info("%s has redeemed its ticket, from %s", name, visit.host)
         await self.overlay.gateway.answer(visit, str(self._card), name)
+
+    async def _let_go(self, visit: Visit) -> None:
+        """End the caller's membership. A revoked caller is answered too: it may be trying again."""
+        credentials, caller = self.overlay.credentials, visit.call.caller
+        if not (name := credentials.name_of(caller)):
+            raise DeniedError(Denial.STRANGER)
+        if credentials.is_member(caller):
+            try:
+                self.directory.invitations.let_go(caller)
+            except StateError as error:
+                log.error("%s", error)
+                raise DeniedError(Denial.BUSY) from None
+            log.info("%s has left the federation for good, by peer leave", name)
+        await self.overlay.gateway.answer(visit)
 
     async def _check(self, visit: Visit) -> None:
         """Answer `peer doctor`, for a member or a valid ticket: without arguments by its name, with

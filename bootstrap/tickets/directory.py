@@ -15,9 +15,9 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
-from peer.base.files.atomic import OWNER_ONLY, make_private, write_atomically
+from peer.base.files.atomic import OWNER_ONLY, make_private, sync_directory, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
-from peer.errors import UserError
+from peer.errors import StateError, UserError
 from peer.network.security.identity import IdentityKey
 from peer.network.security.ticket import MAX_ADDRESSES, Ticket
 from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse_address
@@ -26,7 +26,7 @@ from peer.plan import Plan
 from peer.plan.mistakes import describe
 from peer.plan.plan import ADJUSTABLE
 from peer.runtime.plan_check import check_plan
-from peer.storage.run_directory import INVITATIONS, NODE_KEY, PLAN, START
+from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
 
 NODE: Final = "node.toml"
 _VIRTUAL: Final = ("docker", "br-", "veth", "virbr", "cni", "flannel")
@@ -130,7 +130,7 @@ class FederationDirectory:
             raise UserError(
                 f"{path} holds a federation already", "serve it, or name another directory"
             )
-        _checked(Plan.load(path / PLAN) if (path / PLAN).exists() else Plan.from_toml(plan))
+        checked(Plan.load(path / PLAN) if (path / PLAN).exists() else Plan.from_toml(plan))
         addresses.advertised()
         make_private(path)
         if not (path / NODE_KEY).exists():
@@ -160,7 +160,7 @@ class FederationDirectory:
 
     def plan(self, file: Path | None = None) -> Plan:
         """Return its plan, or that of another file."""
-        plan = _checked(Plan.load(file or self.path / PLAN))
+        plan = checked(Plan.load(file or self.path / PLAN))
         if plan.start is not None:
             from peer.storage.start import Start
 
@@ -190,12 +190,33 @@ class FederationDirectory:
         node, addresses = self.key().peer, self.addresses().advertised()
         return Ticket(node, addresses, self.invitations.invite(name, self.plan(), seconds))
 
-    def forget_run(self) -> None:
-        """Remove a run in which no round was finished, so that another plan can be served."""
-        shutil.rmtree(self.run, ignore_errors=True)
+    def served(self) -> Plan | None:
+        """Return the plan that the node served last; None if it has never run."""
+        text = self.invitations.read().plan
+        return Plan.from_toml(text) if text else None
+
+    def clear_for(self, plan: Plan) -> None:
+        """Make room for a plan that `check_change` has accepted, if it is a new one.
+
+        A run with finished rounds moves to `earlier/` in one step. Any other is removed.
+        """
+        if (served := self.served()) is None:
+            return
+        if not front_in(self.run):
+            if served.digest != plan.digest:
+                shutil.rmtree(self.run, ignore_errors=True)
+        elif plan.generation > served.generation:
+            target = self.path / EARLIER / str(served.generation)
+            try:
+                target.parent.mkdir(0o700, exist_ok=True)
+                self.run.rename(target)
+                sync_directory(self.path)
+            except OSError as error:
+                raise StateError(f"cannot move {self.run} to {target}: {error.strerror}") from None
 
 
-def _checked(plan: Plan) -> Plan:
+def checked(plan: Plan) -> Plan:
+    """Return a plan that a node can serve. Raises UserError for any other."""
     check_plan(plan, central=True)
     plan_text(plan)
     return plan
@@ -206,9 +227,16 @@ def check_change(directory: FederationDirectory, plan: Plan) -> None:
     saved, run = directory.invitations.read(), directory.run
     if any(own.index >= plan.places and not own.revoked for own in saved.invitations):
         raise UserError(f"n = {plan.n} leaves no place for invited devices", "leave n out")
-    if not saved.plan or not front_in(run):
+    if (served := directory.served()) is None or plan.generation > served.generation:
         return
-    served = Plan.from_toml(saved.plan)
+    if plan.generation < served.generation:
+        raise UserError(
+            f"the plan's file has generation = {plan.generation}, but the devices have gone on to "
+            f"{served.generation}",
+            "to go back to an earlier plan, keep this file and run bootstrap change",
+        )
+    if not front_in(run):
+        return
     wanted = plan_in(run, plan)
     if wanted.digest != served.digest:
         keys = _differences(served.model_dump(), wanted.model_dump())
@@ -216,8 +244,8 @@ def check_change(directory: FederationDirectory, plan: Plan) -> None:
         fixed = [key for key in fixed if key != "rounds"] or fixed
         raise UserError(
             f"the plan's file changes {', '.join(fixed[:4])}, but learning has begun",
-            "now only the rounds and their pace may change; for more, found a new federation. With "
-            "the same columns and classes it can start from an export: bootstrap init --start-from",
+            "run bootstrap change: the members then learn a new model by this file. Without that, "
+            "only the rounds and their pace may change",
         )
 
 

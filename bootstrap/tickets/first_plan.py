@@ -25,7 +25,8 @@ STEPS: Final = 20
 
 _TEXT: Final = """\
 # The plan of this federation. Devices get it from the bootstrap node, which follows this file.
-# rounds, pace and renew may change at any time; all else only until the first round has ended.
+# rounds, pace and renew may change at any time. Once learning has begun, any other edit takes
+# effect when you run bootstrap change, which makes the devices learn a new model.
 # docs/reference/plan.md lists every key.
 
 {name}

@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import logging
-import re
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
+import tomlkit
+
+from bootstrap.tickets.changed_plan import edited
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import text_of
 from peer.errors import UserError
 from peer.joining.agreement.protocol import SETTLE
 from peer.joining.agreement.requests import PRESENT_FOR
-from peer.joining.task_guess import awaits_task, decided_task, with_task
+from peer.joining.task_guess import awaits_task, decided_task
 from peer.network.wire.messages import Done, Guess
 from peer.plan import Plan
 
 log = logging.getLogger(__name__)
-
-_INFER = re.compile(r"^infer *= *true.*", re.MULTILINE)
 
 
 class Guesses:
@@ -51,13 +50,9 @@ class Guesses:
         return Done()
 
     def _write(self, kind: str) -> None:
-        """Put the task into the file as the operator has it now, with its comments if possible."""
+        """Put the task into the file as the operator has it now, with its comments."""
         text = text_of(self._file, "the plan")
         if Plan.from_toml(text).digest != self._plan.digest:
             raise UserError(f"{self._file} is not the plan that is served")
-        wanted = with_task(Plan.from_toml(text), kind)
-        edited = _INFER.sub(f'kind = "{kind}"  # as the labels of the first devices suggest', text)
-        is_right = False
-        with suppress(UserError):
-            is_right = Plan.from_toml(edited) == wanted
-        write_atomically(self._file, edited if is_right else wanted.to_toml())
+        decided = tomlkit.item(kind).comment("as the labels of the first devices suggest")
+        write_atomically(self._file, edited(text, {"task.infer": None, "task.kind": decided}))

@@ -14,7 +14,7 @@ import unicodedata
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 from pydantic import BaseModel, ConfigDict
 
@@ -22,6 +22,7 @@ from bootstrap.registry.device_log import DeviceLog
 from peer.base.files.checksummed import Checksummed
 from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
+from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.reach.calls import Denial
 from peer.network.security.member_list import Device, MemberList, ticket_key
 from peer.network.security.membership_file import Card
@@ -48,6 +49,8 @@ class Invitation(BaseModel):
     changed: float
     card: Card | None = None
     revoked: bool = False
+    has_left: Annotated[bool | None, OMITTED_IF_NONE] = None
+    """True where the device itself has asked to be revoked."""
 
     def is_spare(self, now: float) -> bool:
         """Tell whether its place can go to another device."""
@@ -126,6 +129,14 @@ class Invitations:
             if not found.revoked:
                 self._put(saved, found.model_copy(update={"revoked": True, "changed": time.time()}))
             return found
+
+    def let_go(self, peer: str) -> None:
+        """Revoke the device of a peer id at its own wish; a revoked one stays as it is."""
+        with self._locked() as saved:
+            for own in saved.invitations:
+                if own.card is not None and own.card.peer == peer and not own.revoked:
+                    update = {"revoked": True, "has_left": True, "changed": time.time()}
+                    self._put(saved, own.model_copy(update=update))
 
     def check(self, ticket: str) -> Invitation:
         """Return the invitation of the id of an unused, valid ticket. Raises DeniedError."""
@@ -231,6 +242,6 @@ def with_invitations(
                 since=own.expires if is_late else own.changed,
             )
         if own.revoked:
-            fields |= {"state": DeviceState.REVOKED, "since": own.changed}
+            fields |= {"state": DeviceState.REVOKED, "since": own.changed, "has_left": own.has_left}
         reports[own.index] = reports[own.index].model_copy(update=fields)
     return [reports[index] for index in sorted(reports)]

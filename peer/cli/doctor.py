@@ -23,6 +23,7 @@ from peer.plan import Plan
 from peer.runtime.data_source import collected_warnings
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
+from peer.runtime.last_data import with_last_data
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 
@@ -33,6 +34,7 @@ LEAST_FREE: Final = 50 * 10**6
 def doctor(settings: PeerSettings) -> bool:
     """Print a line per check, and a hint for each that needs one; return whether none failed."""
     network, preview = asyncio.run(check_network(settings))
+    settings = with_last_data(settings, None)
     findings = [*check_data(settings, preview), *network, *_disk(settings)]
     findings += _floors(settings, preview)
     for check, level, text, hint in findings:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from peer.cli.commands.audit import audit
 from peer.cli.commands.cache import cache
 from peer.cli.commands.checks import doctor, health, inspect, show_config
+from peer.cli.commands.leave import leave
 from peer.cli.commands.membership import federation_app, keys_app
 from peer.cli.commands.model import export, predict
 from peer.cli.commands.observing import status, watch
@@ -22,7 +23,7 @@ app = Commands(
 )
 app.callback(invoke_without_command=True)(run)
 # --help lists the commands in this order.
-for _command in (health, doctor, audit, export, predict, inspect, watch, status, cache):
+for _command in (health, doctor, audit, export, predict, inspect, watch, status, leave, cache):
     app.command()(_command)
 config_app = Commands(no_args_is_help=True, help="What this peer would run with.")
 config_app.command("show")(show_config)

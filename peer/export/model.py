@@ -33,6 +33,7 @@ from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
 from peer.errors import UserError, install
+from peer.export.intervals import LEVEL, bounds
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs
 from peer.learning.blend.blend import own_encoding_in
 from peer.learning.blend.finishing import Finishing
@@ -134,6 +135,13 @@ class LearnedModel:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         with user_code_errors("the task's scores failed"):
             return task_of(self.card.task).scores(outputs, self.card.target)
+
+    def interval(self, inputs: Any, level: float = LEVEL) -> npt.NDArray[Any]:
+        """Return the lower and upper bound [m, 2] of a regression's label, in its unit, for inputs
+        as in `predict`. Of rows like the site's own, about the share `level` (0.5 to 0.99) lie
+        within them. Raises UserError where the model has stored too few held-out errors, or none.
+        """
+        return bounds(self.predict(inputs), level, self.card, self.checkpoint.local)
 
     def cells(self, rows: Any) -> npt.NDArray[np.float32]:
         """Return a data frame, or the table at a path, as an exported module takes it: [m,

@@ -16,6 +16,7 @@ from peer.base.tasks import Start, background
 from peer.errors import DeniedError, OtherNodeError, PlanChanged, UnreachableError, UserError
 from peer.joining.enrolment import enrol
 from peer.joining.joining import Joining
+from peer.joining.leaving import check_not_left, end_on_leaving
 from peer.network.reach import calls
 from peer.network.reach.board import News
 from peer.network.reach.calls import Denial, Verb
@@ -115,6 +116,7 @@ async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admissi
 
     Waits for a silent bootstrap node. Raises UserError when the ticket is refused.
     """
+    check_not_left(state.path)
     admission, ticket = Admission.of(state.path), settings.given_ticket()
     check_state(state.path, admission, ticket)
     if ticket is not None and (
@@ -182,10 +184,22 @@ class ByTicket(Joining):
 
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[Start]:
-        async with self.overlay, background() as start:
-            start(self.overlay.run(), "overlay")
-            start(self._follow_members(), "follow-member-list")
-            yield start
+        async with self.overlay:
+            try:
+                async with background() as start:
+                    start(self.overlay.run(), "overlay")
+                    start(self._follow_members(), "follow-member-list")
+                    start(end_on_leaving(self._state.path), "end-on-leaving")
+                    yield start
+            except UserError:
+                check_not_left(self._state.path)  # which is why the node has revoked it
+                # The node's refusal of an outdated plan can come before the list with its new one.
+                if self._served is not None and not self.overlay.dialer.is_revoked:
+                    await self.overlay.ask_for_news(FRESH_LIST)
+                    if self._served != self.overlay.credentials.members.plan:
+                        self._store(self.overlay.board.news())
+                        raise PlanChanged from None
+                raise
 
     def join(self, swarm: Swarm) -> None:
         self.overlay.on_found = swarm.rendezvous.announce_soon

@@ -111,6 +111,13 @@ class Plan(PlanTable):
         max_length=MAX_PEERS,
         description="names of the invited devices by index; panmesh fills them in",
     )
+    generation: int = Field(
+        default=1,
+        ge=1,
+        le=1_000_000,
+        description="a higher number makes the members of a federation with tickets learn a new "
+        "model; bootstrap change raises it",
+    )
     start: str | None = Field(
         default=None,
         pattern=DIGEST,

@@ -22,6 +22,7 @@ from peer.errors import (
 )
 from peer.joining.by_ticket import check_state, listen_address, node_addresses, refusal_of
 from peer.joining.enrolment import why_silent
+from peer.joining.leaving import check_not_left
 from peer.joining.preview import Preview, ask_around, look_at_broker
 from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
@@ -94,6 +95,7 @@ def known_plan(settings: PeerSettings, preview: Preview) -> Plan | None:
 
 
 async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview]:
+    check_not_left(settings.state)
     ticket, admission, preview = settings.given_ticket(), Admission.of(settings.state), Preview()
     check_state(settings.state, admission, ticket)
     if ticket is not None and (not admission or admission.ticket != ticket_key(ticket.secret).peer):

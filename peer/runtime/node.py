@@ -3,7 +3,7 @@
 A peer opens its sockets, gets a plan and an index, agrees with the others on the encoding of
 their tables, builds its learner, joins the swarm, and runs the rounds of the plan.
 After every round its model is on disk. When its plan gets another end or pace, it starts again
-from there, as after a restart.
+from there, as after a restart. When the plan gets a later generation, it learns a new model.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import zmq.asyncio
 from peer.base.audit import Audit
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background
-from peer.errors import ModelMismatchError, PanmeshError, PlanChanged
+from peer.errors import ModelMismatchError, PanmeshError, PlanChanged, UserError
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.errands import Conclusions
 from peer.joining.joining import Joining
@@ -55,15 +55,18 @@ from peer.rounds.live.gossip import GossipRounds
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.allocator import reuse_memory
+from peer.runtime.changes import ModelRetired, Refusals, begin_generation, tell_of_columns
 from peer.runtime.data_source import prior_of
 from peer.runtime.floors import Floors
 from peer.runtime.health import Health, report_health, stored_status
+from peer.runtime.last_data import remember_data
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
 from peer.runtime.start_checks import check_start, in_common
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
+from peer.storage.generations import finish_retiring, is_behind
 from peer.storage.recorder import Recorder
 from peer.storage.state import StateDirectory
 
@@ -130,11 +133,18 @@ class Peer:
         """
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
+            finish_retiring(state)
+            self._refusals = Refusals()
             while True:
                 try:
                     return await self._run(state)
+                except ModelRetired:
+                    pass
                 except PlanChanged:
                     log.info("the federation's plan has changed; going on by the new one")
+                except UserError as error:
+                    if not (self._settings.is_invited and self._refusals.outlives(error)):
+                        raise
                 await self._in_worker(lambda: None)  # a step of the old plan may still write
                 self._on_listening = None
                 self._forget()
@@ -157,7 +167,13 @@ class Peer:
             if self._on_listening is not None:
                 self._on_listening(transport.control)
             plan, index = await joining.place(self._plan, checkpoint)
+            if self._make_learner is None:
+                joining.settings = await self._in_worker(remember_data, joining.settings, plan)
+            await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
             floors.check(plan)
+            if self._settings.is_invited and is_behind(state.path, plan):
+                begin_generation(state, plan)
+                raise ModelRetired
             check_start(plan, index, joining.settings, checkpoint)
             self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
             transport.versions.plans = (plan.digest, *former_digests(plan))
@@ -200,6 +216,8 @@ class Peer:
         if checkpoint is None:  # a restart while it waits keeps index and ports
             state.keep_identity(identity)
         learner, card = await preparation.run(checkpoint, start)
+        if checkpoint is None:
+            tell_of_columns(state.path, card)
         reuse_memory(learner.initial().nbytes)
         state.keep_identity(identity)
         schema = None if card is None else card.schema
@@ -275,6 +293,7 @@ class Peer:
         swarm, router = context.swarm, context.transport.router
         assert self._preparation is not None
         self._rounds = rounds
+        self._refusals.begin_rounds()
         self._preparation.contacts.join(swarm)
         swarm.serve()
         rounds.serve()

@@ -25,6 +25,7 @@ from peer.runtime.preparation import build_learner, fit_to_checkpoint
 from peer.runtime.start_checks import check_start, in_common
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import newest_checkpoint
+from peer.storage.generations import is_behind
 from peer.storage.run_directory import PLAN, START
 from peer.storage.start import stored_start
 from peer.storage.state import StateDirectory
@@ -44,7 +45,8 @@ def rehearse(settings: PeerSettings, plan: Plan, preview: Preview) -> tuple[Data
 
     Raises the UserError or StateError that would end the peer.
     """
-    checkpoint, unchecked = newest_checkpoint(settings.state), ""
+    is_anew = settings.is_invited and is_behind(settings.state, plan)
+    checkpoint, unchecked = None if is_anew else newest_checkpoint(settings.state), ""
     index = preview.index or settings.index or 0
     if checkpoint is not None:
         index = checkpoint.index if settings.index is None else settings.index

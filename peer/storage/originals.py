@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import shutil
+from collections.abc import Iterable
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -16,7 +17,6 @@ from peer.errors import StateError
 log = logging.getLogger(__name__)
 
 ORIGINAL = "before-upgrade"
-_UNFINISHED = f".{ORIGINAL}.part"
 _FILES = (
     "*.json", "*.jsonl", "plan.toml", "*.safetensors", "models/*", "tree/*", "cluster-models/*",
 )  # fmt: skip
@@ -34,23 +34,34 @@ def keep_original(first: Path) -> None:
     try:
         if not first.exists() or json.loads(first.read_bytes()).get(STATE.key) == STATE.version:
             return
-        unfinished = directory / _UNFINISHED
-        shutil.rmtree(unfinished, ignore_errors=True)
-        for file in sorted(file for pattern in _FILES for file in directory.glob(pattern)):
-            if file.is_file():
-                _copy(file, unfinished / file.relative_to(directory))
-        sync_directory(unfinished)
         names = (ORIGINAL if n == 1 else f"{ORIGINAL}-{n}" for n in count(1))
         target = next(directory / name for name in names if not (directory / name).exists())
-        unfinished.rename(target)
-        sync_directory(directory)
+        copy_whole(directory, _FILES, target)
     except OSError as error:
-        shutil.rmtree(directory / _UNFINISHED, ignore_errors=True)
         raise StateError(
             f"cannot keep a copy of {directory} before its upgrade: {error.strerror}",
             "the state is unchanged; the copy needs as much free space as the state",
         ) from None
     log.info("upgrading the state of an earlier release; the original is in %s", target)
+
+
+def copy_whole(directory: Path, patterns: Iterable[str], target: Path) -> None:
+    """Copy some files of a directory to a new `target`, which appears whole or not at all.
+
+    Raises OSError.
+    """
+    unfinished = target.with_name(f".{target.name}.part")
+    shutil.rmtree(unfinished, ignore_errors=True)
+    try:
+        for file in sorted(file for pattern in patterns for file in directory.glob(pattern)):
+            if file.is_file():
+                _copy(file, unfinished / file.relative_to(directory))
+        sync_directory(unfinished)
+        unfinished.rename(target)
+    except OSError:
+        shutil.rmtree(unfinished, ignore_errors=True)
+        raise
+    sync_directory(target.parent)
 
 
 def _copy(source: Path, target: Path) -> None:

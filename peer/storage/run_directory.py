@@ -63,6 +63,10 @@ INTERRUPTED = "interrupted"
 """Key of a summary that says that the run was ended before its last round."""
 MODELS = "models"
 REPLICA = "replica-"
+EARLIER = "earlier"
+"""The folder of what a device or a node had before each change of its federation."""
+LEFT = "left.txt"
+"""The mark of a device that has left its federation for good."""
 _MARK = f'"{RUN.key}":{RUN.version}'
 """The first field of a row in a file."""
 _ANY_MARK = re.compile(rf'"{RUN.key}": ?(\d+)'.encode())

@@ -43,7 +43,7 @@ from peer.storage.checkpoint import (
     newest_checkpoint,
 )
 from peer.storage.originals import keep_original
-from peer.storage.run_directory import MODELS, holds_rows
+from peer.storage.run_directory import EARLIER, MODELS, holds_rows
 
 if TYPE_CHECKING:
     from peer.network.security.identity import IdentityKey
@@ -169,6 +169,11 @@ class StateDirectory:
         if self._identity is not None and not self._identity.learned:
             self.keep_identity(self._identity.model_copy(update={"learned": True}))
 
+    def expect_no_checkpoint(self) -> None:
+        """Note that the checkpoints are about to be removed on purpose, and will not be lost."""
+        identity = self._identity or Identity.load(self.path / IDENTITY)
+        self.keep_identity(identity.model_copy(update={"learned": False}))
+
     @property
     def has_usable(self) -> bool:
         """Whether there is a `USABLE` checkpoint."""
@@ -200,7 +205,8 @@ class StateDirectory:
         try:
             return list(_Ledger.load(self.path / LEDGER).spent)
         except FileNotFoundError:
-            if self._identity is not None and self._identity.learned:
+            has_learned = self._identity is not None and self._identity.learned
+            if has_learned or (self.path / EARLIER).exists():
                 raise StateError(
                     f"{self.path} holds a run but no {LEDGER}: what it has spent of epsilon is "
                     "not known",

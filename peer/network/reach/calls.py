@@ -42,7 +42,8 @@ class Verb(StrEnum):
     hello: the answer alone. open: a splice to one of the gateway's ZeroMQ sockets. dial-back: an
     `echo` at the caller's address. reserve: notices from a relay. carry: a splice to a node that
     has a reservation. summon: that node is to dial the caller. accept: this connection is the one
-    that a notice asked for. check and redeem are signed with a ticket.
+    that a notice asked for. check and redeem are signed with a ticket. leave: the bootstrap node is
+    to end the caller's membership.
     """
 
     HELLO = "hello"
@@ -55,6 +56,7 @@ class Verb(StrEnum):
     ACCEPT = "accept"
     CHECK = "check"
     REDEEM = "redeem"
+    LEAVE = "leave"
 
 
 class Denial(StrEnum):

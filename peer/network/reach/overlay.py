@@ -139,6 +139,12 @@ class Overlay:
         await self._asked.wait()
         return not self.trouble
 
+    async def ask_for_news(self, seconds: float) -> None:
+        """Ask the bootstrap node once for its member list; a silent node is no error."""
+        with suppress(TimeoutError, UnreachableError, RefusedError, ProtocolError):
+            async with asyncio.timeout(seconds):
+                await self._sync(self.credentials.node, 0.0)
+
     def _blame(
         self, fault: Fault, culprit: object, detail: str, /, *, level: int = logging.WARNING
     ) -> None:

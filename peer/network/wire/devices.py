@@ -40,7 +40,8 @@ class DeviceReport(BaseModel):
     `heard`: when the node last heard it. `round`: its last finished one. `score`: the plan's
     headline metric there. `path`: direct if it can be dialled, relayed if not, empty if that is not
     known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
-    Under `share = "sums"` it tells only the `overall` verdict.
+    Under `share = "sums"` it tells only the `overall` verdict. A revoked device `has_left` if that
+    was its own wish.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -57,6 +58,7 @@ class DeviceReport(BaseModel):
     verdict_round: Round = 0
     partners: tuple[Index, ...] = ()
     overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
+    has_left: Annotated[bool | None, OMITTED_IF_NONE] = None
 
 
 REPORTS = TypeAdapter(list[DeviceReport])

@@ -210,7 +210,8 @@ class LiveSums:
         session = Session(site.member, company, last % (2**31 - 1) + 1)
         # Only a first fit is repeatable. If a later one drew the same rows, the difference of two
         # totals would be exactly the new rows of another member.
-        is_first, self._has_fitted = not (last or self._has_fitted), True
+        is_first = not (last or self._has_fitted) and self._plan.generation == 1
+        self._has_fitted = True
         drawn = site if is_first else site._replace(secret=secrets.randbits(63))
         budget = self._context.budget
         budgets = {site.member: budget} if isinstance(budget, SharedBudget) else {}

@@ -1,0 +1,107 @@
+"""`bootstrap change`: the members of a federation learn a new model, and need no new tickets."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from bootstrap.cli.tickets import State
+from peer.base.files.atomic import write_atomically
+from peer.base.files.user_files import text_of
+from peer.base.names import shown
+from peer.cli import table_options as table
+from peer.errors import UserError
+from peer.plan import Plan
+from peer.plan.tables.data import Encoding
+from peer.storage.run_directory import PLAN
+
+
+def change(
+    context: typer.Context,
+    state: State = None,
+    *,
+    label: Annotated[
+        str | None, typer.Option(help="Another column to predict.", metavar="COLUMN")
+    ] = None,
+    task: Annotated[
+        str | None,
+        typer.Option(help="classification or regression; for a new label, the devices can tell."),
+    ] = None,
+    positive: table.Positive = None,
+    metric: Annotated[str | None, typer.Option(help="Another headline metric.")] = None,
+    omit: Annotated[
+        list[str] | None,
+        typer.Option(help="Columns to ignore, in place of the plan's list.", metavar="A,B"),
+    ] = None,
+    model: Annotated[
+        str | None, typer.Option(help="Another model: a built-in one, or hf:NAME.")
+    ] = None,
+    epsilon: Annotated[
+        float | None,
+        typer.Option(help="A new total of epsilon, which includes what is spent.", metavar="E"),
+    ] = None,
+    example: Annotated[
+        Path | None,
+        typer.Option(help="A public table with the new columns, as for init.", metavar="FILE"),
+    ] = None,
+) -> None:
+    """Make the devices learn a new model: with new columns, or another label, task or model.
+
+    To add a column, let the sites add it to their tables, and then run this without options. Edits
+    of plan.toml take effect too. Members and keys stay, and each device predicts with its last
+    model until the new one is ready.
+    """
+    from bootstrap.tickets.changed_plan import Change, next_text
+    from bootstrap.tickets.directory import FederationDirectory, check_change, checked
+
+    if task not in (None, "classification", "regression"):
+        raise UserError(f"there is no task {task!r}", "write classification or regression")
+    directory = FederationDirectory.find(state or context.obj)
+    file, served = directory.path / PLAN, directory.served()
+    roles = table.roles_of(label, task, positive=positive, omit=omit)
+    with table.in_terms_of_flags():
+        wanted = Change(roles, task, metric, model, epsilon, example)
+        text = next_text(text_of(file, "the plan"), served, wanted)
+    plan = checked(Plan.from_toml(text, source="the changed plan"))
+    check_change(directory, plan)
+    try:
+        write_atomically(file, text)
+    except OSError as error:
+        raise UserError(f"cannot write {file}: {error.strerror}") from None
+    print(f"wrote generation {plan.generation} of {file}")
+    for paragraph in _consequences(served or plan, plan):
+        print(textwrap.fill(paragraph, 100))
+
+
+def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
+    """Yield what the operator should know of a change."""
+    if plan.encoding != Encoding():
+        yield "The columns are those of [encoding] in the plan; --example FILE replaces them."
+    elif plan.table.labels:
+        yield (
+            "The devices read their tables again, and use every column that more than half of the "
+            f"first {plan.quorum} or more present have. Each logs the columns that are new."
+        )
+    former = set(before.table.labels) - {*plan.table.labels, *plan.table.omit}
+    if former:
+        yield (
+            f"The former label {shown(sorted(former))} becomes a feature. If it is not known when "
+            "you predict, run this again with --omit."
+        )
+    if before.has_noise and plan.has_noise:
+        yield (
+            f"Spent epsilon still counts against the total of {plan.budget:g}. A device that has "
+            "spent it all gives nothing to the new model, and if fewer than three have some left, "
+            "each learns alone. --epsilon raises the total, as far as the devices' floors allow."
+        )
+    elif plan.has_noise:
+        yield "Epsilon does not cover what left the devices before this change."
+    yield (
+        "The bootstrap node and running devices follow by themselves; start the others again. Each "
+        f"keeps predicting with its last model until the new one has had {plan.rounds} rounds. "
+        "bootstrap status shows how far they are."
+    )

@@ -1,0 +1,93 @@
+"""The next generation of a plan's file, with the operator's comments and other keys kept."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import tomlkit
+
+from bootstrap.tickets.first_plan import example_of
+from peer.errors import UserError
+from peer.learning.task_check import task_kind
+from peer.plan import Plan
+from peer.plan.catalog import HUB
+from peer.plan.tables.data import Encoding, TablePlan
+
+_OF_CLASSES = ("class_names", "classes", "task.class_weights")
+"""Keys that name the classes of one label."""
+
+
+class Change(NamedTuple):
+    """What the operator wants changed; None, and a key that `roles` do not set, stay."""
+
+    roles: TablePlan = TablePlan()
+    task: str | None = None
+    metric: str | None = None
+    model: str | None = None
+    epsilon: float | None = None
+    example: Path | None = None
+
+
+def edited(text: str, keys: Mapping[str, Any]) -> str:
+    """Return a TOML text with other values of some dotted keys. None removes a key."""
+    document = tomlkit.parse(text)
+    for dotted, value in keys.items():
+        name, _, key = dotted.rpartition(".")
+        if value is not None:
+            (document.setdefault(name, {}) if name else document)[key] = value
+        elif key in (table := document.get(name, {}) if name else document):
+            del table[key]
+    return tomlkit.dumps(document)
+
+
+def next_text(text: str, served: Plan | None, change: Change) -> str:
+    """Return the plan `text` with a change, one generation after the `served` plan.
+
+    Raises UserError. The result is not validated.
+    """
+    plan, roles = Plan.from_toml(text), change.roles.model_dump(exclude_defaults=True)
+    keys: dict[str, Any] = {"start": None}  # a model to start from would fix the columns again
+    if served is not None:
+        keys["generation"] = max(served.generation + 1, plan.generation)
+    is_new_label = roles.get("label", plan.table.label) != plan.table.label
+    is_new_task = change.task not in (None, plan.task.kind)
+    if is_new_label or is_new_task or "positive" in roles:
+        keys |= dict.fromkeys((*_OF_CLASSES, "table.positive"))
+    if is_new_label or is_new_task or ("positive" in roles and plan.task.kind != "classification"):
+        keys |= dict.fromkeys(("task.kind", "task.metric", "task.direction"))
+        keys["task.infer"] = None if "positive" in roles else True
+    keys |= {f"table.{key}": value for key, value in roles.items()}
+    if change.task is not None:
+        keys |= {"task.infer": None, "task.kind": task_kind(change.task)}
+    if change.model is not None:
+        keys |= {"model": change.model, "model_digest": None}
+    if change.metric is not None:
+        keys["task.metric"] = change.metric
+    if change.epsilon is not None:
+        keys |= {"share": "sums", "epsilon": change.epsilon}
+    text = edited(text, keys)
+    if change.example is not None:
+        return _with_example(text, change.example)
+    if (plan.encoding != Encoding() and (roles or is_new_task)) or (
+        change.epsilon and plan.encoding == Encoding()
+    ):
+        raise UserError(
+            "the ranges and category names of this change must come from the plan",
+            "give --example FILE: a public or made-up table with the devices' new columns",
+        )
+    return text
+
+
+def _with_example(text: str, example: Path) -> str:
+    """Return the plan with the encoding of an example table. Raises UserError."""
+    text = edited(text, {"encoding": None})
+    plan = Plan.from_toml(text)
+    task = None if plan.task.infer else plan.task.kind
+    has_columns = not plan.model.startswith(HUB)
+    encoding, task = example_of(example, plan.table, task, has_columns=has_columns)
+    keys = {"task.infer": None, "task.kind": task}
+    return edited(
+        text, keys | {"encoding": encoding.model_dump(mode="json", exclude_defaults=True)}
+    )

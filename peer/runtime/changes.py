@@ -1,0 +1,102 @@
+"""How a device follows a change of its federation, and what it does when it cannot."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from pathlib import Path
+
+from peer.base.names import name_key, shown
+from peer.data.dataset.card import ModelCard
+from peer.errors import PlanChanged, UserError
+from peer.network.transport.router import Router, refuse, refuse_for_now
+from peer.plan import Plan
+from peer.runtime.data_source import DataWatch
+from peer.storage.generations import earlier_models, retire_model, stored_plan
+from peer.storage.state import StateDirectory, stored_card
+
+log = logging.getLogger(__name__)
+
+LOOK = 1.0
+"""Seconds between two looks at the data files of a device that cannot follow the plan."""
+
+
+class ModelRetired(PlanChanged):
+    """The state has made room for a new model, so the peer starts again as one that has none."""
+
+
+class Refusals:
+    """Keeps a device running when it cannot follow a plan that changed while it was learning.
+
+    Otherwise one mistyped label would end every device, and each would need a person to start it.
+    """
+
+    def __init__(self) -> None:
+        self.has_learned = False
+        """Whether this process has taken part in rounds, by any plan."""
+        self._tried: str | None = None
+        self._refused: str | None = None
+        self._watch: DataWatch | None = None
+
+    async def wait_for_remedy(self, plan: Plan, data: str | None, router: Router) -> None:
+        """Return at once, unless this plan was just refused: then wait until the data change.
+
+        Another plan ends the wait from outside, by `PlanChanged`.
+        """
+        if plan.digest == self._refused:
+            router.otherwise = refuse  # the others wait for a peer that says it is starting
+            while self._watch is None or not self._watch.has_changed():  # noqa: ASYNC110
+                await asyncio.sleep(LOOK)
+            router.otherwise = refuse_for_now
+            log.info("the data have changed; trying the federation's plan again")
+        if self.has_learned:
+            self._watch = None if data is None else DataWatch(data)
+            self._tried, self._refused = plan.digest, None
+
+    def begin_rounds(self) -> None:
+        """Note that the plan could be followed; an error from now on ends the peer."""
+        self.has_learned, self._tried = True, None
+
+    def outlives(self, error: UserError) -> bool:
+        """Tell whether the peer goes on after an error of its start, and log that error if so."""
+        self._refused, self._tried = self._tried, None
+        if self._refused is not None:
+            log.error("this device cannot follow the changed plan: %s", error.message)
+            if error.hint:
+                log.error("hint: %s", error.hint)
+            log.warning(
+                "its last model stays in use; it tries again when its data or the plan change"
+            )
+        return self._refused is not None
+
+
+def begin_generation(state: StateDirectory, plan: Plan) -> None:
+    """Put the state's model aside for one of a later generation. Raises StateError."""
+    before = stored_plan(state.path)
+    retire_model(state)
+    log.info(
+        "the operator has changed the federation, so a new model is learned; predictions and "
+        "exports use the last one until round %d", plan.rounds,
+    )  # fmt: skip
+    if before and (before.by_sums > plan.by_sums or before.has_noise > plan.has_noise):
+        log.warning(
+            "the changed plan sends more than the last one did; peer doctor lists what, and "
+            "--share sums or --epsilon E refuse it"
+        )
+
+
+def tell_of_columns(state: Path, card: ModelCard | None) -> None:
+    """Log which columns a new model has gained or lost against the last one of the state."""
+    earlier = earlier_models(state)
+    before = stored_card(earlier[-1]) if earlier else None
+    if not (card and card.encoding and before and before.encoding):
+        return
+    old, new = (
+        {name_key(c.name): c.name for c in own.columns} for own in (before.encoding, card.encoding)
+    )
+    if added := [name for key, name in new.items() if key not in old]:
+        log.info("the new model also uses the column %s", shown(added))
+    if dropped := [name for key, name in old.items() if key not in new]:
+        log.info("the new model no longer uses the column %s", shown(dropped))
+    if old.keys() == new.keys():
+        log.info("the new model uses the same columns as the last one")

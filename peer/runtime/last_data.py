@@ -1,0 +1,54 @@
+"""A peer that is started without `--data` reads the data of its last start."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+from peer.data.dataset.classes import ClassPlan
+from peer.data.sources.spec import encoded
+from peer.plan import Plan
+from peer.plan.catalog import OWN
+from peer.settings import PeerSettings
+from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.remembered import Remembered
+
+log = logging.getLogger(__name__)
+
+
+def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
+    """Return the settings, with the data that their state remembers if they name none.
+
+    A state without a model goes back to a built-in data set of the plan. Raises StateError.
+    """
+    has_model = any(settings.state.glob(CHECKPOINTS))
+    if settings.data is not None or not (has_model or plan is None or plan.data == OWN):
+        return settings
+    last = Remembered.of(settings.state)
+    return settings.model_copy(update={"data": last.data, "dealt": last.dealt})
+
+
+def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
+    """Return what `with_last_data` does, and store its data. Raises UserError or StateError."""
+    used = with_last_data(settings, plan)
+    if used.data != settings.data:
+        log.info("reading the data of the last start, %s", used.data)
+    else:
+        Remembered(data=used.data and _absolute(used.data), dealt=used.dealt).keep(used.state)
+    return used
+
+
+def _absolute(spec: str) -> str:
+    """Return a spec that names the same files from any working directory. Raises UserError."""
+    from peer.data.sources.registry import SOURCES, parse_spec
+
+    request = parse_spec(spec, ClassPlan())[1]
+    source, _, argument = request.text.partition(":")
+    if source not in SOURCES or not argument:  # a function, or a built-in data set
+        return spec
+    files = "|".join(encoded(str(Path(part).absolute())) for part in request.parts)
+    options = [own for own in spec.partition("#")[2].split("&") if own]
+    if (words := request.options.get("vocabulary")) is not None:
+        options = [own for own in options if not own.startswith("vocabulary=")]
+        options.append(f"vocabulary={encoded(str(Path(words).absolute()))}")
+    return f"{source}:{files}" + "#" * bool(options) + "&".join(options)

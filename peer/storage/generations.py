@@ -1,0 +1,102 @@
+"""The models of a device across changes of its federation.
+
+Each change starts a new generation of the plan, and a new model. The model in use is first copied
+to `earlier/N`, which appears whole or not at all. Only then is it removed from the state, so a
+crash at any moment leaves it in one of the two places. Key, audit, floors and spent epsilon belong
+to the device, and stay where they are.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from peer.base.files.atomic import sync_directory
+from peer.errors import StateError, UserError
+from peer.plan import Plan
+from peer.storage import run_directory as run
+from peer.storage.checkpoint import CHECKPOINTS, USABLE, usable_checkpoint
+from peer.storage.originals import copy_whole
+from peer.storage.remembered import REMEMBERED
+from peer.storage.state import CARD_COPY, LEDGER, MODEL_CARD, NOTES, SIDES, StateDirectory
+
+_OF_MODEL = (
+    CHECKPOINTS, USABLE, MODEL_CARD, CARD_COPY, SIDES, NOTES, run.START, f"{run.MODELS}/*",
+    run.METRICS, run.TOPOLOGY, run.SUMMARY, run.TRAFFIC, run.PLAN,
+)  # fmt: skip
+"""The files of one generation, in the order of their removal. The plan goes last, because it tells
+a restart to which generation the rest belongs."""
+
+
+def model_directory(state: Path) -> Path:
+    """Return the directory with the model that a device uses for predictions and exports.
+
+    After a change of the federation, that is the newest of `earlier/` until the new model has had
+    its first T rounds. Otherwise it is the state itself. Raises UserError or StateError for damaged
+    files.
+    """
+    if not (earlier := earlier_models(state)):
+        return state
+    plan = stored_plan(state)
+    if plan is not None and plan.generation > int(earlier[-1].name):
+        checkpoint = usable_checkpoint(state)
+        if checkpoint is not None and checkpoint.t >= plan.rounds:
+            return state
+    return earlier[-1]
+
+
+def earlier_models(state: Path) -> list[Path]:
+    """Return the directories of a state's earlier models, the newest last."""
+    found = (path for path in (state / run.EARLIER).glob("*") if path.name.isdecimal())
+    return sorted(found, key=lambda path: int(path.name))
+
+
+def stored_plan(state: Path) -> Plan | None:
+    """Return the plan of the model that a state is learning. Raises UserError if it is damaged."""
+    try:
+        return Plan.load(state / run.PLAN)
+    except UserError:
+        if (state / run.PLAN).exists():
+            raise
+        return None
+
+
+def is_behind(state: Path, plan: Plan) -> bool:
+    """Tell whether a state holds the model of an earlier generation than the plan's."""
+    stored = stored_plan(state) if plan.generation > 1 else None
+    return stored is not None and stored.generation < plan.generation
+
+
+def retire_model(state: StateDirectory) -> None:
+    """Move the state's model to `earlier/`, and leave room for a new one. Raises StateError.
+
+    A model that was not ready yet, and has never replaced an earlier one, is dropped.
+    """
+    path, plan = state.path, stored_plan(state.path)
+    assert plan is not None
+    # Once the checkpoints are gone, only the ledger itself shows that it was not lost.
+    state.keep_spent(state.spent() if plan.has_noise or (path / LEDGER).exists() else [])
+    try:
+        if model_directory(path) == path and usable_checkpoint(path) is not None:
+            (path / run.EARLIER).mkdir(0o700, exist_ok=True)
+            copy_whole(path, (*_OF_MODEL, REMEMBERED), path / run.EARLIER / str(plan.generation))
+            sync_directory(path)
+        state.expect_no_checkpoint()
+        for pattern in _OF_MODEL:
+            if pattern == run.PLAN:
+                sync_directory(path)
+            for file in list(path.glob(pattern)):
+                file.unlink()
+        sync_directory(path)
+    except OSError as error:
+        raise StateError(
+            f"cannot move the last model to {path / run.EARLIER}: {error.strerror}",
+            "no model is lost; free as much space as the state takes, and start the peer again",
+        ) from None
+
+
+def finish_retiring(state: StateDirectory) -> None:
+    """Complete a `retire_model` that a crash has cut off after the copy. Raises StateError."""
+    earlier = earlier_models(state.path)
+    plan = stored_plan(state.path) if earlier else None
+    if plan is not None and plan.generation <= int(earlier[-1].name):
+        retire_model(state)
