@@ -16,6 +16,7 @@ from peer.learning.learner import MAKING, frozen_tensors, local_state
 from peer.learning.sums.common import Common
 from peer.learning.training.tasks import output_count, task_of
 from peer.plan import Plan
+from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.run_directory import PLAN, read_metrics
 
 _COMMON = "peer export --common writes the federation's common model alone"
@@ -29,6 +30,7 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     """
     if state.is_file():
         raise UserError(f"{state} is an export, and the common model is in the state directory")
+    state = _directory_of(learned, state)
     plan, checkpoint, card = Plan.load(state / PLAN), learned.checkpoint, learned.card
     dialect = card.dialect and with_rules(card.dialect, ())
     card = replace(card, own=None, dialect=dialect, left_out=card.labels, with_identifiers=())
@@ -49,6 +51,13 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
     found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t)
     return found, f"it is the common model, {source}, without this site's own parts; {said}"
+
+
+def _directory_of(learned: LearnedModel, state: Path) -> Path:
+    """Return the directory whose plan made a model: a state may have changed its plan since."""
+    plans = {own: stored_plan(own) for own in earlier_models(state)}
+    made = (own for own, plan in plans.items() if plan and plan.digest == learned.checkpoint.plan)
+    return next(made, state)
 
 
 def _no_networks(_: object) -> NoReturn:
@@ -90,6 +99,7 @@ def _private(plan: Plan) -> str:
 
 def risk_of(learned: LearnedModel, state: Path) -> str:
     """Return a sentence on what a site's whole model can reveal."""
+    state = _directory_of(learned, state)
     plan = Plan.load(state / PLAN) if (state / PLAN).is_file() else None
     shares = shares_of(learned.checkpoint.local)
     parts = [

@@ -51,6 +51,7 @@ from peer.learning.task_check import TASK_METRICS
 from peer.learning.training.tasks import Regression, task_of
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
+from peer.storage.generations import model_directory
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 
@@ -358,6 +359,7 @@ def load_model(
     state = user_path(state)
     if state.is_file():
         return _load_export(state, task, model)
+    state = model_directory(state, says_so=True)
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):

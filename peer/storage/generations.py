@@ -11,6 +11,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from peer.base.files.atomic import sync_directory
+from peer.base.logs import warn_once
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.storage import run_directory as run
@@ -27,12 +28,12 @@ _OF_MODEL = (
 a restart to which generation the rest belongs."""
 
 
-def model_directory(state: Path) -> Path:
+def model_directory(state: Path, *, says_so: bool = False) -> Path:
     """Return the directory with the model that a device uses for predictions and exports.
 
     After a change of the federation, that is the newest of `earlier/` until the new model has had
-    its first T rounds. Otherwise it is the state itself. Raises UserError or StateError for damaged
-    files.
+    its first T rounds. Otherwise it is the state itself. With `says_so`, the first case is logged.
+    Raises UserError or StateError for damaged files.
     """
     if not (earlier := earlier_models(state)):
         return state
@@ -41,6 +42,10 @@ def model_directory(state: Path) -> Path:
         checkpoint = usable_checkpoint(state)
         if checkpoint is not None and checkpoint.t >= plan.rounds:
             return state
+    if says_so:
+        warn_once(
+            "the federation has changed, and its new model is not ready: this is the last one"
+        )
     return earlier[-1]
 
 
