@@ -19,6 +19,7 @@ refuse_windows()
 serve_former_paths()
 
 if TYPE_CHECKING:
+    from peer.export.held_out import held_out
     from peer.export.model import export_model, load_model
     from peer.learning.training.tasks import Task
     from peer.plan import Plan
@@ -34,11 +35,15 @@ _HOMES = {
     "Result": "peer.rounds.result",
     "Task": "peer.learning.training.tasks",
     "export_model": "peer.export.model",
+    "held_out": "peer.export.held_out",
     "load_model": "peer.export.model",
     "run": "peer.runtime.runner",
 }
 
-__all__ = ["Peer", "PeerSettings", "Plan", "Result", "Task", "export_model", "load_model", "run"]
+__all__ = [
+    "Peer", "PeerSettings", "Plan", "Result", "Task", "export_model", "held_out", "load_model",
+    "run",
+]  # fmt: skip
 
 
 def __getattr__(name: str) -> Any:

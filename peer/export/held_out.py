@@ -1,0 +1,190 @@
+"""The rows that a peer has held out for testing, found again in its data.
+
+A state stores no rows, only a hash of each. Nothing here takes the state's lock or writes to it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from safetensors import SafetensorError, safe_open
+
+from peer.base.files.user_files import user_path
+from peer.base.logs import warn_once
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.splits import Sides, hashes, keep_sides
+from peer.data.loading.labels import Classes
+from peer.data.loading.loading import read_data
+from peer.data.loading.sites import Site
+from peer.data.loading.table_data import TableData
+from peer.data.sources.registry import parse_spec
+from peer.data.sources.tables import DIALECT, Tables, categorical, joined, read_tables
+from peer.data.tables.rules import FORMS, rules_of
+from peer.data.tables.table import Column, Table
+from peer.errors import UserError
+from peer.export.estimator import class_labels, site_columns
+from peer.export.model import LearnedModel, load_model
+from peer.learning.training.tasks import task_of
+from peer.plan.tables.data import TablePlan
+from peer.storage.checkpoint import checksum
+from peer.storage.generations import model_directory
+from peer.storage.remembered import Remembered
+from peer.storage.run_directory import read_plan
+from peer.storage.state import SIDES
+
+
+class HeldOut(NamedTuple):
+    """A peer's data, of which `dataset` tests on the held-out samples alone.
+
+    `gone` counts the held-out samples that the data no longer have, and `new` the samples that the
+    peer has not seen. Of a table, `site` has the same training and test rows, and `columns` are the
+    model's columns [m] of the test rows, as the file has them.
+    """
+
+    dataset: Dataset
+    gone: int
+    new: int
+    site: Site | None = None
+    columns: dict[str, Array] | None = None
+
+
+def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, Any]:
+    """Return the rows that a peer has never trained on, and their labels, for scikit-learn.
+
+    The rows are a pandas data frame [m, columns] with the names and units of the site's own table,
+    as `load_model(state).estimator()` takes them. Its index counts the table's rows from 0. The
+    labels are a series [m] in the federation's words and unit, as the predictions are.
+
+    `data` is what `--data` takes; by default, the data that the peer was last started with. Rows
+    that were added or changed since the peer read them are left out. The peer may be running.
+
+    Raises UserError without pandas, without a model, for other data than a table, and when the
+    table has none of the held-out rows.
+
+    Example:
+        >>> from panmesh import held_out, load_model
+        >>> X, y = held_out("state", data="mine.csv")
+        >>> list(X.columns), y.name
+        (['age', 'sex', 'temp'], 'diagnosis')
+        >>> accuracy = load_model("state").estimator().score(X, y)
+    """
+    try:
+        import pandas as pd
+    except ImportError:
+        raise UserError("held_out returns a data frame of pandas", "pip install pandas") from None
+    folder = model_directory(user_path(state))
+    model = load_model(folder)
+    found, card = find_held_out(folder, model, None if data is None else str(data)), model.card
+    if found.site is None or found.columns is None or len(card.labels) != 1:
+        raise UserError(f"the model in {state} is not of a table with one label")
+    if found.gone:
+        warn_once(f"{found.gone:,} of the held-out rows are no longer in the table")
+    rows = found.site.test
+    if task_of(card.task).targets == "classes":
+        labels = class_labels(card)[found.dataset.test_y]
+    else:
+        labels = found.site.labels.values[rows, 0]
+    return pd.DataFrame(found.columns, rows), pd.Series(labels, rows, name=card.labels[0])
+
+
+def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOut:
+    """Read the data of the `model` in a folder as its peer does, and warn of what is odd in them.
+
+    Raises UserError when they are not known, cannot be read, or have no held-out sample.
+    """
+    card, sides = model.card, _stored_sides(folder)
+    if sides is None:
+        raise UserError(
+            f"{folder} has no whole {SIDES}, which says what was held out",
+            "a peer writes it when it starts with --data of its own",
+        )
+    if (spec := data or Remembered.of(folder).data) is None:
+        raise UserError(f"{folder} does not remember its data", "name them with --data")
+    local = read_data(
+        spec, read_plan(folder), task_of(card.task).targets, index=model.checkpoint.index,
+        card=card, model=card.base and f"hf:{card.base.folder or card.base.name}",
+    )  # fmt: skip
+    fresh = local.dataset()
+    keys = np.concatenate([hashes(fresh.train_x), hashes(fresh.test_x)])
+    # The peer's own rule sorts the samples to their sides, and carries their places along.
+    places = np.split(np.arange(len(keys)), [len(fresh.train_y)])
+    dataset, _ = keep_sides(replace(fresh, train_group=places[0], test_group=places[1]), sides)
+    assert dataset.train_group is not None and dataset.test_group is not None
+    if not (known := _among(keys[dataset.test_group], sides.test)).any():
+        raise UserError(
+            f"{local.name} has none of the {len(sides.test):,} rows that {folder} has held out",
+            "give the data that the peer has learned from, with the same options",
+        )
+    train, test = dataset.train_group, dataset.test_group[known]
+    chosen = np.flatnonzero(known)
+    dataset = replace(dataset, test_x=dataset.test_x[chosen], test_y=dataset.test_y[chosen])
+    new = int((~_among(keys, np.concatenate(sides))).sum())
+    found = HeldOut(dataset, len(sides.test) - len(test), new)
+    if not isinstance(local, TableData) or local.read.images:
+        return found
+    site = local.sites[0]
+    rows = np.concatenate([site.train, site.test])
+    if len(rows) > len(keys):  # rows of a class that the federation lacks were left out
+        classes = Classes(card.schema.classes, card.schema.class_names, local.roles.positive)
+        rows = rows[classes.numbers(site.labels.names)[site.labels.values[rows]] >= 0]
+    site = site._replace(train=rows[train], test=rows[test])
+    return found._replace(site=site, columns=_raw_columns(local, site, card))
+
+
+def _stored_sides(folder: Path) -> Sides | None:
+    with suppress(OSError, SafetensorError), safe_open(folder / SIDES, framework="numpy") as file:
+        tensors = {name: file.get_tensor(name) for name in Sides._fields}
+        if (file.metadata() or {}).get("sha256") == checksum("", tensors):
+            return Sides(**tensors)
+    return None
+
+
+def _among(keys: Array, stored: Array) -> Array:
+    """Return which keys [m] are `stored`; of equal ones, no more than are stored."""
+    order, stored = keys.argsort(kind="stable"), np.sort(stored)
+    copy = np.empty(len(keys), dtype=np.int64)
+    copy[order] = np.arange(len(keys)) - np.searchsorted(keys[order], keys[order])
+    return np.asarray(copy < stored.searchsorted(keys, "right") - stored.searchsorted(keys))
+
+
+def _raw_columns(local: TableData, site: Site, card: ModelCard) -> dict[str, Array] | None:
+    """Return the model's columns of a site's test rows before the site's rules have mended them:
+    the model applies these rules itself."""
+    table, rows = site.table, site.test
+    names = list(card.base.columns) if card.base else site_columns(card)
+    if rules_of(table.dialect):
+        own, request = dict(zip(card.columns, names, strict=False)), local.reading.request
+        words = [own.get(name, name) for name in categorical(card.cells)]
+        request = replace(
+            request, roles=TablePlan(categorical=tuple(words)), encoding=None, stored=None,
+            options={k: v for k, v in request.options.items() if k in DIALECT and k not in FORMS},
+            labelled=False,
+        )  # fmt: skip
+        read = parse_spec(local.reading.spec, ClassPlan())[0]
+        found = read_tables(request, quiet=True) if read is read_tables else read(request)
+        assert isinstance(found, Tables)
+        table = joined(found.tables)
+        rows = np.searchsorted(_lines(table), _lines(site.table)[rows])
+    return {name: _cells(table.find(name), rows) for name in names} or None
+
+
+def _lines(table: Table) -> Array:
+    """Return a rising number [m] for each row's file and line."""
+    return np.asarray(getattr(table, "owners", 0) * 2**40 + table.places)
+
+
+def _cells(column: Column | None, rows: Array) -> Array:
+    if column is None:
+        return np.full(len(rows), np.nan)
+    values: Array = column.values[rows]
+    if column.kind == "text":
+        return np.array([cell or None for cell in column.levels], dtype=object)[values]
+    if column.kind == "date":
+        return np.rint(values * 86_400_000).astype("datetime64[ms]")
+    return values
