@@ -9,6 +9,7 @@ from peer.cli.commands.leave import leave
 from peer.cli.commands.membership import federation_app, keys_app
 from peer.cli.commands.model import export, predict
 from peer.cli.commands.observing import status, watch
+from peer.cli.commands.report import report
 from peer.cli.commands.run import run
 from peer.cli.entry_points import make_callable
 from peer.cli.parsing import VERSION_HELP, Commands
@@ -23,7 +24,9 @@ app = Commands(
 )
 app.callback(invoke_without_command=True)(run)
 # --help lists the commands in this order.
-for _command in (health, doctor, audit, export, predict, inspect, watch, status, leave, cache):
+for _command in (
+    health, doctor, audit, report, export, predict, inspect, watch, status, leave, cache,
+):  # fmt: skip
     app.command()(_command)
 config_app = Commands(no_args_is_help=True, help="What this peer would run with.")
 config_app.command("show")(show_config)

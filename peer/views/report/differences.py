@@ -1,0 +1,54 @@
+"""How a site's training rows differ from what the federation's encoding says of all sites."""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import numpy as np
+
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Array
+from peer.data.encoding.inputs import UNSEEN, cells_of
+from peer.data.encoding.summarising import moments_of
+from peer.data.loading.checks.notes import MOST_COLUMNS
+from peer.data.loading.sites import Site
+from peer.plan import Plan
+from peer.plan.tables.data import Encoding, Scale
+
+
+def differences(site: Site, card: ModelCard, plan: Plan) -> Any:
+    """Return the site's means beside the federation's, the farthest first, and its shares of
+    categories, which no site tells another. None where the columns have no encoding."""
+    if card.encoding is None or not (columns := card.encoding.columns[:MOST_COLUMNS]):
+        return None
+    # A plan's scales come from a public example or an earlier model, and say nothing of the sites.
+    is_measured = not (plan.has_noise or plan.encoding.columns or plan.start)
+    cells = cells_of(site.table, site.train, Encoding(columns=columns))
+    means, shares = [], []
+    if card.target is not None:
+        means.append(
+            _mean(card.labels[0], site.labels.values[site.train, 0], card.target, is_measured)
+        )
+    for column, own in zip(columns, cells.T, strict=True):
+        if column.categories:
+            names = [*enumerate(column.categories), (UNSEEN, "unknown to the federation")]
+            found = [(name, np.mean(own == at)) for at, name in names]
+            found.append(("missing", np.isnan(own).mean()))
+            shares.append((column.name, sorted((f for f in found if f[1]), key=lambda f: -f[1])))
+        elif "date" not in column.kind:
+            means.append(_mean(column.name, own, column, is_measured and bool(card.encoding.clip)))
+    means.sort(key=lambda mean: -abs(mean["distance"] or 0))
+    return {"means": means, "shares": shares, "is_measured": is_measured}
+
+
+def _mean(name: str, values: Array, scale: Scale, is_measured: bool) -> dict[str, Any]:
+    """Return the mean of values [m] as a site would tell it: rounded, and without outliers."""
+    (moments,), theirs = moments_of(values[None]), None
+    # Of a column that too few sites have, an encoding holds 0 and at most an order of magnitude.
+    if is_measured and (scale.centre or math.log2(scale.scale) % 2):
+        theirs = scale.centre
+    ours = moments and moments.mean
+    distance = None if ours is None or theirs is None else (ours - theirs) / scale.scale
+    missing = np.isnan(values).mean()
+    return {"name": name, "ours": ours, "theirs": theirs, "distance": distance, "missing": missing}

@@ -1,0 +1,117 @@
+"""Gathers the sections of a site's report, and fills its template, which holds the wording."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import jinja2
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import printable
+from peer.data.dataset.partition import to_inputs
+from peer.errors import UserError
+from peer.export.estimator import class_labels
+from peer.export.held_out import HeldOut, find_held_out
+from peer.export.model import LearnedModel, load_model
+from peer.learning.training.tasks import unscaled
+from peer.metrics.formatting import human_bytes, percent
+from peer.observing.directories import Directories
+from peer.plan import Plan
+from peer.runtime.data_source import collected_warnings
+from peer.storage.checkpoint import usable_checkpoint
+from peer.storage.generations import model_directory, stored_plan
+from peer.storage.state import NOTES
+from peer.views.report import quality, records
+from peer.views.report.differences import differences
+from peer.views.report.importance import importance
+
+log = logging.getLogger(__name__)
+
+MOST_ROWS = 10_000
+"""[choice] Held-out samples that are scored. More would change no figure that is shown."""
+
+
+def site_report(state: Path, data: str | None = None) -> str:
+    """Return the HTML page of a peer's state, which may be in use.
+
+    `data` replaces the data that the state remembers. Where those cannot be used, the page says
+    why, and has what the state alone can tell. Raises UserError for `data` that cannot be used and
+    for a directory that is no state, and StateError for a damaged one.
+    """
+    folder = model_directory(state)
+    records_of = Directories([folder])
+    records_of.look()
+    seen, plan = records_of.log, records_of.log.plan
+    page: dict[str, Any] = {"notes": [], "why_not": "the peer has not finished a round yet"}
+    with suppress(OSError):
+        page["notes"] = (folder / NOTES).read_text("utf-8", "replace").splitlines()
+    if usable_checkpoint(folder) is not None:
+        try:
+            model = load_model(folder)
+            warn_once.cache_clear()
+            with collected_warnings() as notes:
+                found = find_held_out(folder, model, data)
+            page |= {"notes": notes, "found": found, **_of_model(model, found, plan)}
+        except UserError as error:
+            if data is not None:
+                raise
+            page["why_not"] = "; ".join(filter(None, (error.message, error.hint)))
+            log.warning("the report does not examine the model: %s", page["why_not"])
+    return _template().render(
+        plan=plan, seen=seen, name=records.name_of(state), gain=records.gain(seen),
+        is_earlier=folder != state, sent=records.departures(state, stored_plan(state) or plan),
+        today=time.strftime("%Y-%m-%d %H:%M"), **page,
+    )  # fmt: skip
+
+
+def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]:
+    """Return the sections that need the model and the held-out samples."""
+    card, dataset = model.card, found.dataset
+    rows = np.sort(np.random.default_rng(0).permutation(len(dataset.test_y))[:MOST_ROWS])
+    page: dict[str, Any] = {"rows": len(rows), "round": model.checkpoint.t, "card": card}
+    if found.site is not None:
+        page["differences"] = differences(found.site, card, plan)
+    if card.task not in ("classification", "regression"):
+        return page | {"why_not": "its task is neither a class nor a number"}
+    columns = {name: own[rows] for name, own in (found.columns or {}).items() if model.columns}
+    y, positive = dataset.test_y[rows], None
+    # What is odd in these rows was said as they were read, and shuffled rows are odd on purpose.
+    logging.getLogger("peer").addFilter(silent := lambda _: False)
+    try:
+        inputs = (
+            model.inputs(columns) if columns else to_inputs(dataset.test_x[rows], dataset.scale)
+        )
+        if card.task == "regression":
+            y, train = (unscaled(own, card.target) for own in (y, dataset.train_y))
+            label = next(iter(card.labels), "value")
+            page["numbers"] = quality.of_numbers(y, model.scores_of(inputs), train, label)
+        else:
+            labels = class_labels(card)
+            names = [*map(str, card.schema.class_names or labels)]
+            page["classes"] = quality.of_classes(y, model.scores_of(inputs), dataset.train_y, names)
+            y, positive = labels[y], labels[1]
+        if columns:
+            page["importance"] = importance(model.estimator(), columns, y, positive)
+    finally:
+        logging.getLogger("peer").removeFilter(silent)
+    return page
+
+
+def _template() -> jinja2.Template:
+    loader = jinja2.FileSystemLoader(Path(__file__).parent)
+    environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True)
+    environment.filters |= {
+        "bytes": human_bytes,
+        "percent": percent,
+        "count": "{:,}".format,
+        "number": lambda value: f"{value:,.0f}" if 100 <= abs(value) < 1e9 else f"{value:.3g}",
+        "day": lambda when: time.strftime("%Y-%m-%d", time.localtime(when)),
+        "name": partial(printable, most=200),
+    }
+    return environment.get_template("report.html.jinja")

@@ -1,0 +1,64 @@
+"""What a state's own records say: the verdict, and what has left the device."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from pathlib import Path
+from typing import Any
+
+from peer.base.audit import FILE, read_audit
+from peer.metrics import verdict_text
+from peer.metrics.difference import of_site
+from peer.network.wire.contents import contents_of
+from peer.observing.federation_log import FederationLog
+from peer.plan import Plan
+from peer.runtime.floors import Floors
+from peer.storage.admission import Admission
+
+
+def name_of(state: Path) -> str:
+    """Return the name on a device's ticket, else that of its directory. Raises StateError."""
+    admission = Admission.of(state)
+    return (admission and admission.name) or state.resolve().name
+
+
+def gain(log: FederationLog) -> Any:
+    """Return the newest verdict of a log's only peer; None before its first."""
+    if (told := next(iter(log.verdicts()), None)) is None:
+        return None
+    verdict, lines = told.verdict, {}
+    if verdict.error is not None and not verdict.is_own_only:
+        lines["This site"] = of_site(verdict.error).to_json() | {"outcome": verdict.outcome}
+    if log.overall is not None:
+        lines[f"All {log.overall.sites} sites"] = log.overall.to_json()
+    lines = {name: own for name, own in lines.items() if own["change_interval"]}
+    return {
+        "verdict": verdict,
+        "round": log.sighting(told.index).verdict_round,
+        "said": verdict_text.cells(log.plan, told),
+        "headline": log.headline.for_class(verdict.positive),
+        "overall": log.overall and verdict_text.summed_line(log.overall),
+        "lines": lines,
+        "reach": max(
+            [0.01, *(abs(end) for own in lines.values() for end in own["change_interval"])]
+        ),
+    }
+
+
+def departures(state: Path, plan: Plan) -> Any:
+    """Return the audit's totals by kind and recipient; None without an audit. Raises StateError."""
+    if not (state / FILE).exists():
+        return None
+    entries, damaged = read_audit(state)
+    sizes: dict[str, Counter[str]] = defaultdict(Counter)
+    for entry in entries:
+        sizes[entry.kind][entry.to] += entry.bytes
+    return {
+        "entries": entries,
+        "damaged": damaged,
+        "kinds": sorted(sizes.items(), key=lambda kind: -kind[1].total()),
+        "contents": contents_of(plan),
+        "spent": max((own.epsilon for own in entries if own.epsilon is not None), default=None),
+        "plan": plan,
+        "floors": Floors.stored(state),
+    }
