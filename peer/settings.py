@@ -57,7 +57,13 @@ if TYPE_CHECKING:
 
 
 class PeerSettings(BaseSettings):
-    """Settings of one `peer` process."""
+    """Settings of one `peer` process.
+
+    Example:
+        >>> from panmesh import PeerSettings
+        >>> settings = PeerSettings(bootstrap=["127.0.0.1:7700"], data="mine.csv", state="p0")
+        >>> settings.check()  # raises UserError if the settings contradict each other
+    """
 
     model_config = SettingsConfigDict(
         env_prefix=PREFIX, env_ignore_empty=True, extra="forbid", frozen=True

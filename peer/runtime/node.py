@@ -89,6 +89,17 @@ class Peer:
     is called with the peer's address, `on_round` with the plan and the metrics of every finished
     round, once its checkpoint is written. `hooks` are an experiment's; `surroundings` is their
     former name. `traces` has no effect.
+
+    Example:
+        >>> import asyncio
+        >>> from panmesh import Peer, PeerSettings, Plan
+        >>> async def two_peers(plan):
+        ...     at = asyncio.Future()  # the address of the first
+        ...     one = Peer(PeerSettings(index=0, state="p0"), plan=plan, on_listening=at.set_result)
+        ...     running = asyncio.create_task(one.run())
+        ...     two = Peer(PeerSettings(index=1, state="p1", peer=[await at]), plan=plan)
+        ...     return await asyncio.gather(running, two.run())
+        >>> results = asyncio.run(two_peers(Plan(n=2, rounds=1)))
     """
 
     def __init__(
