@@ -132,5 +132,5 @@ def test_the_pictures_of_the_algorithms_can_be_drawn_again(tmp_path: Path) -> No
     loaded(DOCS / "images" / "draw.py").main(tmp_path)
     drawn = {picture.name for picture in tmp_path.iterdir()}
     text = (DOCS / "reference/methods/algorithms.md").read_text(encoding="utf-8")
-    assert drawn and all(f"(images/{name})" in text for name in drawn)
+    assert drawn and all(f"(../../images/{name})" in text for name in drawn)
     assert drawn <= {picture.name for picture in (DOCS / "images").iterdir()}
