@@ -59,9 +59,9 @@ def _render(node: BootstrapNode) -> Group:
         }
         rows.append(row)
     present = sum(log.presence(i) is Presence.JOINING for i in log.peers if i not in registered)
-    present += sum(entry.present for entry in registered.values())
+    present += sum(entry.present for i, entry in registered.items() if i in log.members)
     title = f"{log.name} at {place(node.address)}: {present} of {len(log.members)} present"
-    listed = status_text.peer_table(rows, overview.titles(log), ("address", "path"))
+    listed = status_text.peer_table(rows, overview.titles(log), ("score", "address", "path"))
     return Group(
         *status_text.problems(log), Text(title), *listed, *status_text.gain_and_partners(log)
     )
@@ -116,8 +116,8 @@ def _cells(
     """
     plan, summary, headline = log.plan, results.summary(), results.headline
     title = (
-        f"{plan.name} ({plan.method}, {plan.data}): {summary['finished']} of {summary['n']} peers "
-        f"have finished {summary['rounds']} rounds"
+        f"{plan.name}: {summary['finished']} of {summary['n']} peers have finished "
+        f"{summary['rounds']} rounds"
     )
 
     def figures(score: float | None, precision: float | None) -> dict[str, str]:
@@ -130,7 +130,7 @@ def _cells(
         result = results.peers.get(index)
         t = str(log.sighting(index).round or "-") if result is None else str(result.round)
         precision = result.precision if result is not None and result.finished else None
-        state = str(log.presence(index)) if has_states else ""
+        state = log.presence(index).word if has_states else ""
         cells = {"peer": str(index), "site": site_cell(plan, index), "state": state, "round": t}
         rows.append(cells | figures(results.score_of(index), precision))
     mean, worst = scores_in(summary)

@@ -27,6 +27,8 @@ EVENTS = 1000
 """Events that are kept."""
 KEPT = 20_000
 """Rows that are kept, about 7 kB each: of longer runs older rounds become sparser."""
+RENEWALS = 500
+"""Verdicts of a peer whose scores are kept for the curves, the newest."""
 _YEARS = 10 * 366 * 86_400.0
 
 
@@ -52,6 +54,8 @@ class FederationLog:
         self.overall: Overall | None = None
         """The newest verdict over all sites that a masked sum has given."""
         self._overall_round = 0
+        self.renewals: dict[int, tuple[float, float]] = {}
+        """The federated error and the error alone of such verdicts, by round."""
         self.events: deque[Event] = deque(maxlen=EVENTS)
         self.trouble = ""
         """Why the source tells less than it should at the moment; empty if it does not."""
@@ -78,6 +82,8 @@ class FederationLog:
             return
         self.plan, self.headline = plan, headline_of(plan)
         self.version += 1
+        if plan.digest != before.digest:
+            self.overall, self._overall_round, self.renewals = None, 0, {}
         for index, seen in [*self._seen.items()]:
             if plan.digest != before.digest:
                 self.forget(index)
@@ -189,12 +195,19 @@ class FederationLog:
             self._see_verdict(report.verdict_round, told)
 
     def _see_overall(self, t: int, overall: Overall | None) -> None:
-        if overall is not None and t > self._overall_round:
+        if overall is None:
+            return
+        _keep(self.renewals, t, overall.errors.federated, overall.errors.alone)
+        if t > self._overall_round:
             self.overall, self._overall_round = overall, t
             self.version += 1
 
     def _see_verdict(self, t: int, told: PeerVerdict | None) -> None:
-        if told is not None and t >= (seen := self._seen[told.index]).verdict_round:
+        if told is None:
+            return
+        seen = self._seen[told.index]
+        _keep(seen.renewals, t, told.verdict.federated, told.verdict.alone)
+        if t >= seen.verdict_round:
             seen.verdict, seen.verdict_round = told, t
             self.version += 1
 
@@ -404,4 +417,13 @@ class FederationLog:
             changes = {"+": {*choice.bag} - {*former.bag}, "-": {*former.bag} - {*choice.bag}}
             parts = [f"{k} {peer_names(self.plan, sorted(v))}" for k, v in changes.items() if v]
             if parts:
-                self._tell(when, index, f"NAEM changes its bag: {' '.join(parts)}")
+                self._tell(when, index, f"changes whom it learns with: {' '.join(parts)}")
+
+
+def _keep(
+    renewals: dict[int, tuple[float, float]], t: int, federated: float | None, alone: float | None
+) -> None:
+    if federated is not None and alone is not None:
+        renewals[t] = federated, alone
+    if len(renewals) > RENEWALS:
+        del renewals[min(renewals)]

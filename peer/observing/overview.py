@@ -19,23 +19,49 @@ from peer.metrics.formatting import (
 from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import GONE, Presence
+from peer.plan.tables.common import LEAST_MEMBERS
 
 MOST_PROBLEMS = 8
 """Peers whose problems are told one by one."""
-OPTIONAL = ("cluster", "balanced", "bag", "precision", "recall", "sent", "received", "path")
+OPTIONAL = (
+    "cluster",
+    "score",
+    "balanced",
+    "bag",
+    "precision",
+    "recall",
+    "sent",
+    "received",
+    "path",
+)
 """The keys of `health_cells` that a table leaves out where no peer has a value."""
+METHODS = {
+    "auto": "averages a site's network with those that fit its rows, and then blends it with other "
+    "models",
+    "panm-loss": "averages a site's network with those that have the least loss on its rows",
+    "panm-grad": "averages a site's network with those that training changes in the same direction",
+    "cfl": "has a coordinator, which splits the sites into groups with one network each",
+    "fedavg": "trains one network for all sites",
+    "local": "trains the network at each site alone",
+}
+"""What the usual methods do, as the rest of a sentence."""
+OTHER_METHOD = "decides whose networks a site averages with its own"
+SUMMED = "learns from masked sums over all sites here, so no site chooses partners"
+_TITLES = {"balanced": "balanced accuracy", "bag": "partners", "path": "connection"}
 
 
 def state_line(log: FederationLog) -> str:
     """Return how many peers are in which state, and how far they are."""
     plan, counts = log.plan, Counter(map(log.presence, log.peers))
-    states = ", ".join(f"{counts[state]} {state}" for state in Presence if counts[state])
+    states = ", ".join(f"{counts[state]} {state.word}" for state in Presence if counts[state])
+    total = counts.total()
+    states = states and f"{total} {titles(log)['peer']}{'s' * (total > 1)} ({states})"
     if log.is_over:
         return f"finished after {log.round} rounds; {states}"
     if not log.round:
         here = counts[Presence.ALIVE] + counts[Presence.JOINING]
         is_short = here < plan.quorum and not log.partial and not log.trouble
-        when = f"learning begins with {plan.quorum} present" if is_short else "before round 1"
+        when = f"learning begins when {plan.quorum} are running" if is_short else "before round 1"
         return f"{states or 'no device yet'}; {when}"
     pace = f", one every {duration(plan.pace)}" if plan.pace else ""
     return f"{states}; round {round_of(plan, log.round)}{pace}"
@@ -58,18 +84,29 @@ def problems(log: FederationLog) -> list[str]:
 def health_cells(log: FederationLog, index: int) -> dict[str, str]:
     """Return a peer's line of a table; a dash where there is nothing."""
     seen, cells = log.sighting(index), row_cells(log.plan, log.last(index))
+    is_usable = shows_score(log, index)
     return {
         "peer": site_name(log.plan, index),
-        "state": str(seen.presence),
+        "state": seen.presence.word,
         "since": "-" if seen.since is None else clock_time(seen.since),
         **cells,
         "cluster": "-" if log.plan.partition.names else cells["cluster"],
         # Others may have reported a later round than that of the last row.
         "round": str(seen.round or "-"),
-        "score": log.headline.format(seen.score),
+        "score": log.headline.format(seen.score if is_usable else None),
+        "balanced": cells["balanced"] if is_usable else "-",
         "path": "-" if seen.presence in GONE else seen.path or "-",
         "wrong": log.wrong(index),
     }
+
+
+def shows_score(log: FederationLog, index: int) -> bool:
+    """Tell whether the score of a peer's last round is worth showing beside that round. With a
+    blend it is the bare network's between renewals, and the verdict has the usable model's."""
+    plan = log.plan
+    return not plan.blends or (
+        not plan.has_verdict and plan.periods.ends(log.sighting(index).round)
+    )
 
 
 def event_line(log: FederationLog, event: Event) -> str:
@@ -78,11 +115,11 @@ def event_line(log: FederationLog, event: Event) -> str:
 
 
 def titles(log: FederationLog) -> dict[str, str]:
-    """Return the headings of the columns `peer` and `score`."""
+    """Return the headings of `health_cells`, where they differ from its keys."""
     peer = "device" if log.plan.devices else "site" if log.plan.has_names else "peer"
     told = (own.verdict.positive for own in log.verdicts())
     positive = next(told, None) or positive_of(log.plan)
-    return {"peer": peer, "score": log.headline.for_class(positive).title}
+    return {"peer": peer, "score": log.headline.for_class(positive).title, **_TITLES}
 
 
 def gain_lines(log: FederationLog) -> list[str]:
@@ -90,11 +127,40 @@ def gain_lines(log: FederationLog) -> list[str]:
     plan, summed = log.plan, [verdict_text.summed_line(log.overall)] if log.overall else []
     if verdicts := log.verdicts():
         return summed or verdict_text.overall_lines(plan, verdicts)
-    if plan.hides_scores and plan.has_verdict:
-        return [*summed, "Each site's own scores and verdict stay on its device"]
-    if not plan.has_verdict or log.round >= plan.last:
+    if not plan.has_verdict:
         return []
-    return [f"The first verdicts come after round {plan.periods.end_of(log.round + 1)}"]
+    due = []
+    if log.round < (plan.rounds if plan.hides_scores else plan.last) and not summed:
+        due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
+    if not plan.hides_scores:
+        return [f"{line}, with their verdicts" for line in due]
+    private = "Each site's own scores and verdict stay on its device"
+    private += ". With noise, there is no verdict over all sites either" * plan.has_noise
+    return [*summed, *due, private]
+
+
+def method_line(log: FederationLog) -> str:
+    """Return a sentence that says what the plan's method does."""
+    name = log.plan.method
+    return f"The method {name} {SUMMED if log.plan.by_sums else METHODS.get(name, OTHER_METHOD)}."
+
+
+def revoked_lines(log: FederationLog) -> list[str]:
+    """Return a sentence about revoked members that the others' models have learned from."""
+    plan, states = log.plan, {index: log.sighting(index) for index in log.peers}
+    revoked = [i for i, seen in states.items() if seen.presence is Presence.REVOKED and seen.round]
+    if not revoked or plan.traits.is_alone:
+        return []
+    said = f"The models still hold what they learned from the rows of {peer_names(plan, revoked)}"
+    # Nobody reports who took part in a fit, so only a fit that cannot happen is certain.
+    if plan.epsilon:
+        return [f"{said} (revoked): with epsilon, the models from sums are not fitted again."]
+    if plan.has_sums and len(log.members) < LEAST_MEMBERS:
+        return [f"{said} (revoked): a new fit from sums needs {LEAST_MEMBERS} members."]
+    refit = " The models from sums drop them at the next fit." * plan.has_sums
+    return [
+        f"The networks keep what they learned from {peer_names(plan, revoked)} (revoked).{refit}"
+    ]
 
 
 def partner_lines(log: FederationLog) -> list[str]:

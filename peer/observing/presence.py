@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from peer.metrics.verdict_figures import PeerVerdict
@@ -26,6 +26,11 @@ class Presence(StrEnum):
     EXPIRED = "expired"
     REVOKED = "revoked"
 
+    @property
+    def word(self) -> str:
+        """The state as people read it; programs get the value."""
+        return {"alive": "running", "suspect": "silent"}.get(self, self.value)
+
 
 HERE = frozenset({Presence.ALIVE, Presence.JOINING, Presence.FINISHED})
 GONE = frozenset({Presence.DEAD, Presence.LEFT, Presence.REVOKED})
@@ -38,7 +43,8 @@ class Sighting:
 
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
     `round`: its last finished one, with its `score`. `path`: see
-    `peer.network.wire.devices.DeviceReport`.
+    `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
+    model alone, by the round of a verdict.
     """
 
     presence: Presence = Presence.WAITED
@@ -49,6 +55,7 @@ class Sighting:
     verdict: PeerVerdict | None = None
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()
+    renewals: dict[int, tuple[float, float]] = field(default_factory=dict)
 
 
 def change_text(before: Presence, now: Presence) -> str:

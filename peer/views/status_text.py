@@ -1,4 +1,4 @@
-"""A federation on a terminal of 80 columns: health, then gain, then who learns with whom."""
+"""A federation on a terminal of 80 columns: faults, the verdicts, each peer, and its partners."""
 
 from __future__ import annotations
 
@@ -20,16 +20,17 @@ from peer.observing.federation_log import Event, FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
 from peer.views.terminal import LiveView, cluster_mark, table
+from peer.views.web.intervals import MEANINGS
 
 NAME_WIDTH = 19
 _HEALTH = ("peer", "cluster", "round", "score", "balanced", "bag", "precision", "sent", "path")
-_GAIN = ("peer", "outcome", "difference", "federated", "alone", "needed")
+_GAIN = ("peer", "outcome", "alone", "federated", "pooled", "difference", "needed")
 _WORDY = ("peer", "cluster", "state", "path", "address", "outcome", "difference")
 """The columns that are aligned to the left."""
-_LIVE_WORDS = {Presence.ALIVE: "running", Presence.DEAD: "gone"}
+_IF_ANY = ("pooled", "needed", "round")
 STYLES: Mapping[str, str] = {
     Presence.DEAD: "bold red",
-    Presence.SUSPECT: "yellow",
+    Presence.SUSPECT.word: "yellow",
     Presence.FINISHED: "green",
     Presence.REVOKED: "dim",
     "gain": "green",
@@ -42,7 +43,7 @@ def print_status(log: FederationLog, *, as_json: bool) -> bool:
     if as_json:
         print(json.dumps(log.summary(), indent=2))
     else:
-        print_parts(_status(log, {}))
+        print_parts(_status(log))
     return log.is_healthy
 
 
@@ -53,22 +54,22 @@ def print_parts(parts: Sequence[RenderableType]) -> None:
         console.print(part)
 
 
-def _status(log: FederationLog, words: Mapping[Presence, str]) -> list[RenderableType]:
-    """Return all that is shown of a federation; `words` replace the names of states."""
+def _status(log: FederationLog) -> list[RenderableType]:
+    """Return all that is shown of a federation."""
     parts = problems(log)
     if log.trouble and log.is_over:
         parts.insert(0, Text(log.trouble))
-    parts += [Text(f"{log.name} ({log.plan.method}): {overview.state_line(log)}"), Text()]
+    parts += [Text(f"{log.name}: {overview.state_line(log)}"), *_gain(log), Text()]
     rows = []
     for index in log.peers:
-        cells, presence = overview.health_cells(log, index), log.presence(index)
+        cells = overview.health_cells(log, index)
         row: dict[str, str | Text] = {key: cells[key] for key in _HEALTH}
         row["peer"] = site_name(log.plan, index, NAME_WIDTH)
         row["cluster"] = cluster_mark(cells["cluster"])
-        row["state"] = Text(words.get(presence, presence), STYLES.get(presence, ""))
+        row["state"] = Text(cells["state"], STYLES.get(cells["state"], ""))
         rows.append(row)
-    listed = peer_table(rows, overview.titles(log), overview.OPTIONAL)
-    return [*parts, *listed, *gain_and_partners(log)]
+    titles = overview.titles(log) | {"balanced": "balanced\naccuracy"}
+    return [*parts, *peer_table(rows, titles, overview.OPTIONAL), *_partners(log)]
 
 
 def problems(log: FederationLog) -> list[RenderableType]:
@@ -77,11 +78,16 @@ def problems(log: FederationLog) -> list[RenderableType]:
 
 
 def gain_and_partners(log: FederationLog) -> list[RenderableType]:
-    """Return the verdicts, and who learns with whom unless a single verdict has said so."""
+    """Return the verdicts, and who learns with whom."""
+    return [*_gain(log), *_partners(log)]
+
+
+def _partners(log: FederationLog) -> list[RenderableType]:
+    """Return who learns with whom unless a single verdict has said so, and who no longer does."""
     lines = overview.partner_lines(log)
-    if not lines or len(lines) == len(log.verdicts()) == 1:
-        return _gain(log)
-    return [*_gain(log), Text(), *map(Text, lines)]
+    lines = [] if len(lines) == len(log.verdicts()) == 1 else lines
+    lines += overview.revoked_lines(log)
+    return [Text(line) for line in ("", *lines) if lines]
 
 
 def _gain(log: FederationLog) -> list[RenderableType]:
@@ -103,15 +109,18 @@ def verdict_parts(
     verdicts: Sequence[PeerVerdict],
     titles: Mapping[str, str],
     rounds: Mapping[int, int],
+    pooled: Mapping[int, float | None] | None = None,
 ) -> list[RenderableType]:
     """Return a table of verdicts, one of two classes' scores, and the warnings. `titles` head the
-    columns `peer` and `score`; `rounds` are those of the verdicts, where they are renewed."""
+    columns `peer` and `score`; `rounds` are those of the verdicts, where they are renewed.
+    `pooled` has the pooled model's scores, in a simulation."""
     rows, by_class = [], []
     measures = [told.verdict.error.measure for told in verdicts if told.verdict.error]
     headings = {"outcome": "verdict", "difference": measures[0] if measures else "difference"}
-    headings |= {"federated": f"{titles['score']},\nfederated", "needed": "test rows\nneeded"}
+    headings |= {"alone": f"{titles['score']}\nalone", "needed": "test rows\nneeded"}
     for told in verdicts:
         cells, verdict = verdict_text.cells(plan, told), told.verdict
+        cells["pooled"] = headline_of(plan).format((pooled or {}).get(told.index))
         row: dict[str, str | Text] = {key: cells[key] for key in _GAIN}
         row["peer"] = site_name(plan, told.index, NAME_WIDTH)
         row["outcome"] = Text(cells["outcome"].partition(" (")[0], STYLES.get(verdict.outcome, ""))
@@ -121,7 +130,8 @@ def verdict_parts(
         rows.append(row | {"round": str(rounds.get(told.index, ""))})
         if scores := verdict_text.class_scores(verdict):
             by_class.append({"peer": row["peer"], **scores})
-    parts: list[RenderableType] = [*peer_table(rows, {**headings, **titles}, ("needed", "round"))]
+    parts: list[RenderableType] = [*peer_table(rows, {**headings, **titles}, _IF_ANY)]
+    parts += [Text(f"{name}: {MEANINGS[name]}", "dim") for name in [*MEANINGS][: 2 + bool(pooled)]]
     if alike := [row for row in by_class if row.keys() == by_class[0].keys()]:
         parts += [Text(), *peer_table(alike, titles, ())]
     return [*parts, *(Text(line, "yellow") for line in verdict_text.warning_lines(plan, verdicts))]
@@ -150,7 +160,7 @@ class WatchView(LiveView):
     def first_line(self) -> str:
         plan = self._log.plan
         who = f"{plan.n} peers" if plan.n else plan.name
-        return f"watching {who}: {plan.method} on {plan.data}, {rounds_of(plan)}"
+        return f"watching {who}: {rounds_of(plan)} by the method {plan.method}"
 
     def last_line(self) -> str:
         log, summary = self._log, self._log.summary()
@@ -167,7 +177,7 @@ class WatchView(LiveView):
         self._version = log.version
         if self.live:
             # Made here: the thread that draws must not go through a log that changes.
-            self._shown = Group(*_status(log, _LIVE_WORDS))
+            self._shown = Group(*_status(log))
             return
         for event in [*takewhile(lambda own: own is not self._printed, reversed(log.events))][::-1]:
             print(overview.event_line(log, event), flush=True)

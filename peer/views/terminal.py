@@ -141,14 +141,16 @@ class LiveView:
 
 def round_line(plan: Plan, row: MetricRow) -> str:
     """Return a line about a finished round of one peer."""
-    parts = [f"{plan.name} ({plan.method}, {plan.data})", peer_title(plan, row.index)]
-    parts.append(f"round {round_of(plan, row.t, '/')}")
+    parts = [plan.name, peer_title(plan, row.index), f"round {round_of(plan, row.t, '/')}"]
     headline = headline_of(plan).for_class(positive_of(plan))
-    parts.append(headline.text(headline.of(row)))
+    if plan.blends and not plan.periods.ends(row.t):  # the row's score is the bare network's
+        parts.append(f"next model after round {plan.periods.end_of(row.t)}")
+    else:
+        parts.append(headline.text(headline.of(row)))
     if row.t >= plan.last and (balanced := balanced_beside(plan, row)) is not None:
         parts.append(BALANCED_ACCURACY.text(balanced))
     if row.bag_size is not None:
-        parts.append(f"bag {row.bag_size}")
+        parts.append(f"partners {row.bag_size}")
     if row.precision is not None:
         parts.append(f"precision {ratio(row.precision)}")
     if row.epsilon is not None:
@@ -256,39 +258,16 @@ class FederationView(LiveView):
     def last_line(self) -> str:
         total = self._totals()
         finished = sum(row.t >= self._plan.last for row in self._rows.values())
-        titles = {"balanced": BALANCED_ACCURACY.title, "precision": "precision"}
-        parts = [f"{self._headline.title} {total['score']}"]
-        parts += [f"{title} {total[key]}" for key, title in titles.items() if total[key] != "-"]
-        parts.append(f"{total['sent']} sent")
-        return f"{finished} of {self._plan.n} peers finished: {', '.join(parts)}"
-
-    def _totals(self) -> Mapping[str, str]:
-        rows = list(self._rows.values())
-        headline = self._headline
-        precision = [row.precision for row in rows if row.precision is not None]
-        return {
-            "peer": "all",
-            "round": str(min((row.t for row in rows), default=0)),
-            "score": headline.format(headline.mean(map(headline.of, rows))),
-            "balanced": percent(headline.mean(balanced_beside(self._plan, row) for row in rows)),
-            "precision": ratio(sum(precision) / len(precision) if precision else None),
-            "sent": human_bytes(sum(row.wire_sent for row in rows)),
-            "received": human_bytes(sum(row.wire_received for row in rows)),
-        }
-
-    def _render(self) -> Table:
-        from rich import box
-
-        plan, totals = self._plan, self._totals()
-        rows = [self._cells(index) for index in range(plan.n)]
-        optional = ("site", "cluster", "balanced", "precision")
-        headings = columns_of(rows, {"score": self._headline.title}, optional)
+        titles = {"score": self._headline.title, "balanced": "balanced\naccuracy"}
+        titles["bag"] = "learns\nwith"
+        headings = columns_of(rows, titles, optional)
         made = table(
             rows,
             headings,
             left=("site", "cluster", "state"),
             box=box.SIMPLE_HEAD,
-            padding=(0, 0 if "balanced" in headings else 1, 0, 0),  # to fit 80 columns
+            padding=(0, 0 if len(headings) > 8 else 1, 0, 0),  # to fit 80 columns
+            show_edge=False,
             show_footer=True,
             title_style="bold",
             title=f"{plan.method} on {plan.data}, {rounds_of(plan)}",

@@ -80,7 +80,8 @@ def pictures_of_run(
         yield Drawn(
             "accuracy" if headline.is_accuracy else "score", f"{headline.capitalised} over rounds",
             f"Each thin line is a peer on its own test set{coloured}; the thick one is the mean."
-            + some,
+            + " Only a round that ends with a usable model shows its score; the others show the "
+            "network in training." * plan.blends + some,
             accuracy_figure(plan, honest, references),
         )  # fmt: skip
     if perplexity(plan, 0.0) is not None:
@@ -196,7 +197,8 @@ def _score_pictures(collection: Collection) -> Iterator[Drawn]:
         "learning", "What the methods learn",
         "The mean over peers and seeds, and a band of one standard deviation over seeds: against "
         "rounds, what a peer has received in models and evidence, and time where rounds took time "
-        "of their own. Who receives nothing is a level line there.", learning_figure(collection),
+        "of their own. A method that receives nothing is drawn there as a level line.",
+        learning_figure(collection),
     )  # fmt: skip
     yield Drawn(
         "final", "How it ends",
@@ -221,6 +223,12 @@ def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
             "stage 1 if peers of the own cluster are always the more similar.",
             bags_figure(collection),
         )  # fmt: skip
+    yield from pictures_of_averaging(collection)
+
+
+def pictures_of_averaging(collection: Collection) -> Iterator[Drawn]:
+    """Yield who averaged with whom in many runs, if anybody did."""
+    runs = collection.runs
     if any(row.neighbours for run in runs for row in run.topology):
         yield Drawn(
             "averaging", "Who averaged with whom",

@@ -62,6 +62,11 @@ class Page:
     partners: Sequence[PartnerTable] = ()
     by_site: Sheet | None = None
     verdicts: VerdictTable | None = None
+    advice: Sequence[str] = ()
+    """Sentences under the verdicts."""
+    first_picture: Picture | None = None
+    methods: Sequence[tuple[str, str]] = ()
+    """The names in `sheet`, each with the rest of a sentence that explains it."""
 
 
 def write_page(page: Page, path: Path) -> Path:

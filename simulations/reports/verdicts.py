@@ -1,4 +1,4 @@
-"""The verdicts of a run, as the table of its report."""
+"""The verdicts of a run, as its report shows them."""
 
 from __future__ import annotations
 
@@ -6,33 +6,36 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from peer.metrics import verdict_text
-from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import PeerVerdict, verdict_in
 from peer.plan import Plan
 from peer.storage.run_directory import final_rows
+from peer.views.web import intervals
 from simulations.reports.devices import as_run
+from simulations.reports.latex import Sheet
 
-LISTED = 200
-"""Peers that the table lists at most."""
+_DRAWN = ("outcome", "difference", "interval", "federated", "rows", "needed")
 
 
 @dataclass(frozen=True)
 class VerdictTable:
-    """All `verdicts`, and plain text. A line has its outcome, and its cells by `headings`."""
+    """All `verdicts`, their `drawing` as HTML, and as plain text all else."""
 
     verdicts: Sequence[PeerVerdict]
     overall: Sequence[str]
     warnings: Sequence[str]
-    headings: Mapping[str, str]
-    lines: Sequence[tuple[str, Mapping[str, str]]]
-    caption: str
+    drawing: str
+    details: Sheet
 
 
 def verdict_table(
-    plan: Plan, rows: Sequence[MetricRow], topology: Sequence[TopologyRow]
+    plan: Plan,
+    rows: Sequence[MetricRow],
+    topology: Sequence[TopologyRow],
+    pooled: Mapping[int, float | None] | None = None,
 ) -> VerdictTable | None:
-    """Return the table of a run's rows; None if no honest peer has a verdict."""
+    """Return the table of a run's rows; None if no honest peer has a verdict. `pooled` has the
+    pooled model's score by peer."""
     goes_on = plan.until is not None
     # Only a row at the end of a period has a verdict.
     newest = final_rows(row for row in rows if row.verdict is not None)
@@ -40,40 +43,24 @@ def verdict_table(
     then = final_rows(row for row in topology if row.t <= rounds.get(row.index, 0))
     choices = {row.index: row for row in then}
     found = (verdict_in(plan, row, choices.get(row.index)) for row in newest)
-    everybody = verdicts = [told for told in found if told is not None]
+    verdicts = [told for told in found if told is not None]
     if not verdicts:
         return None
-    headline = headline_of(plan)
-    caption = (
-        "On each peer's own test rows, the model that it exports is compared with the best one "
-        "that it trained alone. "
-    )
-    if any(told.verdict.error for told in verdicts):
-        caption += (
-            "The verdict goes by the error that the difference names; the Brier score is the "
-            "squared error of the probabilities. The federation's verdict pools all test rows, "
-            "each site on its own scale, so it can tell where a single site cannot. "
-        )
-    if goes_on:
-        caption += "Each peer has its newest verdict here, and its partners of that round."
-    else:
-        caption += "Partners are those at the end of the run."
-    if len(verdicts) > LISTED:
-        caption += (
-            f" These are {LISTED} of {len(verdicts):,} peers, evenly spaced from the worst "
-            "difference to the best; metrics.jsonl has all."
-        )
-        ranked = sorted(verdicts, key=lambda told: told.gain(headline.sign))
-        verdicts = [ranked[k * (len(ranked) - 1) // (LISTED - 1)] for k in range(LISTED)]
-    named = as_run(plan, rows, topology)
-    headings = verdict_text.table_headings(named, verdicts)
+    named, listed = as_run(plan, rows, topology), intervals.listed(plan, verdicts)
+    headings = verdict_text.table_headings(named, listed)
+    headings = {key: text for key, text in headings.items() if key not in _DRAWN}
+    headings |= {"alone": "model alone, chosen on training rows"}
     headings |= {"peer": "site"} if named.partition.names else {}
-    headings |= {"round": "round"} if goes_on else {}
-    lines = []
-    for told in verdicts:
-        cells = dict.fromkeys(headings, "-") | verdict_text.table_cells(named, told)
-        cells["round"] = f"{rounds[told.index]:,}"
-        lines.append((told.verdict.outcome, cells))
-    overall = verdict_text.overall_lines(named, everybody)
-    warnings = verdict_text.warning_lines(named, everybody)
-    return VerdictTable(everybody, overall, warnings, headings, lines, caption)
+    lines = [verdict_text.table_cells(named, told) for told in listed]
+    columns = {text: [line.get(key, "-") for line in lines] for key, text in headings.items()}
+    caption = "Partners are those at the end of the run."
+    if goes_on:
+        columns["round"] = [f"{rounds[told.index]:,}" for told in listed]
+        caption = "Each peer has its newest verdict here, and its partners of that round."
+    return VerdictTable(
+        verdicts,
+        verdict_text.overall_lines(named, verdicts),
+        verdict_text.warning_lines(named, verdicts),
+        intervals.STYLE + intervals.comparison(named, verdicts, pooled=pooled),
+        Sheet(caption, columns, [], [None] * len(listed)),
+    )

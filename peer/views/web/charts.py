@@ -5,6 +5,7 @@ from __future__ import annotations
 import html
 import math
 from collections.abc import Iterable, Mapping, Sequence
+from statistics import fmean
 from typing import Any, TypeGuard, TypeVar
 
 from peer.metrics.formatting import CLUSTER_COLOURS, peer_title, site_name
@@ -12,6 +13,7 @@ from peer.metrics.headline import Headline
 from peer.metrics.rows import TopologyRow, mutual_components
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import GONE, Presence
+from peer.views.web import intervals
 
 Options = dict[str, Any]
 Item = TypeVar("Item")
@@ -153,11 +155,9 @@ def _node(
 ) -> Options:
     seen = log.sighting(index)
     presence = seen.presence
-    said = [peer_title(log.plan, index), str(presence)]
+    said = [peer_title(log.plan, index), presence.word]
     if seen.round:
         said.append(f"round {seen.round}")
-    if seen.score is not None:
-        said.append(log.headline.text(seen.score))
     style: Options = {"color": GREY if presence in GONE else cluster_colour(cluster)}
     if presence in _ABSENT:
         style = {"color": "transparent", "borderColor": GREY, "borderWidth": 1}
@@ -196,6 +196,29 @@ def _averaging_edges(choices: Mapping[int, TopologyRow]) -> list[Options]:
     ]
 
 
+def usable_options(log: FederationLog, peers: Sequence[int]) -> Options:
+    """Return the mean score of some peers' usable models at each renewal, against their models
+    alone. Where no site's scores are known, return the errors of the federation's verdicts."""
+    metric, told = log.headline, [log.sighting(index).renewals for index in peers]
+    if log.overall is not None and len(peers) > 1 and not any(told):
+        metric, told = intervals.summed_error(log.overall.errors.measure), [log.renewals]
+    newest: dict[int, tuple[float, float]] = {}
+    means = []
+    for t in sorted({t for own in told for t in own}):
+        # A peer that misses a renewal keeps its model, so the mean stays over the same peers.
+        newest |= {place: own[t] for place, own in enumerate(told) if t in own}
+        means.append([t, *map(fmean, zip(*newest.values(), strict=True))])
+    series = []
+    for place, (name, kind) in enumerate({"federated": "solid", "alone": "dashed"}.items(), 1):
+        style = {"width": 3, "color": intervals.COLOURS[name], "type": kind}
+        line = _line(name, [[own[0], own[place]] for own in means], style)
+        series.append(line | {"showSymbol": len(means) < 30})
+    title = f"{metric.capitalised} of the usable model"
+    options = _curves(log, title, series, ["federated", "alone"], metric)
+    options["yAxis"].pop("max", None)  # the gap between the two lines is what matters
+    return options
+
+
 def accuracy_options(log: FederationLog) -> Options:
     """Return the headline metric over rounds: mean, worst, and each peer's where they are few."""
     rounds = _some(log.rounds)
@@ -212,7 +235,7 @@ def accuracy_options(log: FederationLog) -> Options:
     worst = [[t, own[1]] for t, own in curve.items()]
     series.append(_line("mean", mean, {"width": 3, "color": "#1976d2"}))
     series.append(_line("worst peer", worst, {"width": 2, "color": "#d32f2f", "type": "dashed"}))
-    title = f"{log.headline.title} on own test sets"
+    title = f"{log.headline.capitalised} of the networks on test rows"
     return _curves(log, title, series, ["mean", "worst peer"], log.headline)
 
 
@@ -220,7 +243,7 @@ def bags_options(log: FederationLog) -> Options:
     """Return the mean precision and recall of bags over rounds."""
     colours = {"precision": "#009E73", "recall": "#E69F00"}
     series = [_line(name, _means(log, name), {"color": colour}) for name, colour in colours.items()]
-    return _curves(log, "bags against true clusters, mean", series, [*colours], _RATIO)
+    return _curves(log, "Partners against true clusters", series, [*colours], _RATIO)
 
 
 def traffic_options(log: FederationLog) -> Options:
@@ -234,11 +257,14 @@ def traffic_options(log: FederationLog) -> Options:
         _line(names[key], [[t, own / 1e6] for t, own in _means(log, key)], {"color": c})
         for key, c in colours.items()
     ]
-    return _curves(log, "MB a peer so far, mean", series, list(names.values()))
+    return _curves(log, "Traffic of an average peer so far, in MB", series, list(names.values()))
 
 
 def peer_options(log: FederationLog, index: int) -> Options:
-    """Return one peer's headline metric over rounds, and precision and recall if it has them."""
+    """Return one peer's usable model against its model alone. Without a blend, return its
+    headline metric over rounds, and precision and recall if it has them."""
+    if log.plan.blends and log.plan.has_verdict:
+        return usable_options(log, [index])
     rows, headline = _some(log.rows_of(index)), log.headline
     score = _line(headline.title, [[r.t, headline.of(r)] for r in rows], {"color": "#1976d2"})
     bags = [

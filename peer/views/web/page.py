@@ -11,10 +11,10 @@ from nicegui import ui
 from peer.metrics.formatting import peer_title
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
-from peer.views.web import charts
+from peer.views.web import charts, intervals
 from peer.views.web.parts import Lines, heading, show_chart
 from peer.views.web.peer_page import PeerPage
-from peer.views.web.status import Health, VerdictTable
+from peer.views.web.status import Health, Peers, Verdicts
 
 REFRESH = 1.0
 """Seconds between two updates of a page."""
@@ -47,9 +47,11 @@ def _frame(title: str) -> None:
     """Lay out what every page has."""
     ui.page_title("panmesh: " + re.sub(r"[^\w .,:()-]", "?", title))
     ui.add_head_html("<script>document.documentElement.lang = 'en'</script>")
+    ui.add_head_html(intervals.STYLE)
     dark = ui.dark_mode(None)
     with ui.element("header").classes("w-full flex items-center justify-between"):
-        ui.label(title).classes("text-xl font-medium").props("role=heading aria-level=1")
+        named = ui.label(title).classes("text-xl font-medium [overflow-wrap:anywhere]")
+        named.props("role=heading aria-level=1")
         with ui.row().classes("items-center gap-1"):
             ui.link("all peers", "/").classes("p-2 underline text-inherit")
             turn = ui.button(
@@ -72,38 +74,41 @@ def _follow(log: FederationLog, draw: Callable[[], None]) -> None:
 
 
 class _Panel:
-    """One federation: health, gain, who learns with whom; then curves and events."""
+    """One federation: health, verdicts and peers; then who learns with whom, and events."""
 
     def __init__(self, log: FederationLog, number: int) -> None:
         self._log = log
         with ui.element("section").classes("w-full min-w-0").props(f'aria-label="{log.plan.name}"'):
-            self._health = Health(log, number)
-            self._verdicts = VerdictTable(log, number)
+            self._status = Health(log), Verdicts(log, number), Peers(log, number)
             with ui.element("div").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-x-6"):
                 with ui.element("div").classes("min-w-0"):
-                    heading("who learns with whom")
+                    heading("Who learns with whom")
+                    self._method = ui.label().classes("mb-1")
                     self._partners = Lines("max-h-40 overflow-auto")
                     self._partners.box.props("tabindex=0")
                     self._topology = _Topology(log)
                 with ui.element("div").classes("min-w-0"):
-                    heading("over the rounds")
+                    heading("Over the rounds")
                     self._accuracy = _chart(f"{log.headline.title} over rounds")
                     with ui.element("div").classes("grid grid-cols-1 sm:grid-cols-2 gap-2"):
                         self._bags = _chart("precision and recall")
                         self._traffic = _chart("traffic")
-            heading("events")
+            heading("Events")
             self._events = Lines("max-h-80 overflow-auto text-sm")
             self._events.box.props('tabindex=0 role=log aria-label="events"')
-            with ui.expansion("plan").classes("w-full"):
+            with ui.expansion("The plan").classes("w-full"):
                 self._plan = ui.label().classes("whitespace-pre-wrap font-mono text-sm")
         _follow(log, self._draw)
 
     def _draw(self) -> None:
         log = self._log
-        self._health.draw()
-        self._verdicts.draw()
-        self._partners.show(overview.partner_lines(log))
+        for part in self._status:
+            part.draw()
+        self._method.text = overview.method_line(log)
+        self._partners.show([*overview.partner_lines(log), *overview.revoked_lines(log)])
         self._topology.draw()
+        # With a blend, nobody uses the network of a round by itself.
+        self._accuracy.visible = not (log.plan.blends and log.plan.has_verdict)
         show_chart(self._accuracy, charts.accuracy_options(log))
         bags = charts.bags_options(log)
         self._bags.visible = any(series["data"] for series in bags["series"])
@@ -127,7 +132,9 @@ class _Topology:
         self._round: int | None = None
         with ui.row().classes("items-center gap-4 mt-2"):
             self._edges = ui.radio(
-                {"averaging": "averaging", "bags": "bags"}, value="averaging", on_change=self.draw
+                {"averaging": "this round", "bags": "chosen partners"},
+                value="averaging",
+                on_change=self.draw,
             ).props('inline dense aria-label="edges"')
             self._colours = ui.radio(
                 {"true": "true clusters", "found": "found clusters"}, value="true",
@@ -136,9 +143,10 @@ class _Topology:
         self._graph = ui.echart({"series": [{"type": "graph"}]}).classes("w-full h-80 sm:h-96")
         self._graph.props('role=img aria-label="topology"')
         ui.label(
-            "Colour: cluster; grey: dead, left or revoked; hollow: not here yet; red edge: does "
-            "not answer. Averaging: an arrow to the peer that takes the model. Bags: a line where "
-            "each is in the other's, a dashed arrow where only one is."
+            "An arrow leads to the peer that took another's network in this round. Among the "
+            "chosen partners, a line joins two peers that chose each other, and a dashed arrow "
+            "leads from one to its choice. A colour is a group that learns together. A grey peer "
+            "is gone, a hollow one is not here yet, and one with a red edge does not answer."
         ).classes("text-sm")
         with ui.row().classes("w-full items-center no-wrap gap-4"):
             self._live = ui.switch("live", value=True, on_change=self.draw)

@@ -10,6 +10,7 @@ from peer.metrics import verdict_text
 from peer.metrics.formatting import round_of, site_name
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import PeerVerdict
+from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.views.web import charts
 from peer.views.web.parts import show_chart
@@ -24,7 +25,12 @@ class PeerPage:
 
     def __init__(self, log: FederationLog, index: int) -> None:
         self._log, self._index = log, index
-        titles = {"score": log.headline.title}
+        of = " (between renewals, of the network in training)" * log.plan.blends
+        titles = {
+            "score": log.headline.title + of,
+            "bag": "partners",
+            "neighbours": "averaged with",
+        }
         columns = [
             {"name": name, "field": name, "label": titles.get(name, name), "align": "left"}
             for name in ("round", "score", "bag", "neighbours", "seconds", "notes")
@@ -45,14 +51,18 @@ class PeerPage:
         """Show what the log has now."""
         log, index = self._log, self._index
         seen, cluster = log.sighting(index), log.cluster_of(index)
-        facts = [log.wrong(index) or str(seen.presence)]
+        facts = [log.wrong(index) or seen.presence.word]
         if seen.round:
-            facts += [f"round {round_of(log.plan, seen.round)}", log.headline.text(seen.score)]
+            facts.append(f"round {round_of(log.plan, seen.round)}")
+        if seen.score is not None and overview.shows_score(log, index):
+            facts.append(log.headline.text(seen.score))
         if cluster is not None:
             facts.append(f"cluster {cluster}")
         self._facts.text = ", ".join(facts)
         self._verdict.draw()
-        show_chart(self._curves, charts.peer_options(log, index))
+        curves = charts.peer_options(log, index)
+        self._curves.visible = bool(curves["series"][0]["data"])
+        show_chart(self._curves, curves)
         similarities = charts.similarity_options(log, index)
         self._similarities.visible = similarities is not None
         if similarities is not None:

@@ -1,26 +1,25 @@
-"""A federation's status on the page: its health, then its verdicts."""
+"""A federation's status on the page: its health, its verdicts, and its peers."""
 
 from __future__ import annotations
 
 from nicegui import ui
 
 from peer.metrics import verdict_text
-from peer.metrics.formatting import columns_of, human_bytes
-from peer.metrics.verdict_figures import PeerVerdict
+from peer.metrics.formatting import columns_of
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
-from peer.views.web.parts import Lines, PeerTable, heading
+from peer.views.web import charts, intervals
+from peer.views.web.parts import Lines, PeerTable, heading, show_chart
 
 _HEADINGS = {"wrong": "what is wrong"}
 _ON_PHONES = ("peer", "state", "round", "score")
 """What is wrong stands above the table, too."""
-_TONES = {"gain": "good", "loss": "bad"}
 
 
 class Health:
     """The top of a federation's panel."""
 
-    def __init__(self, log: FederationLog, number: int) -> None:
+    def __init__(self, log: FederationLog) -> None:
         self._log = log
         self._problems = Lines(
             "w-full rounded p-3 mb-2 text-base font-medium bg-red-800 text-white"
@@ -30,23 +29,29 @@ class Health:
         self._well = ui.label("Nothing is wrong.")
         self._well.classes("w-full rounded p-3 mb-2 text-base bg-green-800 text-white")
         self._facts = ui.label().classes("text-base").props("role=status")
-        self._table = PeerTable(number, _ON_PHONES)
 
     def draw(self) -> None:
         """Show what the log has now."""
-        log, summary = self._log, self._log.summary()
+        log = self._log
         self._problems.show(overview.problems(log))
         warnings = verdict_text.warning_lines(log.plan, log.verdicts())
         self._warnings.show(warnings)
         self._well.visible = log.is_healthy and log.is_settled and not warnings
-        facts = f"{log.plan.method} on {log.plan.data} data: {overview.state_line(log)}"
-        if summary["score_mean"] is not None:
-            facts += (
-                f"; mean {log.headline.text(summary['score_mean'])} "
-                f"(worst {log.headline.format(summary['score_worst'])}), "
-                f"{human_bytes(summary['wire_sent'])} sent"
-            )
-        self._facts.text = facts
+        line = overview.state_line(log)
+        self._facts.text = f"{line[0].upper()}{line[1:]}."
+
+
+class Peers:
+    """A line for each peer: its state, its round and its traffic."""
+
+    def __init__(self, log: FederationLog, number: int) -> None:
+        self._log = log
+        heading("Who takes part")
+        self._table = PeerTable(number, _ON_PHONES)
+
+    def draw(self) -> None:
+        """Show what the log has now."""
+        log = self._log
         # The order is that of the indices, but a long table must not hide who needs help.
         peers = sorted(log.peers, key=lambda index: not log.wrong(index))
         rows = [overview.health_cells(log, index) for index in peers]
@@ -73,40 +78,27 @@ def _numbers(log: FederationLog, index: int) -> dict[str, float | None]:
     return numbers
 
 
-class VerdictTable:
-    """The federation's verdict, the counts of the peers', and a line a peer."""
+class Verdicts:
+    """Alone against federated: in words, with each site's interval, and over the renewals."""
 
     def __init__(self, log: FederationLog, number: int) -> None:
-        self._log = log
+        self._log, self._link = log, f"peer/{number}/"
         with ui.element("div").classes("w-full min-w-0") as self._box:
-            heading("gain over learning alone")
-            self._overall = Lines("[&>:first-child]:font-medium")
-            self._table = PeerTable(number, on_phones=("peer", "outcome", "difference"))
+            heading("Does the federation pay?")
+            self._overall = Lines("mb-2 [&>:first-child]:font-medium [&>:first-child]:text-base")
+            self._drawing = ui.html(sanitize=False)  # `intervals` escapes all text
+            self._curve = ui.echart({}).classes("w-full h-64 mt-4")
+            self._curve.props('role=img aria-label="the usable model against training alone"')
 
     def draw(self) -> None:
         """Show what the log has now."""
         log = self._log
         overall = overview.gain_lines(log)
-        self._overall.show(overall)
+        self._overall.show([f"{line}." for line in overall])
         self._box.visible = bool(overall)
-        headings = verdict_text.table_headings(log.plan, log.verdicts())
-        headings["peer"] = overview.titles(log)["peer"]
-        if log.plan.until is not None:
-            headings["round"] = "after round"
-        self._table.show(headings, [*map(self._row, log.verdicts())])
-
-    def _row(self, told: PeerVerdict) -> dict[str, object]:
-        verdict, log = told.verdict, self._log
-        return {
-            **verdict_text.table_cells(log.plan, told),
-            "round": log.sighting(told.index).verdict_round,
-            "index": told.index,
-            "tone": _TONES.get(verdict.outcome, ""),
-            "numbers": {
-                "federated": verdict.federated,
-                "alone": verdict.alone,
-                "difference": told.gain(log.headline.sign),
-                "rows": verdict.rows,
-                "needed": verdict.rows_needed,
-            },
-        }
+        self._drawing.content = intervals.comparison(
+            log.plan, log.verdicts(), overall=log.overall, link=self._link
+        )
+        curve = charts.usable_options(log, log.members)
+        self._curve.visible = len(curve["series"][0]["data"]) > 1
+        show_chart(self._curve, curve)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -37,7 +38,8 @@ from simulations.experiments.sites.planning import check_out as check_out  # noq
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.experiments.sites.workers import Workers
 from simulations.reports.collection import read_collection
-from simulations.reports.gallery import pictures_of_collection
+from simulations.reports.figures.sites import models_figure
+from simulations.reports.gallery import Drawn, pictures_of_averaging
 from simulations.reports.html import Page, write_page
 from simulations.reports.latex import Sheet
 from simulations.reports.partners import partner_table
@@ -105,14 +107,17 @@ def run_sites(
             write_output(out / PREDICTIONS, csv_text(results.predictions))
             write_output(out / SCORES, csv_text(results.records()))
     assert results is not None
-    if plan.n <= _PRINTED_SITES:
-        _print(results.by_site([BEST, *methods[:-1]]), console)
-    _print(results.by_method(), console)
-    found = {name: verdicts_of(results.first, name) for name in methods[:-1] or methods}
+    found = {name: verdicts_of(results, name) for name in methods[:-1] or methods}
     tables = {name: table for name, table in found.items() if table is not None}
-    _report(planned, results, notes, tables.get(plan.method))
-    if tables:
-        _conclude(results, tables, console)
+    advice = _conclude(results, tables, console) if tables else []
+    if plan.n <= _PRINTED_SITES and not tables:
+        _print(results.by_site(methods), console)
+    _print(results.by_method(), console)
+    for name, text in results.explanations():
+        console.print(Text(f"{name} {text}.", "dim"))
+    if advice:
+        print("", *advice, sep="\n")
+    _report(planned, results, notes, tables.get(plan.method), advice)
     for doubt in _doubts(notes):
         print(f"\n{doubt}")
     files = [PREDICTIONS, SCORES, *([VERDICTS] if tables else []), f"{MODELS}/"]
@@ -126,8 +131,8 @@ def _doubts(notes: Sequence[str]) -> list[str]:
     return [f"The scores and the verdict may be too good. {note}" for note in found[:3]]
 
 
-def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Console) -> None:
-    """Print the verdicts of the plan's method and a recommendation, and write those of all."""
+def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Console) -> list[str]:
+    """Print the verdicts of the plan's method, write those of all, and return a recommendation."""
     plan, figures = results.first.plan, dict[str, Any]()
     for method, table in tables.items():
         sites = [{"site": plan.name_of(own.index), **own.to_json()} for own in table.verdicts]
@@ -138,17 +143,18 @@ def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Con
     table, titles = tables[plan.method], {"peer": "site", "score": results.headline.title}
     print(f"\n{plan.method} against each site alone, seed {plan.seed}", *table.overall, sep="\n")
     if plan.n <= _PRINTED_SITES:
-        console.print("", *verdict_parts(plan, table.verdicts, titles, {}), sep="\n")
-    else:
+        pooled = dict(enumerate(results.scores(results.first.pooled)))
+        console.print("", *verdict_parts(plan, table.verdicts, titles, {}, pooled), sep="\n")
+    elif table.warnings:
         print(*table.warnings, sep="\n")
     if best is None:
         untried = "" if AUTO in tables else f" Try --methods {AUTO}, which also uses their models."
-        print(f"\nNo method has shown a gain over the sites alone.{untried}")
-    else:
-        first = "" if best == plan.method else f" Name it first in --methods to get its {PLAN}."
-        print(f"\nFor devices, {best} is recommended: it beat the sites alone.{first}")
-        if "from_sums" in figures[best]["verdicts"] and not plan.by_sums:
-            print("Its plan has models from sums. --set final.sums=false shows what they add.")
+        return [f"No method has shown a gain over the sites alone.{untried}"]
+    first = "" if best == plan.method else f" Name it first in --methods to get its {PLAN}."
+    advice = [f"For devices, {best} is recommended: it beat the sites alone.{first}"]
+    if "from_sums" in figures[best]["verdicts"] and not plan.by_sums:
+        advice.append("Its plan has models from sums. --set final.sums=false shows what they add.")
+    return advice
 
 
 def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:
@@ -186,6 +192,9 @@ def _what_leaves(plan: Plan) -> list[str]:
     if not plan.by_sums:
         return []
     lines = ["only masked sums leave a site, so no clusters are found: all sites share one model"]
+    lines.append(
+        "on devices, each site's scores and verdict would stay there; only a simulation shows them"
+    )
     if plan.epsilon:
         unit = "subject" if plan.table.subject else "row"
         lines.append(
@@ -237,12 +246,28 @@ def _print(sheet: Sheet, console: Console) -> None:
 
 
 def _report(
-    planned: Planned, results: Results, notes: Sequence[str], verdicts: VerdictTable | None
+    planned: Planned,
+    results: Results,
+    notes: Sequence[str],
+    verdicts: VerdictTable | None,
+    advice: Sequence[str],
 ) -> None:
     trial = results.first
     out, plan, data = trial.out, trial.plan, trial.dataset
     (out / PLOTS).mkdir(exist_ok=True)
-    _, pictures = save_pictures(out, pictures_of_collection(read_collection(out)))
+    # The curves of the rounds are left to `simulate report`: they are of the bare networks.
+    models = {"alone": BEST, "federated": plan.method, "pooled": trial.pooled}
+    models = models if verdicts else {"alone": ALONE, "federated": plan.method}
+    scores = {name: results.scores(method) for name, method in models.items()}
+    by_size = Drawn(
+        "sites", "The usable model against training alone",
+        "The sites are ordered by their training rows. Those with few have the most to gain.",
+        models_figure(plan, results.headline, results.sizes[0][: plan.n], scores),
+    )  # fmt: skip
+    drawn = chain([by_size], pictures_of_averaging(read_collection(out)))
+    _, (first, *pictures) = save_pictures(out, drawn)
+    seeds = f" with seed {plan.seed}; the tables below have means over all seeds"
+    above = f'"Federated" is the method {plan.method}{seeds * (len(results.chosen) > 1)}.'
     facts = {
         "sites": plan.n, "training rows": len(data.train_y), "test rows": len(data.test_y),
         "inputs": data.shape[0], "rounds": plan.rounds, "seeds": len(results.chosen),
@@ -258,9 +283,12 @@ def _report(
         ],
         facts=[(name, f"{value:,}") for name, value in facts.items()],
         sheet=results.by_method(),
-        by_site=results.by_site(dict.fromkeys([BEST, *results.metrics])),
+        by_site=results.by_site(dict.fromkeys([*models.values(), *results.metrics])),
         partners=[partner_table(trial.folder(name), name) for name in results.methods[:-1]],
         verdicts=verdicts,
+        advice=[above, *advice],
+        first_picture=first,
+        methods=results.explanations(),
         pictures=pictures,
         files=[
             ("notes on the data", "\n".join(notes) or "none"),

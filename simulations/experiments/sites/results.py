@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from statistics import fmean, stdev
 from typing import Literal
@@ -20,12 +19,21 @@ from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import Metrics, task_for, unscaled
 from peer.metrics.headline import headline_named, headline_of, positive_of
 from peer.metrics.rows import MetricRow
+from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import read_topology
-from simulations.experiments.sites.jobs import BEST, Trial
+from simulations.experiments.sites.jobs import BEST, POOLED, POOLED_LINEAR, Trial
 from simulations.reports.latex import Column, Sheet, Value
 from simulations.reports.verdicts import VerdictTable, verdict_table
 from simulations.running.study import final_scores
+
+_BASELINES = {
+    "local-linear": "is a linear model of each site's own rows",
+    "local-trees": "is a forest of extra trees of each site's own rows",
+    BEST: 'is "alone": the blend of a site\'s own models, chosen on training rows',
+    POOLED: 'is "pooled": gradient boosting on all sites\' rows in one place',
+    POOLED_LINEAR: 'is "pooled": a linear model on all sites\' features in one place',
+}
 
 
 class Results:
@@ -41,7 +49,7 @@ class Results:
             ("method", "seed", "site", "row", "prediction")
         ]
         groups = (first.dataset.train_group, first.dataset.test_group)
-        self._sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
+        self.sizes = [np.bincount(np.asarray(g), minlength=first.plan.n).tolist() for g in groups]
 
     def add(self, trial: Trial, data: TableData) -> None:
         """Take in a finished trial of the sites of `data`."""
@@ -95,32 +103,41 @@ class Results:
         caption = "Means over the sites, each on its own test rows."
         if len(self.chosen) > 1:
             caption += f" ± is the deviation over {len(self.chosen)} seeds."
-        if rival == BEST:
-            caption += (
-                f" {ALONE} is the network alone. {BEST} is the blend of each site's own models. "
-                f"{self.first.pooled} needs all rows in one place."
-            )
         contests = [None if method == self.first.pooled else 0 for method in self.metrics]
         return Sheet(caption, {"method": list(self.metrics)}, columns, contests)
 
     def by_site(self, methods: Iterable[str]) -> Sheet:
-        """Return a line for each site: its size, its best own model, and the headline metric."""
+        """Return a line for each site: its size, and the headline metric."""
         plan, headline = self.first.plan, self.headline
         labels = {"site": [printable(plan.name_of(index), 40) for index in range(plan.n)]}
-        if BEST in self.metrics:
-            kinds = zip(*self.chosen.values(), strict=True)
-            labels["own model"] = [Counter(own).most_common(1)[0][0] for own in kinds]
         columns = [
             Column(heading, [Value(size) for size in sizes[: plan.n]], "{:,.0f}".format)
-            for heading, sizes in zip(("train", "test"), self._sizes, strict=True)
+            for heading, sizes in zip(("training rows", "test rows"), self.sizes, strict=True)
         ]
         columns += [
             Column(name, [Value(own.mean) for own in self._of_sites(name)], headline.number)
             for name in methods
             if name in self.metrics
         ]
-        caption = f"Rows of each site, and {headline.title} on its test rows."
+        caption = f"{headline.capitalised} on each site's test rows."
+        if BEST in self.metrics:
+            caption += (
+                f" {BEST} was chosen on training rows, so another own model may beat it here."
+            )
         return Sheet(caption, labels, columns, [None] * plan.n)
+
+    def scores(self, method: str) -> list[float | None]:
+        """Return each site's headline metric in the first seed, which has the verdicts."""
+        return [own.get(self.headline.name) for own in self.metrics[method][self.first.plan.seed]]
+
+    def explanations(self) -> list[tuple[str, str]]:
+        """Return the names of `by_method`, each with the rest of a sentence that explains it."""
+        known = (
+            METHODS
+            | _BASELINES
+            | ({self.first.plan.method: SUMMED} if self.first.plan.by_sums else {})
+        )
+        return [(name, known.get(name, OTHER_METHOD)) for name in self.metrics]
 
     def records(self) -> Iterator[Sequence[object]]:
         """Yield a header, and all metrics of every method, seed and site."""
@@ -130,7 +147,7 @@ class Results:
             for seed, sites in seeds.items():
                 for i, site in enumerate(sites):
                     chosen = self.chosen[seed][i] if method == BEST else ""
-                    sizes = (own[i] for own in self._sizes)
+                    sizes = (own[i] for own in self.sizes)
                     name = self.first.plan.name_of(i)
                     yield (method, seed, name, *sizes, chosen, *map(site.get, names))
 
@@ -144,8 +161,9 @@ def _value(values: Iterable[float | None]) -> Value:
     return Value(fmean(known) if known else None, stdev(known) if len(known) > 1 else None)
 
 
-def verdicts_of(trial: Trial, method: str) -> VerdictTable | None:
-    """Return the table of a method; None where there is no best model alone."""
+def verdicts_of(results: Results, method: str) -> VerdictTable | None:
+    """Return the table of a method in the first seed; None where there is no best model alone."""
+    trial = results.first
     plan, data = trial.plan_of(method), trial.dataset
     if BEST not in trial.scores:
         return None
@@ -164,4 +182,5 @@ def verdicts_of(trial: Trial, method: str) -> VerdictTable | None:
         verdict = compare(scorer, index, deal(data, plan, index, own=False), *pair, kind=kind)
         verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
-    return verdict_table(plan, rows, read_topology(trial.folder(plan.method)))
+    pooled = dict(enumerate(results.scores(trial.pooled)))
+    return verdict_table(plan, rows, read_topology(trial.folder(plan.method)), pooled)

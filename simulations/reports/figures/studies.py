@@ -26,11 +26,11 @@ from simulations.reports.figures.sites import name_axes
 from simulations.reports.figures.style import (
     COUNTS,
     MAX_NUMBERS,
-    METHOD_COLOURS,
     MUTED,
     colour_of,
     figure_title,
     label_ends,
+    method_colour,
     panel_title,
     score_axis,
     styled_figure,
@@ -179,12 +179,13 @@ def _style(group: Group, groups: Sequence[Group]) -> dict[str, Any]:
     """Return a line's colour and dashes: those of its method, where the methods are unlike."""
     same = [own for own in groups if own.runs[0].plan.method == group.runs[0].plan.method]
     method = group.runs[0].plan.method
-    if len(same) == len(groups) or method not in METHOD_COLOURS:
+    if len(same) == len(groups):
         place = groups.index(group)
         dashes = DASHES[place // len(CLUSTER_COLOURS) % len(DASHES)]
         return {"color": colour_of(place), "ls": dashes}
     dashes = BROKEN.get(method, DASHES[same.index(group) % len(DASHES)])
-    return {"color": METHOD_COLOURS[method], "ls": dashes}
+    methods = [own.runs[0].plan.method for own in groups]
+    return {"color": method_colour(method, methods), "ls": dashes}
 
 
 def _draw(
@@ -269,7 +270,7 @@ def study_figure(lines: Sequence[Line], title: str, note: str = "") -> Figure:
                 x = [numbers[_setting(line)] for line in own]
             else:
                 x = [names.index(_setting(line)) + shifts[place] for line in own]
-            _draw_means(axes, x, own, variant, place, scale=headline.scale, joined=bool(numbers))
+            _draw_means(axes, x, own, variants, place, scale=headline.scale, joined=bool(numbers))
         if numbers:
             axes.set_xlabel(next(iter(lines[0].labels)))
             axes.set_xticks(sorted(numbers.values()))
@@ -308,7 +309,7 @@ def _draw_means(
     axes: Axes,
     x: Sequence[float],
     lines: Sequence[Line],
-    label: str,
+    labels: Sequence[str],
     place: int,
     *,
     scale: int,
@@ -320,7 +321,7 @@ def _draw_means(
         deviations = [scale * (line.score_sd or 0.0) for line in lines]
     marker = MARKERS[(place + place // len(MARKERS)) % len(MARKERS)]  # no pair of both comes twice
     axes.errorbar(
-        x, scale * means, yerr=deviations, label=label, ms=6, capsize=2.5, elinewidth=1,
-        color=METHOD_COLOURS.get(label, colour_of(place)), marker=marker,
+        x, scale * means, yerr=deviations, label=labels[place], ms=6, capsize=2.5, elinewidth=1,
+        color=method_colour(labels[place], labels), marker=marker,
         ls="-" if joined else "", lw=1.4,
     )  # fmt: skip

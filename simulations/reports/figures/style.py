@@ -53,6 +53,7 @@ STYLE: Any = {
 COUNTS = LinearSegmentedColormap.from_list("counts", ["#FFFFFF", "#9DBEDB", "#2F6DA8", "#0B2545"])
 COSINES = LinearSegmentedColormap.from_list("cosines", ["#B35806", "#FFFFFF", "#0B4F8A"])
 METHOD_COLOURS = {
+    "auto": "#7B3294",
     "panm-grad": CLUSTER_COLOURS[0],
     "pens": CLUSTER_COLOURS[1],
     "cfl": CLUSTER_COLOURS[2],
@@ -60,7 +61,7 @@ METHOD_COLOURS = {
     "panm-loss": CLUSTER_COLOURS[4],
     "ifca": CLUSTER_COLOURS[5],
     "fixed": CLUSTER_COLOURS[6],
-    "fedavg": CLUSTER_COLOURS[7],
+    "fedavg": "#A50F15",
     "local": MUTED,
     "oracle": "#000000",
 }
@@ -169,6 +170,13 @@ def describe_partition(plan: Plan) -> str:
 def colour_of(cluster: int | None) -> str:
     """Return the colour of a true cluster, grey where it is not known."""
     return MUTED if cluster is None else CLUSTER_COLOURS[cluster % len(CLUSTER_COLOURS)]
+
+
+def method_colour(name: str, names: Sequence[str]) -> Any:
+    """Return the colour of one of the methods in a picture; none of the others has it."""
+    others = [own for own in dict.fromkeys(names) if own not in METHOD_COLOURS]
+    # Steps of 7 reach all 20 colours, and change the hue each time.
+    return METHOD_COLOURS.get(name) or mpl.colormaps["tab20b"]((2 + 7 * others.index(name)) % 20)
 
 
 def label_ends(axes: Axes, ends: Sequence[tuple[float, str, Any]]) -> None:

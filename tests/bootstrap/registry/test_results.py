@@ -38,7 +38,7 @@ def all_done() -> Results:
 
 def test_the_table_has_accuracy_and_precision_their_means_and_the_worst() -> None:
     assert result_lines(all_done()) == [
-        "demo (panm-grad, digits): 3 of 3 peers have finished 16 rounds",
+        "demo: 3 of 3 peers have finished 16 rounds",
         " peer  round  accuracy  precision",
         "    0     16    90.0 %       1.00",
         "    1     16    87.5 %       0.50",

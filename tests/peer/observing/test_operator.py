@@ -66,7 +66,7 @@ def test_a_death_comes_first_then_gain_then_partners(
     assert not print_status(log_of(OPEN, reports()), as_json=False)
     text = capsys.readouterr().out
     assert text.startswith("west: dead since ")
-    order = ["last round 79", "round 570", "[red]<b>", "revoked\n", "20.0 points", "learn together"]
+    order = ["last round 79", "round 570", "[red]<b>", "20.0 points", "revoked\n", "learn together"]
     places = [text.index(part) for part in order]
     assert places == sorted(places)
     assert max(map(len, text.splitlines())) <= 80

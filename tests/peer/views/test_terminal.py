@@ -100,7 +100,15 @@ def test_a_peer_on_a_terminal_is_one_line() -> None:
     stream = Terminal()
     with PeerView(stream=stream) as view:
         view.update(PLAN, ROW)
-    for part in ("peer 1", "round 2/3", "81.2 %", "bag 3", "precision 1.00", "1.2 kB", "56 MB"):
+    for part in (
+        "peer 1",
+        "round 2/3",
+        "81.2 %",
+        "partners 3",
+        "precision 1.00",
+        "1.2 kB",
+        "56 MB",
+    ):
         assert part in round_line(PLAN, ROW)
     assert "peer 1  round 2/3" in stream.getvalue()
 

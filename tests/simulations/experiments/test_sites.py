@@ -17,6 +17,7 @@ from typer.testing import CliRunner
 from peer import Plan, load_model
 from peer.cli.main import app as peer
 from peer.errors import UserError
+from peer.metrics.headline import headline_of
 from peer.plan.tables.data import TablePlan
 from simulations.cli.main import app as simulate
 from simulations.experiments.sites import experiment, jobs, workers
@@ -64,6 +65,19 @@ def test_it_gives_verdicts_and_recommends_what_won(study):
     assert figures["recommended"] in (won or [None])
     assert (f"{figures['recommended']} is recommended" in text) == bool(won)
     assert "cannot tell (too few test rows)" in (out / "report.html").read_text()
+
+
+def test_alone_federated_and_pooled_come_before_the_methods(study):
+    _, out, text = study
+    page = (out / "report.html").read_text()
+    scores = pd.read_csv(out / "scores.csv").groupby("method").rmse.mean()
+    headline = headline_of(Plan.load(out / "plan.toml"))
+    models = {"alone": jobs.BEST, "federated": "panm-loss", "pooled": jobs.POOLED}
+    parts = [f"{headline.format(scores[m])}</b><strong>{name}" for name, m in models.items()]
+    places = [*map(page.index, [*parts, "<circle", 'id="sites"', "<b>panm-loss</b> averages"])]
+    assert places == sorted(places)
+    assert 'id="learning"' not in page
+    assert text.index("federated  pooled") < text.index("panm-loss averages")
 
 
 def test_sites_can_train_on_a_part_of_their_rows(tmp_path):

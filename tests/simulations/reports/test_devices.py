@@ -44,7 +44,8 @@ def test_each_device_has_its_newest_verdict_and_the_partners_of_then(merged: Pat
     rows, topology = read_metrics(merged), read_topology(merged)
     table = verdict_table(read_plan(merged), rows, topology)
     assert table is not None
-    assert [(own["peer"], own["round"], own["partners"]) for _, own in table.lines] == [
+    columns = (table.details.labels[heading] for heading in ("site", "round", "learned with"))
+    assert [*zip(*columns, strict=True)] == [
         ("early", "320", "steady"),
         ("steady", "350", "late"),
         ("late", "350", "steady"),

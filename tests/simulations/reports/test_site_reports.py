@@ -7,12 +7,15 @@ from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
+from matplotlib.colors import to_hex
 
 from peer.metrics.rows import MetricRow, TopologyRow
+from peer.plan.methods import METHODS
 from peer.storage.run_directory import SUMMARY, RunWriter, write_json
 from simulations.experiments.attack_matrix import misses
 from simulations.reports.collection import read_collection
 from simulations.reports.figures.sites import alike_together
+from simulations.reports.figures.style import method_colour
 from simulations.reports.latex import latex, study_sheet
 from simulations.reports.partners import named_partners, partners
 from simulations.reports.ranks import ranks
@@ -85,3 +88,7 @@ def test_a_summary_that_names_no_metric_is_of_accuracy(tmp_path: Path) -> None:
     write_json(tmp_path / SUMMARY, summary)
     line = line_of({}, "old", [tmp_path], [])
     assert (line.headline.name, line.score_mean, line.score_worst) == ("accuracy", 0.75, 0.5)
+
+
+def test_no_two_methods_share_a_colour() -> None:
+    assert len({to_hex(method_colour(name, [*METHODS])) for name in METHODS}) == len(METHODS)

@@ -92,9 +92,9 @@ def get(url: str, **headers: str) -> int:
 
 
 def series(page: Any, chart: int) -> Any:
-    """Return the series that a chart of the page shows, once it is drawn."""
+    """Return the series that a visible chart of the page shows, once it is drawn."""
     return page.wait_for_function(
-        "n => [...document.querySelectorAll('.nicegui-echart')].map("
+        "n => [...document.querySelectorAll('.nicegui-echart:not(.hidden)')].map("
         "e => getElement(Number(e.id.slice(1)))?.chart?.getOption()?.series)[n]",
         arg=chart,
     ).json_value()
@@ -159,7 +159,7 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
         assert page.get_by_role("status").count() == 2
         assert page.evaluate("document.documentElement.scrollWidth") <= 390
         assert len(series(page, 0)[0]["data"]) == 8
-        page.get_by_text("bags", exact=True).first.click()
+        page.get_by_text("chosen partners", exact=True).first.click()
         # Eight peers in four clusters of two: every bag is mutual, and drawn once.
         wait_for(lambda: len(series(page, 0)[0]["links"]) == 4, 60)
         page.get_by_role("link", name="3").first.click()
@@ -200,7 +200,7 @@ def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> No
         page = browser.new_page(viewport={"width": 390, "height": 800})
         page.goto(url)
         page.wait_for_selector("canvas")
-        assert not page.get_by_role("heading", name="gain over learning alone").is_visible()
+        assert not page.get_by_role("heading", name="Does the federation pay?").is_visible()
         verdict_run(tmp_path, site_plan())
         page.get_by_text("gain at 1 of 5 peers").wait_for()
         line = page.get_by_role("row").filter(has_text="2,000 worse")
