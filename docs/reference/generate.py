@@ -84,8 +84,9 @@ def plan_page() -> str:
     """Return the page of a plan's keys."""
     parts = [
         f"{NOTE}\n# Keys of a plan\n",
-        "Every key with its type, its range and its default. [Plans](methods/plans.md) adds what "
-        "this page leaves out.\n",
+        "A plan is the TOML file that all peers of a federation follow. This page lists every key "
+        "with its type, its range and its default. [Plans](methods/plans.md) explains the methods, "
+        "and the [glossary](glossary.md) the terms and symbols.\n",
         "## The federation\n",
         *key_table(Plan),
     ]
@@ -102,8 +103,9 @@ def scenario_page() -> str:
     """Return the page of a scenario's keys."""
     parts = [
         f"{NOTE}\n# Keys of a scenario\n",
-        "Every key with its type, its range and its default. [Scenarios](../research/scenarios.md) "
-        "explains them: how peers are named, what a distribution is, and what happens when.\n",
+        "A scenario scripts a simulated network and its failures. This page lists every key with "
+        "its type, its range and its default. [Scenarios](../research/scenarios.md) explains how "
+        "peers are named, what a distribution is, and what happens when.\n",
         "## The file\n",
         *key_table(Scenario, deep=False),
         "## `[topology]`\n",
@@ -267,8 +269,8 @@ def settings_section() -> str:
             raise IncompleteError(f"PeerSettings.{name} has no description")
         rows.append((f"`{name}`", default_of(field), field.description))
     intro = (
-        "The keys of a `--config` file, and the fields of `PeerSettings`. As a variable, each is "
-        "`PANMESH_` and its name in capitals.\n"
+        "These are the keys of a `--config` file, and the fields of `PeerSettings`. Each is also "
+        "an environment variable: `PANMESH_` followed by its name in capitals.\n"
     )
     return "\n".join(["## Settings\n", intro, *table(("setting", "default", "meaning"), rows)])
 
