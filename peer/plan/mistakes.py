@@ -40,11 +40,9 @@ def describe(error: ValidationError) -> str:
     """Return one line that names each wrong key and why, for people."""
     parts = []
     for item in error.errors(include_url=False):
-        key = ".".join(str(part) for part in item["loc"]) or "plan"
-        message = cause_of(item)
-        parts.append(
-            "unknown key " + key if item["type"] == "extra_forbidden" else f"{key}: {message}"
-        )
+        key = ".".join(str(part) for part in item["loc"])
+        message = f"{key}: {cause_of(item)}" if key else cause_of(item)
+        parts.append("unknown key " + key if item["type"] == "extra_forbidden" else message)
     return "; ".join(parts)
 
 

@@ -80,38 +80,40 @@ class Plan(PlanTable):
     min_peers: int | None = Field(
         default=None,
         ge=2,
-        description="start when so many are present; all n if not given, and 2 without n; with "
-        'share = "sums" at least 3',
+        description="learning begins when so many peers are present; if not given, all n, or 2 "
+        'without n; at least 3 with share = "sums"',
     )
-    seed: int = Field(default=0, ge=0, lt=2**63, description="of every random draw")
+    seed: int = Field(default=0, ge=0, lt=2**63, description="seed of every random draw")
     rounds: int = Field(
         default=40,
         ge=1,
         le=1_000_000,
-        description='T, rounds to run; may be raised later. "open" is short for until = "open"',
+        description="rounds until the first usable model, and the last round unless until is "
+        'given; may be raised later. "open" is short for until = "open"',
     )
     until: Annotated[int, Field(ge=1, lt=ENDLESS)] | Literal["open"] | None = Field(
         default=None,
-        description="live peers go on after round T: up to this round, or without end (open)",
+        description="devices go on learning after `rounds`: up to this round, or without end "
+        "(open)",
     )
     pace: float = Field(
         default=0.0,
         ge=0,
         le=1e7,
-        description='seconds from one live round to the next at least, or a text such as "10m"; '
-        "in a rolling plan not during a device's first T rounds",
+        description='least time between two rounds, in seconds or as "10m"; with `rolling`, a new '
+        "device runs its first `rounds` rounds without pauses",
     )
     renew: int | None = Field(
         default=None,
         ge=1,
         le=1_000_000,
-        description="after round T, rounds between two usable models and verdicts; T if not "
-        f"given, and {RENEWAL} in a rolling plan",
+        description="rounds from one usable model and verdict to the next, after the first; if not "
+        f"given, `rounds`, or {RENEWAL} with `rolling`",
     )
     rolling: bool | None = Field(
         default=None,
-        description="after round T a model keeps about T rounds of learning, and forgets older "
-        "ones; on if not given and the rounds are open",
+        description="whether a model slowly forgets what it learned more than `rounds` rounds ago; "
+        "on if not given and the rounds are open",
     )
     devices: tuple[Annotated[str, Field(max_length=100)], ...] = Field(
         default=(),
@@ -128,20 +130,24 @@ class Plan(PlanTable):
     start: str | None = Field(
         default=None,
         pattern=DIGEST,
-        description="digest of the model that replaces w_0; bootstrap init --start-from sets it",
+        description="hash of the model that training starts from; bootstrap init --start-from sets "
+        "it",
     )
-    method: Name = Field(default="panm-grad", description="how peers choose whom to learn with")
+    method: Name = Field(
+        default="panm-grad",
+        description="how peers choose whom to learn with; take auto for your own data",
+    )
     share: Literal["models", "sums"] = Field(
         default="models",
-        description="what leaves a site: its models, or only masked sums, which find no clusters "
-        "and need three sites; with sums the method is auto if not given",
+        description="what leaves a site: its models, or only masked sums, which need three sites "
+        "and cannot find groups of similar sites; with sums the method is auto if not given",
     )
     epsilon: float | None = Field(
         default=None,
         ge=0.01,
         le=100,
-        description="makes all that leaves differentially private for one row or subject, at "
-        'privacy.delta; it implies share = "sums", and a table needs an [encoding]',
+        description="budget of differential privacy for one row or subject, at privacy.delta; "
+        'smaller is stricter. It implies share = "sums", and a table needs an [encoding]',
     )
     model: str = Field(
         default="mlp",
@@ -150,7 +156,7 @@ class Plan(PlanTable):
         "own with --model",
     )
     model_digest: str | None = Field(
-        default=None, pattern=DIGEST, description="digest of the model's layout and w_0"
+        default=None, pattern=DIGEST, description="hash of the model's layers and initial weights"
     )
     data: Name = Field(
         default="digits", description="a built-in data set, or own: every peer names its own"
@@ -159,13 +165,13 @@ class Plan(PlanTable):
         default=None,
         ge=2,
         le=100_000,
-        description="number of classes, where own data may lack some",
+        description="number of classes, if a site's data may lack some",
     )
     class_names: tuple[ClassName, ...] | None = Field(
         default=None,
         min_length=2,
         max_length=10_000,
-        description="names of all classes in the order of their numbers, where own data name them",
+        description="names of all classes in the order of their numbers, if a site may lack some",
     )
     task: TaskPlan = TaskPlan()
     table: TablePlan = TablePlan()
@@ -606,7 +612,7 @@ class Plan(PlanTable):
         try:
             return cls.model_validate(table)
         except ValidationError as error:
-            hint = "docs/reference/plan.md lists every key"
+            hint = 'the manual\'s "Keys of a plan" lists every key'
             if any(item["type"] == "extra_forbidden" for item in error.errors()):
                 hint += "; for a key of a newer release, upgrade panmesh on this machine"
             if meant := meant_key(error, cls):

@@ -31,17 +31,18 @@ class TaskPlan(PlanTable):
     )
     infer: bool = Field(
         default=False,
-        description="with tickets: the labels of the first devices decide between classification "
-        "and regression, unless another key does; the node then writes kind into the plan",
+        description="with tickets, let the first devices' labels decide between classification and "
+        "regression, unless another key does; the node then writes kind into the plan",
     )
     metric: str | None = Field(
         default=None,
         pattern=METRIC_NAME,
-        description="the headline metric; accuracy, rmse (regression), perplexity "
-        "(language-model) or loss (custom) if not given",
+        description="the score that logs and reports show first; if not given, accuracy, rmse "
+        "(regression), perplexity (language-model) or loss (custom)",
     )
     direction: Literal["max", "min"] | None = Field(
-        default=None, description="which way a metric of one's own is better; max if not given"
+        default=None,
+        description="whether your own metric is better when high or low; max if not given",
     )
     class_weights: (
         Literal["balanced"] | dict[Text, Annotated[float, Field(gt=0, le=1e6)]] | None
@@ -63,7 +64,7 @@ class TablePlan(PlanTable):
         description="columns that a pretrained model reads, joined; the only one with sentences if "
         "not given",
     )
-    omit: tuple[Text, ...] = Field(default=(), description="columns that are no features")
+    omit: tuple[Text, ...] = Field(default=(), description="columns to ignore")
     keep: tuple[Text, ...] = Field(
         default=(), description="columns that are features although they look like identifiers"
     )
@@ -120,8 +121,10 @@ class TablePlan(PlanTable):
 class Scale(PlanTable):
     """A number x enters a model as (x - centre) / scale."""
 
-    centre: Finite = Field(default=0.0, description="is subtracted")
-    scale: float = Field(default=1.0, ge=1e-100, le=1e100, description="divides the difference")
+    centre: Finite = Field(default=0.0, description="what is subtracted from x")
+    scale: float = Field(
+        default=1.0, ge=1e-100, le=1e100, description="what the difference is divided by"
+    )
 
 
 class ColumnEncoding(Scale):
@@ -132,10 +135,10 @@ class ColumnEncoding(Scale):
         default="number", description="what the cells hold"
     )
     categories: tuple[Text, ...] = Field(
-        default=(), max_length=MAX_CATEGORIES, description="each has an input; others have none"
+        default=(), max_length=MAX_CATEGORIES, description="the values that are one-hot encoded"
     )
     fill: Finite | None = Field(
-        default=None, description="replaces a missing cell; the centre if not given"
+        default=None, description="value for a missing cell; the centre if not given"
     )
     indicator: bool = Field(default=False, description="whether an input marks missing cells")
     optional: bool = Field(default=False, description="whether a table may lack the column")
@@ -159,7 +162,7 @@ class Encoding(PlanTable):
         default=(), max_length=MAX_COLUMNS, description="the features, in the order of the inputs"
     )
     clip: float | None = Field(
-        default=None, gt=0, le=1e6, description="largest size of a scaled number; any if not given"
+        default=None, gt=0, le=1e6, description="scaled numbers are clipped to this size, if given"
     )
     classes: tuple[Text, ...] = Field(
         default=(), max_length=100_000, description="the labels, unless class_names lists them"

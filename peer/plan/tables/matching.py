@@ -10,34 +10,39 @@ from peer.plan.tables.common import MAX_PEERS, PlanTable
 
 
 class MatchingPlan(PlanTable):
-    """Numbers of the method, in the papers' symbols."""
+    """How a peer finds similar peers and averages with them. The defaults suit most uses."""
 
-    l: int = Field(default=6, ge=1, le=MAX_PEERS, description="candidate list size")  # noqa: E741
-    k: int = Field(default=3, ge=1, le=MAX_PEERS, description="aggregation list size")
+    l: int = Field(default=6, ge=1, le=MAX_PEERS, description="peers to compare with")  # noqa: E741
+    k: int = Field(default=3, ge=1, le=MAX_PEERS, description="peers to average with in a round")
     t1: int | None = Field(
         default=None,
         ge=1,
-        description="rounds of stage 1 (T1); if not given half of the rounds, of auto a third",
+        description="rounds of the first stage (T1), before a peer keeps a list of similar peers; "
+        "if not given, half of the rounds, and a third with auto",
     )
-    tau: int = Field(default=5, ge=1, description="NAEM interval")
+    tau: int = Field(default=5, ge=1, description="rounds between two updates of that list")
     alpha: float = Field(
-        default=0.5, ge=0, le=1, description="weight of cos(g_i, g_j) against cos(h_i, h_j)"
+        default=0.5,
+        ge=0,
+        le=1,
+        description="share of the similarity that comes from the round's updates (g); the rest "
+        "comes from the models' change since the start (h)",
     )
     fade: float = Field(
         default=0.1,
         ge=0,
         le=1,
-        description="alpha counts in full while ||g_i|| is at least this share of ||h_i||, and "
-        "less in proportion below; 0: always, as in the paper",
+        description="alpha shrinks in proportion once the length of g is below this share of that "
+        "of h; 0 never shrinks it, as in the paper",
     )
     evidence: Literal["sketch", "exact"] = Field(
-        default="sketch", description="what gradient-based similarity is computed from"
+        default="sketch", description="whether peers compare short sketches or whole updates"
     )
     sketch_buckets: int | None = Field(
         default=None,
         ge=16,
         le=65_536,
-        description="CountSketch length; min(4096, e // 16), at least 64, if not given",
+        description="length of a sketch; if not given, a 16th of the weights, from 64 to 4096",
     )
     loss_samples: int = Field(
         default=100, ge=1, description="training samples that loss-based similarity is computed on"
@@ -47,16 +52,18 @@ class MatchingPlan(PlanTable):
     )
     merge: Literal["none", "bag", "all"] | None = Field(
         default=None,
-        description="whom to average with in the last rounds: as in all rounds, the whole bag, or "
-        "all; as the method has it if not given",
+        description="whom to average with in the last rounds: as usual (none), all similar peers "
+        "(bag), or everybody; the method decides if not given",
     )
-    merge_rounds: int = Field(default=3, ge=1, le=1_000_000, description="how many those are")
+    merge_rounds: int = Field(
+        default=3, ge=1, le=1_000_000, description="number of those last rounds"
+    )
     outer_momentum: float | None = Field(
         default=None,
         ge=0,
         lt=1,
-        description="beta, the share of a model's last change that is added to the next average; "
-        "as the method has it if not given",
+        description="share of a model's last change that is added to the next average; the method "
+        "decides if not given",
     )
     ema: float | None = Field(
         default=None,
@@ -69,8 +76,8 @@ class MatchingPlan(PlanTable):
         default=None,
         gt=0,
         le=100,
-        description="lambda, how strongly the shared model attracts the personal one (ditto); 0.1 "
-        "if not given",
+        description="how strongly the shared model attracts the personal one (ditto); 0.1 if not "
+        "given",
     )
 
 
@@ -81,7 +88,7 @@ class CentralPlan(PlanTable):
         default=None,
         ge=1,
         le=1000,
-        description="number of models, c (ifca); that of true clusters if not given",
+        description="number of models (ifca); that of the true clusters if not given",
     )
     fraction: float = Field(
         default=1.0, gt=0, le=1, description="share of the peers that take part in a round"
@@ -90,35 +97,35 @@ class CentralPlan(PlanTable):
         default=20,
         ge=0,
         le=10_000,
-        description="times that initial models are drawn anew until each is somebody's best",
+        description="how often ifca may redraw its initial models, until each suits some peer best",
     )
     quorum: float = Field(
         default=0.5,
         gt=0,
         le=1,
-        description="share of those asked whose answers suffice at a live round's deadline",
+        description="share of the peers asked that must have answered by a round's deadline",
     )
 
 
 class CflPlan(PlanTable):
-    """When CFL splits a cluster, in the paper's symbols, and whether updates are permuted."""
+    """When the method cfl splits a cluster of peers in two. Brackets name the rule of a key."""
 
     rule: Literal["contrast", "paper"] = Field(
         default="contrast",
-        description="what makes a cut sound: cosines inside its halves against those across, "
-        "or the paper's gate alone",
+        description="contrast splits if updates are more alike within the halves than across them; "
+        "paper uses only the paper's test",
     )
     eps1: float | None = Field(
         default=None,
         gt=0,
-        description="the mean update is small below it; 0.6 (contrast) or 0.1 (paper) of the "
-        "largest seen if not given",
+        description="a split needs a mean update below this; if not given, 0.6 (contrast) or 0.1 "
+        "(paper) of the largest seen",
     )
     eps2: float | None = Field(
         default=None,
         gt=0,
-        description="a member's update is large above it; 0.1 (contrast) or 0.3 (paper) of the "
-        "largest mean seen if not given",
+        description="a split needs some member's update above this; if not given, 0.1 (contrast) "
+        "or 0.3 (paper) of the largest mean seen",
     )
     scale: Literal["relative", "absolute"] = Field(
         default="relative",
@@ -128,8 +135,8 @@ class CflPlan(PlanTable):
         default=None,
         ge=0,
         lt=1,
-        description="gamma_max, the members' largest relative error, for the gate (paper); "
-        "estimated from the cosines if not given",
+        description="largest relative error of a member's update (paper); estimated from the "
+        "cosines if not given",
     )
     contrast: float = Field(
         default=0.7,
@@ -150,10 +157,13 @@ class CflPlan(PlanTable):
         description="largest chance, by a t test, of two halves that need no contrast (contrast)",
     )
     patience: int = Field(
-        default=3, ge=1, le=1000, description="sound cuts running that must agree (contrast)"
+        default=3,
+        ge=1,
+        le=1000,
+        description="rounds in a row that must agree on a split (contrast)",
     )
     min_half: int = Field(
-        default=2, ge=2, le=MAX_PEERS, description="members of the smaller half (contrast)"
+        default=2, ge=2, le=MAX_PEERS, description="least size of the smaller half (contrast)"
     )
     permute: bool = Field(
         default=False,

@@ -10,44 +10,46 @@ from peer.plan.tables.common import PlanTable
 
 
 class NetworkPlan(PlanTable):
-    """How models and evidence travel."""
+    """How models travel between peers, and how long a peer waits for others."""
 
     staleness: Annotated[int, Field(ge=0, le=1000)] | Literal["async"] = Field(
-        default=0, description="0: lockstep; s: a snapshot at most s rounds old; async: the newest"
+        default=0,
+        description="rounds by which a fetched model may be behind: with 0 peers wait for each "
+        "other, and with async they never do",
     )
     precision: Literal["float32", "float16", "bfloat16"] = Field(
-        default="float32", description="of models and exact evidence on the wire"
+        default="float32", description="number format in which models and updates are sent"
     )
     quantisation: float | None = Field(
         default=None,
         ge=0,
         le=16,
-        description="peers round their models to steps of so many times the root mean square of "
-        "their update, and send a few bits a value; 0: off; as the method has it if not given",
+        description="compresses models by rounding them to steps of this many times the root mean "
+        "square of their update; 0 is off; the method decides if not given",
     )
-    history: int = Field(default=4, ge=2, le=64, description="snapshots a peer keeps")
+    history: int = Field(default=4, ge=2, le=64, description="recent models that a peer keeps")
     request_timeout: float = Field(
         default=10.0, gt=0, le=600, description="seconds until an unanswered request is given up"
     )
     round_timeout: float = Field(
         default=600.0,
         gt=0,
-        description="seconds after which even lockstep goes on without the late",
+        description="seconds after which a round goes on without the peers that are late",
     )
     probe_interval: float = Field(
-        default=1.0, gt=0, le=60, description="seconds between failure-detection probes"
+        default=1.0, gt=0, le=60, description="seconds between checks that a peer is alive"
     )
     probe_timeout: float = Field(
-        default=0.5, gt=0, le=60, description="seconds until a probe counts as failed"
+        default=0.5, gt=0, le=60, description="seconds until such a check has failed"
     )
     suspicion: float = Field(
         default=4.0,
         gt=0,
         le=600,
-        description="seconds a suspect has to refute, times max(1, log10 n)",
+        description="seconds until a silent peer counts as dead, times max(1, log10 n)",
     )
     linger: float = Field(
-        default=60.0, ge=0, description="seconds a finished peer serves on for those that have not"
+        default=60.0, ge=0, description="seconds that a finished peer waits for the others"
     )
     norm_limit: float = Field(
         default=1e6, gt=0, description="a received model of a larger Euclidean norm is dropped"
@@ -55,5 +57,6 @@ class NetworkPlan(PlanTable):
     ban_score: float = Field(
         default=100.0,
         gt=0,
-        description="points of offences from which a peer is left out of exchanges for a while",
+        description="penalty points at which a peer is shut out for a while; a bad message costs "
+        "30",
     )

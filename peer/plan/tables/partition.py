@@ -11,7 +11,7 @@ from peer.plan.tables.common import MAX_PEERS, ClassName, PlanTable
 
 
 class PartitionPlan(PlanTable):
-    """How the named data set is dealt to the peers."""
+    """How a simulation divides one data set among its peers."""
 
     kind: Literal["none", "rotation", "label-swap", "label-permutation", "natural", "sites"] = (
         Field(
@@ -23,28 +23,26 @@ class PartitionPlan(PlanTable):
     names: tuple[ClassName, ...] | None = Field(
         default=None, description="name of each peer's site, by index (sites)"
     )
-    clusters: int = Field(default=1, ge=1, le=1000, description="number of true clusters, K")
+    clusters: int = Field(default=1, ge=1, le=1000, description="number of groups of similar peers")
     sizes: tuple[Annotated[int, Field(ge=1, le=MAX_PEERS)], ...] | None = Field(
-        default=None, description="peers of each cluster, n in sum; equal if not given"
+        default=None, description="peers in each cluster, n in all; equal if not given"
     )
     skew: Literal["none", "dirichlet", "quantity"] = Field(
-        default="none", description="how shares differ beside their clusters"
+        default="none",
+        description="makes peers differ in class shares (dirichlet) or size (quantity)",
     )
     concentration: float = Field(
-        default=0.5,
-        gt=0,
-        le=1e6,
-        description="of the Dirichlet draw of a skew; smaller: more uneven",
+        default=0.5, gt=0, le=1e6, description="the smaller it is, the stronger the skew"
     )
     train_per_peer: int | None = Field(
         default=None,
         ge=1,
-        description="class-balanced training samples a peer; an equal share if not given",
+        description="training samples per peer, balanced by class; an equal share if not given",
     )
     test_per_peer: int = Field(
         default=1000,
         ge=1,
-        description="test samples a peer, from its cluster's pool (all when fewer)",
+        description="most test samples per peer, drawn from those of its cluster",
     )
 
     @model_validator(mode="after")

@@ -44,10 +44,10 @@ class LoraPlan(PlanTable):
         default=None,
         ge=1,
         le=1024,
-        description="r; if not given, only a head on the frozen base is trained, and a language "
+        description="rank r of A and B; if not given, only a last layer is trained, but a language "
         f"model has rank {USUAL_RANK}",
     )
-    alpha: float | None = Field(default=None, gt=0, le=1e4, description="2 r if not given")
+    alpha: float | None = Field(default=None, gt=0, le=1e4, description="2 * rank if not given")
     targets: tuple[Annotated[str, Field(pattern=r"^[A-Za-z0-9_.]{1,200}$")], ...] = Field(
         default=(),
         max_length=100,

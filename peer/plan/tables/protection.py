@@ -20,9 +20,9 @@ class DefencePlan(PlanTable):
 
     gate: bool | None = Field(
         default=None,
-        description="take a model only if its loss on one's own held-out samples is at most "
-        "gate_ratio times that of one's own model, plus gate_margin; as the method has it if not "
-        "given, as are its numbers",
+        description="accept a model only if its loss on held-out samples is at most gate_ratio "
+        "times that of the peer's own, plus gate_margin; the method decides on all gate keys that "
+        "are not given",
     )
     gate_samples: int | None = Field(
         default=None, ge=1, description="training samples that are held out for the gate"
@@ -38,23 +38,23 @@ class DefencePlan(PlanTable):
     clip: float | None = Field(
         default=None,
         gt=0,
-        description="a model's difference from one's own, or at a coordinator from the cluster's, "
-        "is shortened to so many lengths; as long as it is if not given",
+        description="a model's difference from the peer's own (at a coordinator, the cluster's) is "
+        "clipped to this many times the length of an update; no limit if not given",
     )
     rule: Literal["mean", "median", "trimmed-mean", "krum", "multi-krum", "centred-clipping"] = (
         Field(
             default="mean",
-            description="what is made of one's own model and those taken, or at a coordinator of "
-            "those that came from a cluster",
+            description="how models are combined; all rules but mean limit what a single model can "
+            "do",
         )
     )
     byzantine: int = Field(
         default=1,
         ge=0,
         le=MAX_PEERS,
-        description="f, how many of them may be attackers' (trimmed-mean, krum, multi-krum)",
+        description="how many of the models may be harmful (trimmed-mean, krum, multi-krum)",
     )
-    radius: float = Field(default=1.0, gt=0, description="of centred-clipping, in lengths")
+    radius: float = Field(default=1.0, gt=0, description="for centred-clipping, in updates")
     steps: int = Field(default=3, ge=1, le=1000, description="iterations of centred-clipping")
 
     @property
@@ -96,26 +96,31 @@ UNDEFENDED = DefencePlan()
 
 
 class PrivacyPlan(PlanTable):
-    """Local training by DP-SGD, in the paper's symbols (Abadi et al. 2016)."""
+    """Differentially private training, by clipped and noisy gradients (DP-SGD)."""
 
     noise: float | None = Field(
         default=None,
         gt=0,
         le=1000,
-        description="noise multiplier, sigma; without it training is not private",
+        description="deviation of the noise, as a multiple of clip; without it training is not "
+        "private",
     )
     clip: float = Field(
-        default=1.0, gt=0, description="norm that each sample's gradient is clipped to, C"
+        default=1.0, gt=0, description="norm that each sample's gradient is clipped to"
     )
     delta: float = Field(
-        default=1e-5, gt=0, lt=1, description="far below 1 / (a peer's training samples)"
+        default=1e-5,
+        gt=0,
+        lt=1,
+        description="chance that the guarantee fails; keep it far below 1 / a peer's training "
+        "samples",
     )
     epsilon: float = Field(
         default=8.0, gt=0, description="budget of each peer, at which it stops to train"
     )
     repeatable: bool = Field(
         default=False,
-        description="noise and batches from the seed, for experiments: then nothing is private",
+        description="draw the noise from the seed, for experiments; then nothing is private",
     )
 
     @property

@@ -19,16 +19,16 @@ class TrainingPlan(PlanTable):
         le=1_000_000,
         description="batches per round, whatever a peer's size; whole epochs if not given",
     )
-    epochs: int = Field(default=2, ge=1, le=1000, description="local epochs, E")
+    epochs: int = Field(default=2, ge=1, le=1000, description="epochs per round")
     batch: int = Field(default=50, ge=1, description="batch size")
     lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
-    lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor a round")
+    lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor on lr after each round")
     momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
     weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
     statistics: Literal["average", "local"] = Field(
         default="average",
-        description="running statistics (of BatchNorm): averaged with the neighbours' as weights "
-        "are, or each peer's own",
+        description="whether BatchNorm's running statistics are averaged like weights, or stay "
+        "local",
     )
     personal: tuple[Annotated[str, Field(min_length=1, max_length=200)], ...] = Field(
         default=(),
@@ -38,8 +38,8 @@ class TrainingPlan(PlanTable):
     )
     prior: bool | None = Field(
         default=None,
-        description="each peer adds the logarithms of its own class shares to the logits, in "
-        "training and prediction; as the method has it if not given",
+        description="correct each peer's classifier for its own class shares, in training and "
+        "prediction; the method decides if not given",
     )
     fine_tune: int = Field(
         default=0,
@@ -62,8 +62,8 @@ class FinalPlan(PlanTable):
 
     blend: bool | None = Field(
         default=None,
-        description="export a weighted mean of the federated model, its tuned forms and the "
-        "peer's own models; as the method has it if not given",
+        description="predict by a blend: a weighted mean of the federated model, its fine-tuned "
+        "forms and the peer's own models; the method decides if not given",
     )
     sums: bool = Field(
         default=False,
@@ -71,10 +71,10 @@ class FinalPlan(PlanTable):
         "model from masked sums, and blend them in; it gives any method a blend",
     )
     single_network: bool = Field(
-        default=False, description="export the best network of the blend's candidates instead"
+        default=False, description="use the best single neural network in place of the blend"
     )
     verdict: bool | None = Field(
         default=None,
-        description="train alone as well, and compare on the test samples; if not given, with a "
-        "blend and on live peers with their own data",
+        description="also train alone, and compare on the test rows; if not given, it is on with a "
+        "blend and on devices with their own data",
     )
