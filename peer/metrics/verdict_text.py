@@ -53,7 +53,8 @@ def cells(plan: Plan, told: PeerVerdict) -> dict[str, str]:
     """Return a peer's line of a table, by the keys of `HEADINGS`; a dash where there is nothing.
     The difference is that by which the outcome goes."""
     headline, verdict = headline_of(plan), told.verdict
-    kind = "" if verdict.alone is None else f" ({verdict.alone_model})"
+    is_single = verdict.alone is not None and verdict.alone_model != "blend"
+    kind = f" ({verdict.alone_model})" * is_single
     needed, figures = verdict.rows_needed, _figures(verdict)
     about = "over" if needed == MOST_NEEDED else "about"
     return {
@@ -176,7 +177,7 @@ def summed_line(overall: Overall) -> str:
 def _federation(figures: Mapping[str, Any]) -> str:
     text = f"{_outcome(figures['outcome'], figures)}; {_change(figures)}"
     if figures["difference"]:
-        text += " than alone"
+        text += " alone" if _is_lopsided(figures) else " than alone"
     if (interval := _range(figures)) != "-":
         text += f" (95 % interval: {interval})"
     return text
@@ -226,10 +227,17 @@ def _side(share: float) -> str:
     return f"{_percent(share)} % {'lower' if share < 0 else 'higher'}"
 
 
+def _is_lopsided(figures: Mapping[str, Any]) -> bool:
+    """Return whether the error alone is so near to 0 that percentages of it would be thousands."""
+    return bool(max(figures["change_interval"] or [figures["change"] or 0]) >= 10)
+
+
 def _change(figures: Mapping[str, Any]) -> str:
     """Return "squared error 6 % lower"; without a figure where the error alone is 0."""
     if not figures["difference"]:
         return "no difference"
+    if _is_lopsided(figures):
+        return "{measure} {federated:.3g} against {alone:.3g}".format_map(figures)
     change = figures["change"]
     return f"{figures['measure']} {'higher' if change is None else _side(change)}"
 
@@ -239,6 +247,9 @@ def _range(figures: Mapping[str, Any]) -> str:
     low, high = figures["change_interval"] or (0, 0)
     if low == high:
         return "-"
+    if _is_lopsided(figures):
+        ends = (f"{abs(end):.3g} {'lower' if end < 0 else 'higher'}" for end in figures["interval"])
+        return " to ".join(ends)
     if low <= 0 <= high:
         return f"{_side(low)} to {_side(high)}"
     near, far = sorted((low, high), key=abs)

@@ -48,7 +48,7 @@ def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
             warn_once(f"{found}: --data {shlex.quote(advised)} is recommended")
     if dataset.features and dataset.schema.encoding and not dealt:
         log.info(
-            "the federation's encoding makes %d inputs of %d columns; peer inspect shows how",
+            "the federation's model has %d inputs from %d columns; peer inspect --state lists them",
             dataset.shape[0], len(dataset.features),
         )  # fmt: skip
     if dealt and len(dataset.groups) > 1 and plan.partition.kind not in ("natural", "sites"):

@@ -57,7 +57,7 @@ class ArrayData(LocalData):
         if self.targets != "classes" and (samples.text or samples.class_names is not None):
             raise UserError(
                 f"{name} has classes, but the task takes numbers",
-                "see docs/reference/data/tasks.md",
+                'give the plan [task] kind = "classification"',
             )
         if self.standardise and (samples.base or samples.fields):
             raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
@@ -301,7 +301,7 @@ def check_image_size(name: str, shape: tuple[int, ...], count: int, plan: Plan) 
             f"{name}: images of {shape[2]} x {shape[1]} pixels need over {human_bytes(needed)} of "
             f"memory with the model {plan.model}, and {human_bytes(free)} are free; #size=N makes "
             "them smaller",
-            "add #size=64, say; or start from a pretrained model (pretrained.md)",
+            'add #size=64, say; or start from a pretrained model: model = "hf:NAME"',
         )
 
 

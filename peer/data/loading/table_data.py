@@ -358,7 +358,7 @@ class TableData(LocalData):
             )
             hint = f"list all class names in the plan: {plan_line([*known, *names])}"
             if not self.plan.n:  # a newcomer finds the classes fixed long ago
-                hint = f"found a new federation, and {hint}"
+                hint = f"the operator can {hint}, and run bootstrap change"
             column, at = self.roles.labels[0], site.name * self._apart
             if len(lost) > len(names):  # a class of one row is unknown in any spelling
                 hint = f"{respelling_hint(column, labels.names, known, at)}; else {hint}"

@@ -31,7 +31,7 @@ _MOST_RESERVED: Final = 8
 def loading(title: str, failure: str = "cannot load", needs: str = "transformers") -> Iterator[Any]:
     """Yield transformers, silenced; whatever goes wrong with the base `title` is a UserError."""
     require_extra(needs)
-    hint = "it must be a model that transformers has the code for; pretrained.md names some"
+    hint = 'transformers must have its code; the manual\'s "Pretrained models" names some'
     with _LOADING, warnings.catch_warnings(), user_code_errors(f"{failure} {title}", hint):
         warnings.simplefilter("ignore")
         import transformers
@@ -87,7 +87,7 @@ def lacks_weights(card: BaseCard, lacking: set[str]) -> UserError:
     """Return what to raise for a base that would compute with random weights."""
     return UserError(
         f"{card.title} lacks weights that this task needs, such as {min(lacking)}",
-        "take another model; docs/reference/data/pretrained.md names some",
+        'take another model; the manual\'s "Pretrained models" names some',
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
+from difflib import get_close_matches
 from functools import reduce
 from typing import Any, NamedTuple
 
@@ -156,10 +157,12 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         raise UserError(f"the column {printable(both.pop())!r} is omitted, and used")
     if len(roles.labels) > 1 and request.targets != "numbers":
         raise UserError(
-            f"{request.text}: this task takes one label", "see docs/reference/data/tasks.md"
+            f"{request.text}: this task takes one label", "only a custom task takes several"
         )
     if roles.text and not request.pretrained:
-        raise UserError(f"{request.text}: only a pretrained model reads text", "see pretrained.md")
+        raise UserError(
+            f"{request.text}: only a pretrained model reads text", 'give the plan model = "hf:NAME"'
+        )
     check_sites(_given(request), tables, roles.group)
     # A device's own file need not have the column that the plan's sites were found by.
     group = roles.group if "group" in request.options else None
@@ -187,7 +190,9 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
 def column_of(table: Table, name: str) -> Column:
     """Return a column by its name. Raises UserError where there is none."""
     if (column := table.find(name)) is None:
-        raise UserError(f"{table.source} has no column {printable(name)!r}", _has(table))
+        near = get_close_matches(name, table.header[:10_000], 1, cutoff=0.7)
+        hint = f"is it {printable(near[0])!r}? {_has(table)}" if near else _has(table)
+        raise UserError(f"{table.source} has no column {printable(name)!r}", hint)
     return column
 
 

@@ -78,7 +78,9 @@ def parsed(key: str, text: str) -> Rule:
     if len(parts) not in lengths or not parts[0] or (key != "recode" and not all(parts)):
         raise UserError(
             f"cannot read the rule {printable(text)!r} of {key}",
-            f"write {form}; within a name, : is written %3A, | is %7C and @ is %40",
+            "only the first option begins with #, and further ones with &"
+            if "#" in text
+            else f"write {form}; within a name, : is written %3A, | is %7C and @ is %40",
         )
     return Rule(key, parts[0], tuple(parts[1:]), site)
 

@@ -161,12 +161,14 @@ class Agreement:
             member.attempts += 1
             if (encoding := await self._encoding_of(member)) is not None:
                 self.fix(encoding)
-                log.info("got the federation's encoding from %s", _name(member))
+                log.info(
+                    "got the federation's columns and scales from %s", _name(member, self.contacts)
+                )
         elif earlier := [c for c in contacts if c.stage is Stage.AS_BEFORE]:
             self.fix(None)
             log.warning(
                 "%s runs without a shared encoding, as earlier releases do; so does this peer",
-                _name(earlier[0]),
+                _name(earlier[0], self.contacts),
             )
         elif (leader := self.contacts.leader()) is not None:
             await self._follow(leader, check)
@@ -208,7 +210,10 @@ class Agreement:
             sum(standing.encoding == contacts.standing.encoding for standing in followers.values())
         ):
             self.fix(self._encoding)
-            log.info("fixed the federation's encoding from %d summaries", len(digests))
+            log.info(
+                "agreed on the federation's columns and scales, from the tables of %d sites",
+                len(digests),
+            )
 
     def _suffice(self, followers: int) -> bool:
         """Return whether the leader may go on with so many followers."""
@@ -276,7 +281,7 @@ class Agreement:
             content = await download(transport, contact.address, digest)
             return await asyncio.to_thread(form.model_validate_json, content)
         except (ProtocolError, ValidationError):
-            detail = f"{_name(contact)} sent no valid {form.__name__.lower()}"
+            detail = f"{_name(contact, self.contacts)} sent no valid {form.__name__.lower()}"
             transport.blame(Fault.CONTENT, ("shared", contact.address), detail)
             return None
 
@@ -284,16 +289,18 @@ class Agreement:
         contacts = self.contacts
         silent = [place(c.address) for c in contacts.all() if not (c.standing or c.pending)]
         log.info(
-            "waiting for the start: %d of %d present to agree on the encoding%s",
+            "waiting for the start: %d of %d present to agree on the columns%s",
             contacts.present(),
             max(contacts.present(), self._plan.quorum),
             f"; no peer of this federation answers at {shown(silent, 3)}" if silent else "",
         )
 
 
-def _name(contact: Contact) -> str:
+def _name(contact: Contact, contacts: Contacts) -> str:
+    credentials = contacts.transport.credentials
     if contact.record is not None:
-        return f"peer {contact.record.index}"
+        name = "" if credentials is None else credentials.name_of(contact.record.peer)
+        return name or f"peer {contact.record.index}"
     if contact.is_bootstrap and is_key_address(contact.address):
         return "the bootstrap node"
     return f"the {'bootstrap node' if contact.is_bootstrap else 'peer at'} {place(contact.address)}"

@@ -57,7 +57,7 @@ _STRICT = re.compile("key usage|key identifier|basic constraints", re.IGNORECASE
 _STRICT_HINT = (
     "issue the certificates again: the CA's with keyUsage=critical,keyCertSign, "
     "basicConstraints=critical,CA:TRUE and subjectKeyIdentifier=hash, the broker's with "
-    "authorityKeyIdentifier=keyid (docs/guides/deployment.md)"
+    "authorityKeyIdentifier=keyid"
 )
 _CA_HINT = "give the CA's certificate by --mqtt-ca FILE, and the name that it was made for"
 

@@ -247,7 +247,7 @@ class Gateway:
         if not credentials.is_member(caller):
             name = credentials.name_of(caller)
             told = f"{name} at {visit.host} is revoked" if name else f"{visit.host} is no member"
-            self._blame(Fault.UNLISTED, ("gateway", visit.host, name), f"{told}: refused")
+            self._blame(Fault.UNLISTED, ("gateway", visit.host, name), f"{told}, so it was refused")
             raise DeniedError(Denial.REVOKED if name else Denial.STRANGER)
         if not self._calls.admits(caller.encode(), asyncio.get_running_loop().time()):
             self._blame(Fault.LIMITED, ("calls", caller), f"{visit.host}: calls too often")

@@ -41,8 +41,8 @@ NOT_ADMITTED: Final = "it does not admit this peer"
 UNLIKE: Final = "it does not encrypt, or this one does not"
 
 _ENDPOINT: Final = "inproc://zeromq.zap.01"
-_BROKEN_OFF: Final = "it broke off the handshake: it stood still, or has another key or none"
-_ENDED: Final = "whoever dialled broke off the handshake"
+_BROKEN_OFF: Final = "it hung up: it may be stopping or overloaded, or has another key or none"
+_ENDED: Final = "the caller hung up, which is normal when a device stops or restarts"
 _ANOTHER: Final = "a node of another key was expected at this address"
 _MISTAKES: Final = {0x11000001: _ANOTHER, 0x11000002: UNLIKE}
 """libzmq's ZMQ_PROTOCOL_ERROR_ZMTP_CRYPTOGRAPHIC and _MECHANISM_MISMATCH, for people."""
@@ -109,7 +109,7 @@ class ZapHandler:
             why = _ENDED
             if event["event"] == zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL:
                 why = _mistake(event["value"])
-            line = f"somebody's connection failed: {why}"
+            line = f"an incoming connection was not completed: {why}"
             self._blame(Fault.HANDSHAKE, ("handshake", why), line, level=level_of(why))
 
     async def refresh(self) -> NoReturn:

@@ -112,7 +112,7 @@ class Endpoint:
         self.counters.fault(fault)
         if culprit not in self._logged and len(self._logged) < MAX_LOGGED:
             self._logged.add(culprit)
-            log.log(level, "%s: %s (further ones are counted, not logged)", fault, detail)
+            log.log(level, "%s (further ones are counted as '%s', not logged)", detail, fault)
 
     async def send(
         self,

@@ -276,7 +276,7 @@ class Coordinated(LiveRounds):
                 return
             raise UserError(
                 f"the coordinator refuses this peer's secret: {refusal.detail}",
-                "give every peer the same secret: --secret FILE",
+                "give every peer the same secret: --secret-file FILE",
             )
         if refusal.reason == Reason.MODEL_MISMATCH and not self._accepted:
             raise ModelMismatchError(

@@ -104,7 +104,9 @@ class LiveSums:
                 await self._idle.wait()
                 await self._fetch(site)
             elif self._common is None:
-                log.info("no models from sums: they need %d members", LEAST_MEMBERS)
+                log.info(
+                    "no common trees or linear model yet: these need %d devices", LEAST_MEMBERS
+                )
             elif self._has_revoked_rows() and self._warned_of != self._common.serial:
                 self._warned_of = self._common.serial
                 log.warning(
@@ -217,7 +219,7 @@ class LiveSums:
         budgets = {site.member: budget} if isinstance(budget, SharedBudget) else {}
         steps = session.run(partial(common_program, self._plan, [drawn], budgets))
         sent, told = self._board.sent, loop.time()
-        log.info("meeting the other members to fit the common models")
+        log.info("meeting the other members to fit the common models (trees and a linear model)")
 
         def watch(request: Post | Read) -> None:
             nonlocal told

@@ -38,6 +38,15 @@ def told(verdicts):
     return [PeerVerdict(index, own, (0,)) for index, own in enumerate(verdicts)]
 
 
+def test_errors_near_zero_are_given_as_they_are_and_not_in_thousands_of_percent():
+    near = judged(
+        0.0035, 0.0001, error={"measure": "Brier score", "standard_error": 0.002, "scale": 1}
+    )
+    first, site, *_ = lines(site_plan(), told([near] * 2))
+    assert "; Brier score 0.0035 against 0.0001 alone (" in first
+    assert "Brier score 0.0035 against 0.0001 (0.000645 lower to 0.00745 higher)" in site
+
+
 def test_the_federation_tells_where_no_site_can():
     first, site, *_, last = lines(site_plan(), told([judged()] * 5))
     assert first == (

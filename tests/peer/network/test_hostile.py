@@ -651,7 +651,11 @@ def test_all_of_it_was_counted_and_logged_once_a_sender(aftermath: Battle) -> No
     complaints = aftermath.warnings()
     assert all(message.isprintable() for _, message in complaints)
     # Others than of senders: that the bootstrap node, under attack, did not answer in time.
-    senders = [(r, m.split(": ")[1]) for r, m in complaints if "further ones are counted" in m]
+    senders = [
+        (r, m.split(": ")[0].split(" (further")[0])
+        for r, m in complaints
+        if "further ones are counted" in m
+    ]
     assert len(set(senders)) == len(senders)
 
 

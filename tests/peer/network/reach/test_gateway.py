@@ -38,7 +38,7 @@ async def test_a_stranger_at_the_relay_is_refused_in_one_line(tmp_path, caplog):
                 await calls.ask(IdentityKey.generate(), *node_of(made), verb, member, "1", "0" * 32)
         assert made.node.counters.snapshot()["faults"] == {"unlisted": 7}
     (line,) = [r.getMessage() for r in caplog.records if r.levelno >= logging.WARNING]
-    assert "127.0.0.1 is no member: refused" in line
+    assert "127.0.0.1 is no member, so it was refused" in line
 
 
 async def test_a_call_holds_for_one_connection_and_one_node(tmp_path):

@@ -384,7 +384,7 @@ async def test_who_asks_for_too_much_is_told_so(
         await other.request(server.data, request_, **ask)
         assert faults(server) == {"limited": 2}
     assert [r.message.partition(" (")[0] for r in caplog.records] == [
-        "limited: 127.0.0.1: asks for too much"
+        "127.0.0.1: asks for too much"
     ]
 
 
