@@ -13,13 +13,13 @@ from peer.errors import UserError
 
 
 def tree(
-    run: Annotated[Path, typer.Argument(help="Run directory of a federation by cfl.")],
+    run: Annotated[Path, typer.Argument(help="Directory of a run of the method cfl.")],
     *,
     out: Annotated[
         Path | None, typer.Option(help="Picture to write (.png, .svg, .pdf).", metavar="FILE")
     ] = None,
 ) -> None:
-    """Draw the parameter tree of a run: which cluster came apart when, and who is where."""
+    """Draw how a run of the method cfl split its peers into clusters, and when."""
     from bootstrap.methods.tree_picture import tree_figure
     from bootstrap.methods.tree_store import INDEX, TREE, read_index
     from peer.plan import Plan
@@ -58,10 +58,13 @@ def theory(
         int, typer.Option("--clusters", "-K", help="Number of clusters, K.", min=2)
     ],
     gamma: Annotated[
-        float, typer.Option(help="Relative error of the peers' updates, in [0, 1).", metavar="G")
+        float,
+        typer.Option(
+            help="Error of a peer's gradient over the true one's length, in [0, 1).", metavar="G"
+        ),
     ],
 ) -> None:
-    """Say whether K clusters can be told apart for certain, whatever they are, at this noise."""
+    """Say whether the method cfl is sure to separate K clusters, given the noise in updates."""
     from bootstrap.methods.separation_theorem import answer
 
     if not 0 <= gamma < 1:

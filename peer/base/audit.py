@@ -28,6 +28,8 @@ KEPT, KEPT_DAYS = 5000, 10_000
 GROWTH = 1_000_000
 """Bytes by which the file grows until it is folded again."""
 UNKNOWN = "a caller without a name"
+DAMAGED = "damaged"
+"""The kind that counts unreadable lines, once the file is written anew without them."""
 ROUTINE = ("presence", "handshake")
 """The kinds that are folded first. They are most of all messages, and would crowd out the rest."""
 
@@ -93,7 +95,11 @@ class Audit:
 
     def _fold(self) -> None:
         """Write the file anew, without a torn line. A small one keeps its single messages."""
-        entries = read_audit(self._path.parent)[0]
+        entries, damaged = read_audit(self._path.parent)
+        if damaged:
+            entries.append(
+                Entry(round(time.time(), 3), "day", "unknown", DAMAGED, damaged, 0, None)
+            )
         entries = folded(entries) if self._room < 0 or len(entries) > KEPT else entries
         text = f"{json.dumps(AUDIT.fields)}\n{''.join(map(_line, entries))}"
         try:

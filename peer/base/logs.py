@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -46,6 +47,12 @@ def warn_once(message: str) -> None:
     logging.getLogger("peer").warning("%s", message)
 
 
+def with_usage(text: str) -> str:
+    """Return a text, and where it advises an option of --data, how that is written."""
+    usage = " (options follow the file's name: --data 'FILE#FIRST&SECOND')"
+    return text + usage * bool(re.search(r"\badd #[a-z_]+=", text))
+
+
 def _add_context(record: logging.LogRecord) -> bool:
     for key, value in _context.get().items():
         if key not in vars(record):
@@ -76,7 +83,7 @@ class _TextFormatter(logging.Formatter):
         super().__init__("%(asctime)s %(levelname)-7s %(message)s", "%H:%M:%S")
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging's own name
-        line = super().formatMessage(record)
+        line = with_usage(super().formatMessage(record))
         fields = _extra(record)
         if not fields:
             return line

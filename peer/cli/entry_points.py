@@ -7,8 +7,29 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
+from pathlib import Path
 from types import ModuleType
 from typing import Any
+
+STOPPED = "stopped by Ctrl-C"
+_COMMANDS = ("peer", "bootstrap", "simulate", "simulations")
+
+
+def is_command() -> bool:
+    """Return whether this process is one of our commands, and no user's program that calls one."""
+    package = getattr(sys.modules.get("__main__"), "__package__", None)
+    return package in _COMMANDS or Path(sys.argv[0]).name in _COMMANDS
+
+
+def _uncaught(kind: type[BaseException], error: BaseException, trace: Any) -> None:
+    if kind is KeyboardInterrupt:
+        print(STOPPED, file=sys.stderr)
+    else:
+        sys.__excepthook__(kind, error, trace)
+
+
+if is_command():  # Ctrl-C may come while the command's modules are imported
+    sys.excepthook = _uncaught
 
 
 class _Command(ModuleType):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import numpy as np
 import tomli_w
@@ -23,7 +24,8 @@ from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.catalog import OWN
-from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
+from peer.plan.tables.data import ColumnEncoding, Encoding, Scale, TablePlan
+from peer.storage.state import stored_card
 from peer.views import terminal
 
 MOST_SHOWN = 500
@@ -52,7 +54,7 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
         print(summary.model_dump_json(exclude_defaults=True))
         return
     if toml:
-        print(tomli_w.dumps({"encoding": encoding.model_dump(exclude_defaults=True)}), end="")
+        _print_toml(encoding)
         return
     written = ", ".join(
         f"{key} {value}" for key, value in vars(site.table.dialect).items() if value
@@ -67,9 +69,34 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
     print(
         f"{sum(map(width_of, encoding.columns)):,} inputs; {len(site.train):,} training rows, "
         f"{len(site.test):,} test rows. In a federation, all sites' summaries decide together.\n"
-        f"A number or category that leaves stands for {LEAST_ROWS} rows or more, a class for 2. "
+        f"A mean or category is sent only for {LEAST_ROWS} rows or more, and a class for 2 or "
+        f"more.\n"
         "With --share sums only names leave, and with --epsilon or [privacy] no summary does."
     )
+
+
+def inspect_state(state: Path, *, toml: bool) -> None:
+    """Print the federation's encoding as a state directory has it. Raises UserError."""
+    if (card := stored_card(state)) is None or (encoding := card.encoding) is None:
+        hint = "give the --state of a device that has begun to learn, or FILE and --label"
+        raise UserError(f"{state} holds no columns that a federation has agreed on", hint)
+    if toml:
+        _print_toml(encoding)
+        return
+    print("The federation's model reads these columns; numbers become (value - centre) / scale.")
+    for own in encoding.columns:
+        read = shown(own.categories, len(own.categories)) or _scale(own)
+        print(f"  {printable(own.name)} ({own.kind}): {read}{'; may be absent' * own.optional}")
+    label = _scale(encoding.target) if encoding.target else shown(card.schema.class_names or ())
+    print(f"It predicts {shown(card.labels) or 'the label'}{f': {label}' * bool(label)}.")
+
+
+def _scale(scale: Scale) -> str:
+    return f"centre {scale.centre:g}, scale {scale.scale:g}"
+
+
+def _print_toml(encoding: Encoding) -> None:
+    print(tomli_w.dumps({"encoding": encoding.model_dump(exclude_defaults=True)}), end="")
 
 
 def _lines(data: TableData, encoding: Encoding) -> Iterator[tuple[str, str, str]]:

@@ -18,21 +18,24 @@ from peer.cli.process import run_command
 app = Commands(
     pretty_exceptions_enable=False,
     epilog=VERSION_HELP,
-    help="A peer that finds the peers worth learning with.\n\n"
-    "Example: peer --bootstrap TICKET --data mine.csv\n\n"
+    help="Learn a model together with other sites, while your rows stay on this device.\n\n"
+    "To join a federation and learn: peer --bootstrap TICKET --data mine.csv\n\n"
     "Every option can also be a variable (PANMESH_BOOTSTRAP, ...) or a key of the --config file.",
 )
 app.callback(invoke_without_command=True)(run)
-# --help lists the commands in this order.
-for _command in (
-    health, doctor, audit, report, export, predict, inspect, watch, status, leave, cache,
-):  # fmt: skip
-    app.command()(_command)
-config_app = Commands(no_args_is_help=True, help="What this peer would run with.")
+_OTHER = "Other commands"
+for _panel, _commands in {
+    "Commands before you join": (inspect, doctor),
+    "Commands for the model": (report, predict, export),
+    "Commands for a member": (status, watch, audit, health, leave),
+    _OTHER: (cache,),
+}.items():
+    for _command in _commands:
+        app.command(rich_help_panel=_panel)(_command)
+config_app = Commands(no_args_is_help=True, help="Show the settings that a peer would run with.")
 config_app.command("show")(show_config)
-app.add_typer(config_app, name="config")
-app.add_typer(federation_app, name="federation")
-app.add_typer(keys_app, name="keys")
+for _name, _app in {"config": config_app, "federation": federation_app, "keys": keys_app}.items():
+    app.add_typer(_app, name=_name, rich_help_panel=_OTHER)
 
 
 def main() -> None:

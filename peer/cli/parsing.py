@@ -11,12 +11,13 @@ from typing import Annotated, Any, get_args, get_type_hints
 
 import typer
 from rich.markup import escape
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
 
 from peer.base.files.user_files import user_path
+from peer.cli.entry_points import STOPPED
 
 VERSION_HELP = "--version prints the version."
-WEB_TOKEN_HELP = "File with the token that the page asks for beyond loopback."  # noqa: S105
+WEB_TOKEN_HELP = "File with the password that the page asks of other machines."  # noqa: S105
 WebToken = Annotated[Path | None, typer.Option("--web-token-file", help=WEB_TOKEN_HELP)]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON for programs.")]
 
@@ -45,7 +46,31 @@ def name_of(spelling: str) -> str:
     return "imports" if spelling == "--import" else spelling[2:].replace("-", "_")
 
 
-class _PlainHelp(TyperGroup):
+_VALUES = {"bool": "", "str": "TEXT", "int": "INTEGER", "float": "NUMBER", "path": "PATH"}
+
+
+class _ValueNames:
+    """Help that has words where newer releases of typer show <bool> or <list[str]>."""
+
+    def format_help(self: Any, ctx: Any, formatter: Any) -> None:
+        for own in self.get_params(ctx):
+            if own.name in ("install_completion", "show_completion"):
+                own.rich_help_panel = "Shell completion"
+            if own.param_type_name == "argument":
+                own.metavar = own.metavar or own.name.upper()
+                own.display_type_rich = lambda **_: None
+            elif own.metavar is None and hasattr(own, "display_type"):
+                kind = own.display_type(ctx).removeprefix("<list[").strip("<]>").split()[0]
+                if len(kind) > 20:  # so many choices would leave no room for the help
+                    own.help, kind = f"{own.help} One of {kind.replace('|', ', ')}.", "CHOICE"
+                own.metavar = _VALUES.get(kind.lower(), kind)
+        super().format_help(ctx, formatter)  # type: ignore[misc]
+
+
+class _Command(_ValueNames, TyperCommand): ...
+
+
+class _PlainHelp(_ValueNames, TyperGroup):
     """Commands whose help is shown as written: rich would drop [defence] as a tag of markup."""
 
     def __init__(self, **options: Any) -> None:
@@ -68,7 +93,7 @@ class Commands(typer.Typer):
 
     def command(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
         """Register a function as `typer.Typer.command` does."""
-        register = super().command(*arguments, **options)
+        register = super().command(*arguments, cls=_Command, **options)
         return lambda function: register(_for_typer(function))
 
     def callback(self, *arguments: Any, **options: Any) -> Callable[[Any], Any]:
@@ -112,7 +137,12 @@ def _for_typer(function: Callable[..., Any]) -> Callable[..., Any]:
             name: make(**{key: values.pop(key) for key in keys})
             for name, (make, keys) in groups.items()
         }
-        return function(**values, **grouped)
+        try:
+            return function(**values, **grouped)
+        except KeyboardInterrupt as stop:
+            if not stop.__suppress_context__:  # else a handler has said what is kept
+                typer.echo(STOPPED, err=True)
+            raise
 
     # Typer reads the flags from these two.
     wrapper.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]

@@ -18,6 +18,8 @@ from pathlib import Path
 from typing import Any, NoReturn
 from unicodedata import category
 
+from peer.base.logs import with_usage
+from peer.cli.entry_points import is_command
 from peer.errors import StateError, UserError
 from peer.runtime.file_limit import allow_open_files
 from peer.settings import unread
@@ -36,7 +38,6 @@ CLEAN_UP = 12.0
 """[choice] Seconds from a signal in which a command cleans up; what is on the disk is whole at any
 moment."""
 
-_COMMANDS = ("peer", "bootstrap", "simulate", "simulations")
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
 """What goes wrong with an output, whatever it is."""
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE)
@@ -85,9 +86,7 @@ def _allow_any_text() -> None:
     Python fixes the encoding of arguments and of file names when it starts. Where that is ASCII,
     one of our commands starts again in UTF-8 mode; a user's program that calls one does not.
     """
-    package = getattr(sys.modules.get("__main__"), "__package__", None)
-    is_command = package in _COMMANDS or Path(sys.argv[0]).name in _COMMANDS
-    if is_command and sys.getfilesystemencoding() == "ascii" and os.getenv("PYTHONUTF8") != "1":
+    if is_command() and sys.getfilesystemencoding() == "ascii" and os.getenv("PYTHONUTF8") != "1":
         os.environ["PYTHONUTF8"] = "1"
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606
     codecs.register_error("escape-as-json", _as_json)
@@ -111,7 +110,7 @@ def _fail(message: str, hint: str = "") -> NoReturn:
     with suppress(OSError):  # where stderr is full, too, the exit code must say it
         print(f"{ERROR}{harmless(message)}", file=sys.stderr)
         if hint:
-            print(f"{HINT}{harmless(hint)}", file=sys.stderr)
+            print(f"{HINT}{harmless(with_usage(hint))}", file=sys.stderr)
     sys.exit(USER_ERROR)
 
 

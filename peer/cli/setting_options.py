@@ -13,47 +13,55 @@ from peer.settings import PeerSettings
 PROCESS = "Logs and process"
 _HELP = {
     "Options": {
-        "--bootstrap TICKET": "The ticket, or its file; or a bootstrap node's HOST:PORT.",
-        "--data SPEC": "This peer's own data: a file.",
-        "--state": "Directory of this peer's state; peer-state if not given.",
+        "--bootstrap TICKET": "The ticket that you were given, or its file; or a bootstrap node's "
+        "HOST:PORT.",
+        "--data FILE": "This site's table. Options follow its name: "
+        "'FILE#recode=sex:F:female&convert=weight:0.4536'. A restart remembers it.",
+        "--state DIR": "Directory for this device's key, models and audit; peer-state if not "
+        "given.",
     },
     "What may leave this device; its state remembers both": {
-        "--share models|sums": "With sums, refuse a plan that sends more than masked sums.",
-        "--epsilon E": "Refuse a plan without this much differential privacy; inf lifts that.",
+        "--share models|sums": "With sums, refuse a plan that sends this site's model in a "
+        "readable form.",
+        "--epsilon E": "Refuse a plan whose differential privacy is weaker than E; inf accepts "
+        "any.",
     },
-    "Network": {
-        "--listen HOST:PORT": "Address to listen on.",
-        "--advertise HOST[:PORT]": "Address that others dial; auto finds it.",
-        "--relay": "Relay the traffic of devices behind routers.",
+    "Network; with a ticket, the defaults usually work": {
+        "--listen HOST:PORT": "Address to listen on. Fix the port to open it in a firewall.",
+        "--advertise HOST[:PORT]": "Address at which the others reach this device; auto finds it.",
+        "--relay": "Pass on encrypted traffic for devices that nobody can connect to.",
         "--relay-limit": "Megabytes per second to relay at most.",
     },
-    "Learning": {
-        "--model MODEL": "hf:NAME (may download it), hf:FOLDER or MODULE:FUNCTION.",
+    "Pretrained or custom models, and hardware": {
+        "--model MODEL": "The plan's pretrained model as hf:NAME (may download it) or hf:FOLDER; "
+        "or MODULE:FUNCTION that makes a custom one.",
         "--task MODULE:NAME": "Loss and metrics of a custom task.",
-        "--import MODULE": "Module with methods or metrics; repeatable.",
+        "--import MODULE": "Python module with your own methods or metrics; repeatable.",
         "--device": "Where to train: cpu, cuda or auto.",
         "--threads": "Threads of one training step.",
-        "--secret-file": "File with the secret by which updates are permuted.",
-        "--share-frozen": "Send frozen parameters, as earlier releases do.",
+        "--secret-file": "File with the peers' common secret, if the plan sets cfl.permute.",
+        "--share-frozen": "Send untrained weights too; only for federations that an earlier "
+        "release began.",
     },
-    "Without a ticket": {
+    "Joining without a ticket": {
         "--plan": "Plan file, to run without a bootstrap node.",
-        "--index": "This peer's index, with --plan.",
+        "--index": "This peer's number, from 0, with --plan.",
         "--peer HOST:PORT": "Another peer to dial; repeatable.",
-        "--federation": "Federation file: admits peers, and encrypts.",
-        "--insecure": "Listen beyond loopback without keys.",
-        "--observable": "Answer remote observers without keys.",
-        "--mqtt URL": "Broker to meet at: mqtts://USER@HOST/FEDERATION.",
+        "--federation": "File from peer federation new, which admits peers and encrypts.",
+        "--insecure": "Accept other machines without keys: anybody can then join and read.",
+        "--observable": "Let other machines watch this peer, though there are no keys.",
+        "--mqtt URL": "MQTT broker to meet at: mqtts://USER@HOST/FEDERATION.",
         "--mqtt-ca": "File with the broker's CA certificate.",
         "--mqtt-password-file": "File with the broker's password.",
         "--replicas": "Number of peers to run in this process.",
-        "--dealt": "All peers have the same --data: use only this peer's share.",
+        "--dealt": "For trials: all peers read the same --data, and each takes its part.",
     },
     PROCESS: {
         "--log": "Format of the log: text or json.",
         "--quiet": "Log only the last round, and not who joins or leaves.",
-        "--track KIND:PLACE": "tensorboard:DIR, mlflow:URI or wandb:PROJECT; repeatable.",
-        "--metrics HOST:PORT": "Where Prometheus finds the metrics.",
+        "--track KIND:PLACE": "Also log scores to tensorboard:DIR, mlflow:URI or wandb:PROJECT; "
+        "repeatable.",
+        "--metrics HOST:PORT": "Address at which to serve metrics for Prometheus.",
         "--stay": "When finished, wait for SIGTERM, so that a supervisor does not restart it.",
     },
 }
@@ -68,7 +76,7 @@ def setting_flags(*names: str) -> FlagGroup:
             spelling, _, metavar = usage.partition(" ")
             name = name_of(spelling)
             kind = _flag_type(PeerSettings.model_fields[name].annotation)
-            shown = {"metavar": metavar or None, "rich_help_panel": None if names else panel}
+            shown = {"metavar": metavar or None, "rich_help_panel": panel}
             group[name] = flag(kind, text, spelling, **shown)
     return FlagGroup({name: group[name] for name in names or group})
 
@@ -82,12 +90,14 @@ def _flag_type(annotation: Any) -> Any:
 
 
 PeerFlags = Annotated[Flags, setting_flags()]
-State = Annotated[Path | None, typer.Option(help="Directory of this peer's state.")]
+State = Annotated[
+    Path | None, typer.Option(help="This device's state directory; peer-state if not given.")
+]
 BROKER = FlagGroup(
     mqtt=flag(
         str,
-        "Broker to meet at without a bootstrap node.",
-        metavar="mqtts://USER@HOST[:PORT]/FEDERATION",
+        "MQTT broker at which the peers meet: mqtts://USER@HOST[:PORT]/FEDERATION.",
+        metavar="URL",
     ),
     mqtt_ca=flag(Path, "File with the broker's CA certificate."),
     mqtt_password_file=flag(

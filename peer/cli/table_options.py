@@ -34,7 +34,7 @@ def _written(text: str) -> Any:
 
 
 def _rules(text: str, form: str) -> Any:
-    panel = "Mending the table; each is repeatable, and may end in @SITE"
+    panel = "Adapting the table; each is repeatable, and @SITE at its end limits it to one site"
     return flag(list[str], text, metavar=form, rich_help_panel=panel)
 
 
@@ -53,7 +53,7 @@ LABEL = typer.Option(
     metavar="COLUMN",
 )
 Omit = Annotated[list[str] | None, _columns("Columns to ignore")]
-Texts = Annotated[list[str] | None, _columns("Text columns, joined as a pretrained model's input")]
+Texts = Annotated[list[str] | None, _columns("Columns of text that a pretrained model reads")]
 Positive = Annotated[
     list[str] | None,
     typer.Option(help="Make two classes: the positive labels, as A,B or '>0'.", metavar="LABELS"),
@@ -64,7 +64,7 @@ TableTask = Annotated[
 ]
 
 _DIALECT = _DialectGroup(
-    separator=_written("Between cells: comma, semicolon, tab, pipe or space."),
+    separator=_written("What separates cells: comma, semicolon, tab, pipe or space."),
     decimal=_written("Decimal mark: point or comma."),
     dates=_written("Order within dates: dmy, mdy or ymd."),
     encoding=_written("Character encoding, such as cp1250."),
@@ -87,7 +87,7 @@ _SPLIT = FlagGroup(
     ),
     split_column=flag(str, "Column that marks each row as train or test.", metavar="COLUMN"),
     split_by_time=Annotated[
-        list[str] | None, _columns("Sort by these, and test on a site's last rows")
+        list[str] | None, _columns("Sort by these columns, and test on each site's last rows")
     ],
     test=flag(float, "Share of test rows; 0.2 if not given."),
 )
@@ -106,11 +106,18 @@ class Sharing(StrEnum):
 
 Share = Annotated[
     Sharing | None,
-    typer.Option(help="What leaves a site: its models, or only masked sums; models if not given."),
+    typer.Option(
+        help="What leaves a site: its models (the default), or only masked sums, of which just the "
+        "total over three or more sites can be read."
+    ),
 ]
 Epsilon = Annotated[
     float | None,
-    typer.Option(help="Differential privacy for a row or subject; implies sums.", metavar="E"),
+    typer.Option(
+        help="Add noise for differential privacy of each row or subject; a smaller E is stricter. "
+        "It implies --share sums.",
+        metavar="E",
+    ),
 ]
 
 
@@ -130,7 +137,7 @@ def roles_of(label: str | None, task: str | None, **flags: Any) -> TablePlan:
             {"label": str(label).split("|") if several else label, **keys}
         )
     except ValidationError as error:
-        raise UserError(describe(error).removeprefix("plan: ").replace("_", "-")) from None
+        raise UserError(describe(error).replace("_", "-")) from None
 
 
 def table_spec(

@@ -45,7 +45,7 @@ def bench(
         typer.Option("--json", help="Write the results to this JSON file.", dir_okay=False),
     ] = None,
     rules: Annotated[
-        Path | None, typer.Option(help="Write the rules' times to this JSON file.", dir_okay=False)
+        Path | None, typer.Option(help="JSON file for the times of matching.", dir_okay=False)
     ] = None,
     large: Annotated[
         int | None,
@@ -73,7 +73,7 @@ def bench(
         typer.Option("--tables", help="Instead, compare the reading of CSV files with pandas."),
     ] = False,
     trees: Annotated[
-        bool, typer.Option("--trees", help="Instead, compare the trees from sums with LightGBM.")
+        bool, typer.Option("--trees", help="Instead, compare the common trees with LightGBM.")
     ] = False,
     relay: Annotated[
         bool, typer.Option("--relay", help="Instead, compare relayed with direct throughput.")
@@ -107,7 +107,7 @@ def bench(
 ) -> None:
     """Measure the laboratory's speed against a plain PyTorch loop and the machine's own peak.
 
-    It also times the rules of matching and clustering. Other benchmarks are chosen by a flag.
+    It also times how peers are matched and clustered. Other benchmarks are chosen by a flag.
     """
     from simulations.experiments.bench import end_to_end, operations, peer_needs, table_speed
     from simulations.experiments.bench.ray_scaling import run_scaling, scaling_table

@@ -10,7 +10,7 @@ import typer
 from peer.cli.parsing import Commands
 from simulations.cli.options import app
 
-data_app = Commands(no_args_is_help=True, help="The data sets that a plan can name.")
+data_app = Commands(no_args_is_help=True, help="List or download the built-in data sets.")
 app.add_typer(data_app, name="data")
 
 

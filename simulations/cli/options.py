@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -24,7 +25,9 @@ app = Commands(
     epilog=VERSION_HELP,
     no_args_is_help=True,
     pretty_exceptions_enable=False,
-    help="Federations on one machine: run them, compare them, draw them.",
+    help="Try federations on one machine. For your own table, begin with simulate sites.\n\nA plan "
+    "runs as real processes, or faster in the laboratory, which trains all peers together without "
+    "a network. A scenario adds a simulated network and failures to a plan.",
 )
 
 
@@ -62,6 +65,8 @@ class Precision(StrEnum):
     BFLOAT16 = "bfloat16"
 
 
+_attack = partial(typer.Option, rich_help_panel="Attacks")
+_ray = partial(typer.Option, rich_help_panel="Several machines")
 PlanFile = Annotated[
     Path, typer.Argument(help="Plan file, or the name of one that simulate list shows.")
 ]
@@ -84,8 +89,7 @@ InPrecision = Annotated[
     ),
 ]
 EvaluateEvery = Annotated[
-    int | None,
-    typer.Option(help="Evaluate every N rounds; a 20th of all rounds if not given.", min=1),
+    int | None, typer.Option(help="Rounds between evaluations; a 20th of all if not given.", min=1)
 ]
 Overwrite = Annotated[bool, typer.Option("--overwrite", help="Replace a finished run in --out.")]
 Again = Annotated[
@@ -105,13 +109,15 @@ Peers = Annotated[int | None, typer.Option(help="Peers, instead of the plan's n.
 Seeds = Annotated[str, typer.Option(help="Seeds, as 0,1,2 or 0-9.")]
 Overrides = Annotated[
     list[str] | None,
-    typer.Option("--set", help="A key of the plan and its value in all runs.", metavar="KEY=VALUE"),
+    typer.Option(
+        "--set", help="Set a key of the plan in all runs; repeatable.", metavar="KEY=VALUE"
+    ),
 ]
 Track = Annotated[
     list[str] | None,
     typer.Option(
         "--track",
-        help="Tracker: tensorboard:DIR, mlflow:URI or wandb:PROJECT; repeatable.",
+        help="Also log scores to tensorboard:DIR, mlflow:URI or wandb:PROJECT; repeatable.",
         metavar="KIND:PLACE",
     ),
 ]
@@ -122,16 +128,15 @@ class AttackFlags:
     """The flags that say who attacks, and how strongly."""
 
     attackers: Annotated[
-        float, typer.Option(help="Share of attackers in every cluster.", metavar="SHARE")
+        float, _attack(help="Share of attackers in every cluster.", metavar="SHARE")
     ] = 0.2
     attack_scale: Annotated[
-        float | None, typer.Option(help="Strength of the attack; its own default if not given.")
+        float | None, _attack(help="Strength of the attack; its own default if not given.")
     ] = None
     feign: Annotated[
         bool,
-        typer.Option(
-            "--feign",
-            help="Attackers publish their honest update g, not that of the model they send.",
+        _attack(
+            "--feign", help="Attackers are compared by an honest update, but send a harmful model."
         ),
     ] = False
 
@@ -150,8 +155,8 @@ class ComputeFlags:
     model: Annotated[
         str | None,
         typer.Option(
-            help="hf:NAME (may download it) or hf:FOLDER, instead of the plan's; or "
-            "MODULE:FUNCTION, the factory of a custom plan."
+            help="A pretrained model, hf:NAME (may download it) or hf:FOLDER; or MODULE:FUNCTION "
+            "that makes the model of a plan with model = custom."
         ),
     ] = None
     task: Annotated[
@@ -165,8 +170,7 @@ class ComputeFlags:
     precision: InPrecision = Precision.FLOAT32
     modules: Modules = None
     attack: Annotated[
-        str | None,
-        typer.Option(help="Laboratory: the attack that some peers make; see simulate attacks."),
+        str | None, _attack(help="Laboratory: an attack by some peers, such as sign-flip.")
     ] = None
 
     def resolve(self, attackers: AttackFlags) -> tuple[ComputeOptions, dict[str, Any]]:
@@ -191,16 +195,16 @@ class RayFlags:
 
     ray: Annotated[
         str | None,
-        typer.Option(
-            help="Run on a Ray cluster: HOST:PORT or ray://HOST:PORT; without an address that of "
-            "RAY_ADDRESS or of this machine, else a new one here. Needs the extra ray.",
+        _ray(
+            help="Run on a Ray cluster: HOST:PORT or ray://HOST:PORT. Without an address, use "
+            "RAY_ADDRESS or this machine's cluster, or start one. It needs panmesh[ray].",
             metavar="[ADDRESS]",
         ),
     ] = None
-    ray_cores: Annotated[int, typer.Option(min=1, help="With --ray: cores of each run.")] = 1
+    ray_cores: Annotated[int, _ray(min=1, help="With --ray: cores of each run.")] = 1
     ray_wait: Annotated[
         int,
-        typer.Option(
+        _ray(
             min=0,
             help="With --ray: how long to wait for a cluster that scales up to add nodes.",
             metavar="SECONDS",

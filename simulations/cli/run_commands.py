@@ -42,7 +42,7 @@ def demo(
         bool, typer.Option("--open/--no-open", help="Open the pictures, where there is a screen.")
     ] = True,
 ) -> None:
-    """Run eight real peers in two hidden clusters, which find the peers with similar data."""
+    """Run a small demonstration: eight peers in two hidden groups find who has similar data."""
     from simulations.experiments.demo import run_demo
     from simulations.running.jobs import on_ctrl_c
     from simulations.running.run import kept_in
@@ -64,9 +64,9 @@ def run(
     backend: Annotated[
         Backend | None,
         typer.Option(
-            help="A plan runs by real processes if not given, but in the laboratory with a "
-            "coordinator or with options such as --data, --model or --evaluate-every. one-process "
-            "is the plain reference of --exact. Scenarios run on the virtual network if not given."
+            help="What runs the peers. By default a plan runs as processes, or in the laboratory "
+            "if it has a coordinator or options such as --data, --model or --evaluate-every. A "
+            "scenario runs on the virtual network. one-process is a slow reference for --exact."
         ),
     ] = None,
     netns: Annotated[
@@ -74,7 +74,7 @@ def run(
         typer.Option("--netns", help="Scenarios: real processes, each in a network namespace."),
     ] = False,
     animate: Annotated[
-        bool, typer.Option("--animate", help="Scenarios: make a GIF of the bags forming, too.")
+        bool, typer.Option("--animate", help="Scenarios: also animate who learns with whom.")
     ] = False,
     flags: ComputeFlags,
     attack: AttackFlags,
@@ -85,7 +85,9 @@ def run(
     ray_shards: Annotated[
         int | None,
         typer.Option(
-            min=1, help="With --ray: parts to split the peers into; one per node if not given."
+            min=1,
+            help="With --ray: parts to split the peers into; one per node if not given.",
+            rich_help_panel="Several machines",
         ),
     ] = None,
     track: Track = None,
@@ -102,7 +104,7 @@ def run(
     ] = None,
     overwrite: Overwrite = False,
 ) -> None:
-    """Run a plan or a scenario, and write its report. --ray spreads a plan's peers over nodes."""
+    """Run a plan or a scenario, and write its report."""
     from simulations.cli import runs
     from simulations.running.plans import simulated
     from simulations.running.run import changed
@@ -128,7 +130,7 @@ def run(
     if backend in (Backend.VIRTUAL, Backend.DOCKER) or animate or netns:
         raise UserError(
             f"{plan} is a plan, not a scenario: there is no network to simulate",
-            "docs/research/scenarios.md says how to make one of it",
+            'the manual\'s "Scenarios" says how to make one of it',
         )
     runs.run_plan(
         simulated(changed(chosen, changes), "--peers 8"), request,
@@ -199,11 +201,11 @@ def export(
 def view(
     runs: Annotated[list[Path], typer.Argument(help="Run directories: one, or two side by side.")],
     web: Annotated[
-        str, typer.Option(help="Where the page is.", metavar="HOST:PORT")
+        str, typer.Option(help="Address of the page.", metavar="HOST:PORT")
     ] = "127.0.0.1:7780",
     web_token: WebToken = None,
 ) -> None:
-    """Show recorded or growing runs as a page: topology, bags, curves, events, every peer."""
+    """Serve a web page about finished or running runs: scores, and who learns with whom."""
     from peer.base.logs import configure_logging
     from peer.cli.observe import show_page
     from peer.cli.process import end_on_signal

@@ -22,7 +22,7 @@ def show(
         Path | None, typer.Option(help="Picture to write; runs/NAME-scenario.png if not given.")
     ] = None,
 ) -> None:
-    """Draw a scenario's topology and script before anything runs."""
+    """Draw a scenario's network and planned events, without running it."""
     from simulations.reports.figures.style import save
     from simulations.reports.figures.timelines import scenario_figure, tell
     from simulations.scenarios.spec.topology import describe_graph

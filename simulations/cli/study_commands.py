@@ -56,7 +56,7 @@ def compare(
     flags: ComputeFlags,
     attack: AttackFlags,
     baseline: Annotated[
-        bool, typer.Option(help="Run local too, and count the peers that do better alone.")
+        bool, typer.Option(help="Also train every peer alone, and count who does better so.")
     ] = True,
     evaluate_every: EvaluateEvery = None,
     cluster: RayFlags,
@@ -66,7 +66,7 @@ def compare(
     ] = None,
     overwrite: Again = False,
 ) -> None:
-    """Run methods x seeds x settings, and put them in one table. Repeat it to resume."""
+    """Compare methods over several seeds and settings, in one table. Repeat it to resume."""
     from peer.views.tracking.exports import track_run
     from simulations.cli import runs
     from simulations.experiments.compare import compare as run_comparison

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
-from peer.base.audit import FILE, UNKNOWN, Entry, period_of, read_audit
+from peer.base.audit import DAMAGED, FILE, UNKNOWN, Entry, period_of, read_audit
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
@@ -110,11 +110,16 @@ def _print(entries: list[Entry], plan: Plan | None, floors: Floors) -> None:
     contents = {} if plan is None else contents_of(plan)
     for kind in sorted({kind for kind, _ in groups} & contents.keys()):
         print(f"  {kind}: {contents[kind].what}")
+    if any(kind == DAMAGED for kind, _ in groups):
+        print(f"  {DAMAGED}: lines of the audit that were unreadable; their bytes are not counted")
     if any(to == UNKNOWN for _, to in groups):
-        print(f"{UNKNOWN.capitalize()} had not said yet who it is, as at the start of every call.")
+        print(f'"{UNKNOWN}" got the first reply of a connection, before it had named itself.')
     if (spent := _spent(entries)) is None:
-        print("No noise was added, so no epsilon is counted.")
+        print("No noise was added for differential privacy, so no epsilon is counted.")
     else:
         budget = f" of {plan.budget:g}" if plan and plan.has_noise else ""
         print(f"Epsilon spent: {spent:.2f}{budget}.")
-    print(f"This device's floors: {floors}. --csv and --json list every entry.")
+    print(
+        f"This device's floors (its limits by --share and --epsilon): {floors}.\n--csv and --json "
+        f"list every entry."
+    )

@@ -14,7 +14,7 @@ from peer.metrics.formatting import human_bytes
 def cache(
     *, clear: Annotated[bool, typer.Option("--clear", help="Delete the features.")] = False
 ) -> None:
-    """Show the size of the cached features of pretrained models, or delete them."""
+    """Show or clear the disk space that a pretrained model's cached features take."""
     from peer.data.pretrained.feature_cache import MOST_BYTES, cached_files
 
     size = 0
@@ -26,4 +26,4 @@ def cache(
         except OSError as error:
             raise UserError(f"cannot use {path}: {error.strerror}", "check its owner") from None
     held = f"{human_bytes(size)} of features in {cache_folder()}"
-    typer.echo(f"Deleted {held}." if clear else f"{held}, of {human_bytes(MOST_BYTES)} at most.")
+    typer.echo(f"Deleted {held}." if clear else f"{held}, of {MOST_BYTES / 2**30:g} GiB at most.")

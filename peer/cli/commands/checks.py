@@ -13,11 +13,13 @@ from peer.base.user_code import import_module
 from peer.cli import table_options as table
 from peer.cli.parsing import Flags
 from peer.cli.setting_options import State, setting_flags, settings_of
+from peer.errors import UserError
 from peer.storage.run_directory import HEALTH, replica_states
 
 HEALTHY_AGE = 15.0
 """Seconds after which a health file is too old: the event loop is stuck, or the process is gone."""
 
+_INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
 _OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon")
 _OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
 _OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
@@ -34,7 +36,7 @@ def health(
         bool, typer.Option("--finished", help="Count a peer that has finished as healthy.")
     ] = False,
 ) -> None:
-    """Exit with 0 if the peer of this state directory, or every replica there, is alive, else 1."""
+    """Say whether this device's peer is running, for a monitor: exit with 0 if so, else with 1."""
     path = settings_of(context, state=state).state
     replicas = replica_states(path)
     reports = [_health(one, ready=ready, finished=finished) for one in replicas or [path]]
@@ -65,9 +67,9 @@ def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
 
 
 def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
-    """Check data, keys, version, reachability and disk, and list what the plan will send.
+    """Check this device's data, ticket, network and disk, and list what it would send.
 
-    Exits with 1 if a check fails. A ticket stays unused.
+    Run it before you join: the ticket stays unused. It exits with 1 if a check fails.
     """
     from peer.cli.doctor import doctor as examine
 
@@ -79,23 +81,36 @@ def doctor(context: typer.Context, *, flags: DoctorFlags) -> None:
 
 
 def inspect(
-    file: Annotated[Path, typer.Argument(help="A table: CSV, a workbook, Parquet, SPSS, ...")],
+    context: typer.Context,
+    file: Annotated[Path | None, typer.Argument(help="A table: CSV, Excel, Parquet, ...")] = None,
     *,
-    label: Annotated[str, table.LABEL],
+    label: Annotated[str | None, table.LABEL] = None,
+    state: State = None,
     task: table.TableTask = None,
     columns: table.ColumnFlags,
     positive: table.Positive = None,
     split: table.SplitFlags,
-    toml: Annotated[bool, typer.Option("--toml", help="Print the encoding, for a plan.")] = False,
+    toml: Annotated[bool, typer.Option("--toml", help="Print a plan's [encoding].")] = False,
     as_json: Annotated[
-        bool, typer.Option("--json", help="Print the summary as it is sent.")
+        bool, typer.Option("--json", help="Print the summary of FILE exactly as it would be sent.")
     ] = False,
     dialect: table.DialectFlags,
 ) -> None:
-    """Show what each column of FILE becomes, and what of it would leave the device."""
+    """Show what each column of FILE becomes, and what of it would leave the device.
+
+    Without FILE, show the columns, scales and classes that this device's federation has agreed on.
+    """
     from peer.cli import inspection
     from peer.data.tables.table import Dialect
 
+    if file is None:
+        given = [label, task, positive, *columns.values(), *split.values(), *dialect.values()]
+        if as_json or any(given):
+            raise UserError("these options describe a table, and FILE is missing", _INSPECT)
+        inspection.inspect_state(settings_of(context, state=state).state, toml=toml)
+        return
+    if label is None or state is not None:
+        raise UserError("FILE needs --label, and goes without --state", _INSPECT)
     roles = table.roles_of(label, task, positive=positive, **columns, **split)
     with table.in_terms_of_flags():
         spec = table.table_spec([file], Dialect(**dialect), roles)
@@ -103,5 +118,5 @@ def inspect(
 
 
 def show_config(context: typer.Context) -> None:
-    """Print the settings that this command line, environment and file give, secrets masked."""
+    """Print the settings from options, variables and the --config file. Secrets are masked."""
     print(settings_of(context).model_dump_json(indent=2))

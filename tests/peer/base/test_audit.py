@@ -58,6 +58,17 @@ def test_folding_bounds_the_file_and_changes_no_total(tmp_path, monkeypatch):
     assert all(own.span == "message" for own in [e for e in entries if e.kind == "model"][-20:])
 
 
+def test_damaged_lines_stay_counted_when_the_file_is_written_anew(tmp_path):
+    (tmp_path / FILE).write_text("{}\nspoilt\nspoilt too\ntorn")
+    for _ in range(2):
+        with Audit(tmp_path):
+            record("north", "model", 10)
+    entries, damaged = read_audit(tmp_path)
+    assert (damaged, sum(own.messages for own in entries if own.kind == "damaged")) == (0, 2)
+    text = CliRunner().invoke(app, ["audit", "--state", str(tmp_path)]).stdout
+    assert "damaged: lines of the audit that were unreadable" in text
+
+
 def test_a_message_that_did_not_leave_is_taken_back_and_a_forbidden_one_stays(tmp_path):
     with Audit(tmp_path) as log:
         record("a", "model", 5)()

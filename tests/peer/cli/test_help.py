@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -42,7 +43,9 @@ def test_no_word_of_a_help_is_lost(module: str, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("typer.rich_utils.MAX_WIDTH", 400)
     app = import_module(module).app
     for words, texts in written(app):
-        assert set(" ".join(texts).split()) - set(shown(app, *words).split()) == set(), words
+        page = shown(app, *words)
+        assert set(" ".join(texts).split()) - set(page.split()) == set(), words
+        assert re.findall(r"<[a-z][^>]*>|docs/|\b(?:told|bags?|NAEM|NSMC|w_0)\b", page) == [], words
 
 
 def test_brackets_stay_in_groups_commands_and_options() -> None:
