@@ -8,8 +8,9 @@ from pathlib import Path
 
 from peer.base.names import name_key, shown
 from peer.data.dataset.card import ModelCard
-from peer.errors import PlanChanged, UserError
-from peer.network.transport.router import Router, refuse, refuse_for_now
+from peer.errors import PlanChanged, RefusedError, UserError
+from peer.network.transport.router import Router, refuse_for_now
+from peer.network.wire.messages import Reason, Reply
 from peer.plan import Plan
 from peer.runtime.data_source import DataWatch
 from peer.storage.generations import earlier_models, retire_model, stored_plan
@@ -44,7 +45,7 @@ class Refusals:
         Another plan ends the wait from outside, by `PlanChanged`.
         """
         if plan.digest == self._refused:
-            router.otherwise = refuse  # the others wait for a peer that says it is starting
+            router.otherwise = _stay_away
             while self._watch is None or not self._watch.has_changed():  # noqa: ASYNC110
                 await asyncio.sleep(LOOK)
             router.otherwise = refuse_for_now
@@ -68,6 +69,11 @@ class Refusals:
                 "its last model stays in use; it tries again when its data or the plan change"
             )
         return self._refused is not None
+
+
+def _stay_away(_: object) -> Reply:
+    # The others wait for a peer that says "not yet", and take "bad request" for an old release.
+    raise RefusedError(Reason.GONE, "this device cannot follow the plan")
 
 
 def begin_generation(state: StateDirectory, plan: Plan) -> None:
