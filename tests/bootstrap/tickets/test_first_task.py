@@ -89,7 +89,7 @@ def test_the_node_writes_the_task_once_a_quorum_is_present(tmp_path, text):
     now = 40
     heard.take(south)
     assert Plan.load(file) == Plan.from_toml(plan_text(Wishes("air", LABEL, "regression")))
-    assert ("# " in file.read_text()) == (text == FIRST)
+    assert file.read_text().startswith(FIRST[: FIRST.index("[task]")])  # with every comment
 
 
 async def test_devices_learn_a_numeric_label_as_a_regression(tmp_path, monkeypatch):
