@@ -6,6 +6,7 @@ from typing import Any
 
 import numpy as np
 from matplotlib.axes import Axes
+from matplotlib.ticker import MaxNLocator
 from sklearn import metrics
 from sklearn.calibration import CalibrationDisplay
 
@@ -72,7 +73,8 @@ def of_numbers(y: Array, predicted: Array, train: Array, label: str) -> Any:
             y, predicted, kind="actual_vs_predicted", ax=axes, random_state=0,
             scatter_kwargs={"color": BLUE, "s": 12, "alpha": 0.5},
         )  # fmt: skip
-        axes.locator_params(nbins=4)
+        for axis in (axes.xaxis, axes.yaxis):
+            axis.set_major_locator(MaxNLocator(4, steps=[1, 2, 5, 10]))
 
     def histogram(axes: Axes) -> None:
         axes.hist(errors, int(np.clip(len(y) ** 0.5, 5, 30)), color=BLUE)

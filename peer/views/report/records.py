@@ -7,13 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from peer.base.audit import FILE, read_audit
-from peer.metrics import verdict_text
-from peer.metrics.difference import of_site
 from peer.network.wire.contents import contents_of
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.runtime.floors import Floors
 from peer.storage.admission import Admission
+from peer.views.web import intervals
 
 
 def name_of(state: Path) -> str:
@@ -26,22 +25,13 @@ def gain(log: FederationLog) -> Any:
     """Return the newest verdict of a log's only peer; None before its first."""
     if (told := next(iter(log.verdicts()), None)) is None:
         return None
-    verdict, lines = told.verdict, {}
-    if verdict.error is not None and not verdict.is_own_only:
-        lines["This site"] = of_site(verdict.error).to_json() | {"outcome": verdict.outcome}
-    if log.overall is not None:
-        lines[f"All {log.overall.sites} sites"] = log.overall.to_json()
-    lines = {name: own for name, own in lines.items() if own["change_interval"]}
     return {
-        "verdict": verdict,
+        "verdict": told.verdict,
         "round": log.sighting(told.index).verdict_round,
-        "said": verdict_text.cells(log.plan, told),
-        "headline": log.headline.for_class(verdict.positive),
-        "overall": log.overall and verdict_text.summed_line(log.overall),
-        "lines": lines,
-        "reach": max(
-            [0.01, *(abs(end) for own in lines.values() for end in own["change_interval"])]
-        ),
+        "metric": log.headline.name,
+        "own": intervals.comparison(log.plan, [told]),
+        "overall": intervals.comparison(log.plan, [], overall=log.overall),
+        "style": intervals.STYLE,
     }
 
 

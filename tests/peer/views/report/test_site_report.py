@@ -1,0 +1,103 @@
+"""`peer report` of real states: what it says, what it cannot say, and that names stay text."""
+
+from __future__ import annotations
+
+import base64
+import html
+import re
+import shutil
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+import panmesh
+from peer.cli.main import app
+from peer.errors import UserError
+from peer.storage.generations import retire_model
+from peer.storage.remembered import REMEMBERED
+from peer.storage.state import StateDirectory
+from peer.views.report import quality
+from peer.views.report.page import site_report
+from tests.support.tables import clinic
+
+COLUMN, ILL = '<i>$x^$ "ward"', "<u>ill $a_$"
+CLASSES = {"table": {"label": "state", "omit": ["cost", "remark"]}}
+NUMBERS = {"table": {"label": "cost", "omit": ["state", "remark"]}, "task": {"kind": "regression"}}
+
+
+def table(folder: Path, rows: int = 240) -> str:
+    frame = clinic(0, rows).rename(columns={"ward": COLUMN}).replace({"state": {"ill": ILL}})
+    frame.to_csv(folder / "mine.csv", index=False)
+    return str(folder / "mine.csv")
+
+
+def learned(folder: Path, data: str, n: int = 2, **keys: Any) -> Path:
+    plan = panmesh.Plan(n=n, rounds=2, method="auto", data="own", **keys)
+    return Path(panmesh.run(plan, data=data, state=folder / "states")[0].state)
+
+
+def text_of(page: str) -> str:
+    return " ".join(html.unescape(re.sub(r"(?s)<style.*?</style>|<[^>]*>", "", page)).split())
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
+    folder = tmp_path_factory.mktemp("site")
+    return learned(folder, data := table(folder), **CLASSES), data
+
+
+@pytest.mark.system
+def test_the_page_answers_offline_and_names_stay_text(
+    site: tuple[Path, str], tmp_path: Path
+) -> None:
+    out = tmp_path / "report.html"
+    flags = ["report", "--state", str(site[0]), "--data", site[1], "--out", str(out)]
+    assert not CliRunner().invoke(app, flags, catch_exceptions=False).exit_code
+    assert out.stat().st_mode & 0o777 == 0o600
+    page = out.read_text()
+    text = text_of(page)
+    for said in ("This is the verdict after round 2", "The model is right for", "have left, in"):
+        assert said in text
+    assert f"relies most on {COLUMN}" in text or "relies most on age" in text
+    assert COLUMN in text and ILL in text and "not examined" not in text
+    assert not re.search(r"<i>|<u>|<script|https?:", page)
+    charts = [base64.b64decode(own).decode() for own in re.findall(r'base64,([^"]+)', page)]
+    assert any("&lt;u&gt;ill $a_$" in chart for chart in charts)
+
+
+@pytest.mark.system
+def test_without_its_data_a_state_tells_what_it_can(site: tuple[Path, str], tmp_path: Path) -> None:
+    state = shutil.copytree(site[0], tmp_path / "state")
+    with pytest.raises(UserError, match="has none of the"):
+        site_report(state, table(tmp_path, rows=50))
+    (state / REMEMBERED).unlink()
+    text = text_of(site_report(state))
+    assert "The model was not examined" in text and "verdict after round 2" in text
+
+
+@pytest.mark.system
+def test_a_changed_federation_has_the_page_of_the_last_model(
+    site: tuple[Path, str], tmp_path: Path
+) -> None:
+    state = shutil.copytree(site[0], tmp_path / "state")
+    with StateDirectory(state) as held:
+        retire_model(held)
+    text = text_of(site_report(state, site[1]))
+    assert "its new model is not ready" in text and "The model is right for" in text
+
+
+@pytest.mark.system
+def test_errors_of_numbers_learned_from_sums(tmp_path: Path) -> None:
+    data = table(tmp_path)
+    text = text_of(site_report(learned(tmp_path, data, n=3, share="sums", **NUMBERS), data))
+    assert "the model is off by" in text and "exchanges masked sums" in text
+
+
+def test_the_rarest_of_many_classes_are_one_in_the_chart() -> None:
+    y = np.repeat(np.arange(12), np.arange(12) + 1)
+    found = quality.of_classes(y, np.eye(12)[y], y, [f"c{at}" for at in range(12)])
+    assert [own[0] for own in found["classes"]] == [f"c{at}" for at in range(5, 12)]
+    assert (found["accuracy"], found["usual"], found["auc"]) == (1, "c11", None)
