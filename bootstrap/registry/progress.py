@@ -74,12 +74,14 @@ class Progress:
         begun = any(entry.update.status.reached for entry in self._peers.registered.values())
         if not begun and len(here) < self._plan.quorum:
             here = list({*here, *(update.record.index for update in self._peers.roster.present())})
-            if now >= self._noted + WAITING:
+            if now >= self._noted + WAITING and len(here) < self._plan.quorum:
                 self._noted = now
                 log.info("waiting for peers: %d of %d are here", len(here), self._plan.quorum)
         elif reached > self._noted_round and now >= self._noted + PROGRESS:
             self._noted, self._noted_round = now, reached
             scores = mean_reported(self._plan, running)
+            if self._plan.blends and not self._plan.periods.ends(reached):
+                scores += " (of the neural networks, not of the models in use)"
             log.info(
                 "round %s: %s, %s", round_of(self._plan, reached), self._peers.presence(), scores
             )
@@ -100,7 +102,7 @@ class Progress:
                 "%d of %d peers have not finished, and are gone: %s",
                 len(missing),
                 len(self._results.indices),
-                ", ".join(map(str, missing)),
+                ", ".join(map(self._plan.name_of, missing)),
             )
         if self._on_results is not None:
             self._on_results(self._results)

@@ -20,6 +20,7 @@ from peer.plan import Plan
 from peer.storage.run_directory import (
     ADMISSION,
     HEALTH,
+    LEFT,
     METRICS,
     PLAN,
     SUMMARY,
@@ -60,15 +61,18 @@ class _Directory:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._metrics = RowReader(path / METRICS, MetricRow)
-        self._topology = RowReader(path / TOPOLOGY, TopologyRow)
-        self._choices: dict[tuple[int, int], TopologyRow] = {}
-        self._latest: dict[int, int] = {}
+        self._rewind()
         self._told = False
         self._stamps = self._written(PLAN), self._written(ADMISSION)
         self._is_revoked = False
         self._ended_at: float | None = None
         self.plan = self._read_plan()
+
+    def _rewind(self) -> None:
+        self._metrics = RowReader(self.path / METRICS, MetricRow)
+        self._topology = RowReader(self.path / TOPOLOGY, TopologyRow)
+        self._choices: dict[tuple[int, int], TopologyRow] = {}
+        self._latest: dict[int, int] = {}
 
     def _written(self, name: str) -> int:
         try:
@@ -105,8 +109,12 @@ class _Directory:
             (t, i): own for (t, i), own in self._choices.items() if t > self._latest.get(i, 0)
         }
         if self._stamps != (stamps := (self._written(PLAN), self._written(ADMISSION))):
+            generation = self.plan.generation
             with suppress(UserError, StateError):
                 self.plan, self._stamps = self._read_plan(), stamps
+            if self.plan.generation != generation:  # its rounds count from 1 again, in new files
+                self._rewind()
+                rows = []
         if (self._metrics.damaged or self._topology.damaged) and not self._told:
             self._told = True
             logger.warning("%s: damaged lines are skipped", self.path)
@@ -121,6 +129,8 @@ class _Directory:
             done = bool(health["status"].get("done"))
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return None
+        if (self.path / LEFT).exists():
+            return _Life(index, Presence.WITHDRAWN, None)
         if self._is_revoked:
             return _Life(index, Presence.REVOKED, None)
         if done:
@@ -164,9 +174,9 @@ class Directories:
 
     def _take(self, found: Sequence[_News]) -> None:
         log = self.log
-        log.follow(max((news.plan for news in found), key=lambda plan: plan.last))
+        log.follow(max((news.plan for news in found), key=lambda own: (own.generation, own.last)))
         for news in found:
-            for row, choice in news.rows:
+            for row, choice in news.rows if news.plan.generation == log.plan.generation else ():
                 log.add(row, choice)
             if news.life is not None:
                 log.see(*news.life)

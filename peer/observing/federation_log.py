@@ -239,7 +239,7 @@ class FederationLog:
 
     @property
     def members(self) -> list[int]:
-        """The `peers` that are neither revoked nor merely invited."""
+        """The `peers` that are neither former members nor merely invited."""
         return [index for index in self.peers if self.presence(index) not in NO_MEMBER]
 
     @property
@@ -380,14 +380,14 @@ class FederationLog:
                 last = f", last round {seen.round}" if seen.round else ""
                 return f"{word}{since}{last}"
             case Presence.LEFT if self.plan.n:
-                return "left before its last round"
+                return "stopped before its last round"
             case Presence.WAITED if row is None:
                 return str(Presence.WAITED)
             case Presence.ALIVE if row is not None:
                 behind = max(own.t for own in self._last.values()) - seen.round
                 if behind > max(5, self.plan.network.history):
                     return f"{behind} rounds behind"
-            case Presence.LEFT | Presence.REVOKED:
+            case Presence.LEFT | Presence.REVOKED | Presence.WITHDRAWN:
                 return ""
         return "its training diverged" if row is not None and row.diverged else ""
 

@@ -31,7 +31,7 @@ from peer.network.wire.messages import (
 )
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
-from peer.observing.presence import GONE, NO_MEMBER, Presence
+from peer.observing.presence import FORMER, GONE, NO_MEMBER, Presence
 from peer.observing.stored import presence_in, reports_in
 from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
@@ -322,7 +322,7 @@ class FederationObserver:
         if contact is None:
             return reported or Presence.UNKNOWN, since
         if contact.is_revoked:
-            return Presence.REVOKED, since if reported is Presence.REVOKED else None
+            return (reported, since) if reported in FORMER else (Presence.REVOKED, None)
         answers = contact.answered is not None and not contact.silences
         is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
         if reported is not None and is_final and (self._are_reports_current or not answers):

@@ -18,7 +18,7 @@ from peer.metrics.formatting import (
 )
 from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
-from peer.observing.presence import GONE, Presence
+from peer.observing.presence import FORMER, GONE, Presence
 from peer.plan.tables.common import LEAST_MEMBERS
 
 MOST_PROBLEMS = 8
@@ -63,8 +63,9 @@ def state_line(log: FederationLog) -> str:
         is_short = here < plan.quorum and not log.partial and not log.trouble
         when = f"learning begins when {plan.quorum} are running" if is_short else "before round 1"
         return f"{states or 'no device yet'}; {when}"
-    pace = f", one every {duration(plan.pace)}" if plan.pace else ""
-    return f"{states}; round {round_of(plan, log.round)}{pace}"
+    since = " since the federation was changed" * (plan.generation > 1)
+    pace = f", one every {duration(plan.pace)}" if plan.pace and log.round >= plan.rounds else ""
+    return f"{states}; round {round_of(plan, log.round)}{since}{pace}"
 
 
 def problems(log: FederationLog) -> list[str]:
@@ -145,22 +146,21 @@ def method_line(log: FederationLog) -> str:
     return f"The method {name} {SUMMED if log.plan.by_sums else METHODS.get(name, OTHER_METHOD)}."
 
 
-def revoked_lines(log: FederationLog) -> list[str]:
-    """Return a sentence about revoked members that the others' models have learned from."""
-    plan, states = log.plan, {index: log.sighting(index) for index in log.peers}
-    revoked = [i for i, seen in states.items() if seen.presence is Presence.REVOKED and seen.round]
-    if not revoked or plan.traits.is_alone:
+def former_lines(log: FederationLog) -> list[str]:
+    """Return a sentence about former members that the others' models have learned from."""
+    plan = log.plan
+    former = [i for i in log.peers if log.presence(i) in FORMER and log.sighting(i).round]
+    if not former or plan.traits.is_alone:
         return []
-    said = f"The models still hold what they learned from the rows of {peer_names(plan, revoked)}"
+    who = f"the former member{'s' * (len(former) > 1)} {peer_names(plan, former)}"
+    said = f"The models still hold what they learned from {who}"
     # Nobody reports who took part in a fit, so only a fit that cannot happen is certain.
     if plan.epsilon:
-        return [f"{said} (revoked): with epsilon, the models from sums are not fitted again."]
+        return [f"{said}: with epsilon, the models from sums are not fitted again."]
     if plan.has_sums and len(log.members) < LEAST_MEMBERS:
-        return [f"{said} (revoked): a new fit from sums needs {LEAST_MEMBERS} members."]
-    refit = " The models from sums drop them at the next fit." * plan.has_sums
-    return [
-        f"The networks keep what they learned from {peer_names(plan, revoked)} (revoked).{refit}"
-    ]
+        return [f"{said}: a new fit from sums needs {LEAST_MEMBERS} members."]
+    refit = " The models from sums drop those rows at the next fit." * plan.has_sums
+    return [f"The networks keep what they learned from {who}.{refit}"]
 
 
 def partner_lines(log: FederationLog) -> list[str]:

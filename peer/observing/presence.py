@@ -11,7 +11,8 @@ from peer.metrics.verdict_figures import PeerVerdict
 class Presence(StrEnum):
     """A peer's state; those of `peer.network.wire.devices.DeviceState` have the same values.
 
-    unknown: it is a member, and nobody who knows more has answered.
+    unknown: it is a member, and nobody who knows more has answered. left: it was stopped, and is
+    still a member. withdrawn: it has ended its membership by `peer leave`.
     """
 
     WAITED = "not here yet"
@@ -25,16 +26,24 @@ class Presence(StrEnum):
     INVITED = "invited"
     EXPIRED = "expired"
     REVOKED = "revoked"
+    WITHDRAWN = "withdrawn"
 
     @property
     def word(self) -> str:
         """The state as people read it; programs get the value."""
-        return {"alive": "running", "suspect": "silent"}.get(self, self.value)
+        return _WORDS.get(self, self.value)
 
 
+_WORDS = {
+    "alive": "running",
+    "suspect": "silent",
+    "left": "stopped",
+    "withdrawn": "left by its own wish",
+}
+FORMER = frozenset({Presence.REVOKED, Presence.WITHDRAWN})
 HERE = frozenset({Presence.ALIVE, Presence.JOINING, Presence.FINISHED})
-GONE = frozenset({Presence.DEAD, Presence.LEFT, Presence.REVOKED})
-NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, Presence.REVOKED})
+GONE = frozenset({Presence.DEAD, Presence.LEFT, *FORMER})
+NO_MEMBER = frozenset({Presence.INVITED, Presence.EXPIRED, *FORMER})
 
 
 @dataclass
@@ -76,7 +85,8 @@ _CHANGES: dict[tuple[Presence | None, Presence], str] = {
     (None, Presence.JOINING): "is joining",
     (None, Presence.SUSPECT): "does not answer",
     (None, Presence.DEAD): "is dead",
-    (None, Presence.LEFT): "has left",
+    (None, Presence.LEFT): "has stopped",
     (None, Presence.FINISHED): "has finished",
     (None, Presence.REVOKED): "is revoked",
+    (None, Presence.WITHDRAWN): "has left by its own wish",
 }

@@ -13,7 +13,7 @@ from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedD
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
-from peer.storage.run_directory import ADMISSION
+from peer.storage.run_directory import ADMISSION, LEFT
 
 if TYPE_CHECKING:
     from peer.network.security.member_list import MemberList
@@ -45,11 +45,11 @@ def member_list_in(state: Path) -> MemberList | None:
 
 
 def is_revoked(state: Path) -> bool:
-    """Tell whether a device has stored that it is revoked. Raises StateError."""
+    """Tell whether a device has stored that it is revoked or has left. Raises StateError."""
     from peer.storage.admission import Admission
 
     admission = Admission.of(state)
-    return admission is not None and admission.is_revoked
+    return admission is not None and (admission.is_revoked or (state / LEFT).exists())
 
 
 def reports_in(directory: Path) -> Sequence[DeviceReport]:
@@ -61,6 +61,8 @@ def reports_in(directory: Path) -> Sequence[DeviceReport]:
 
 def presence_in(report: DeviceReport, *, is_current: bool) -> Presence:
     """Return the state in a report. An old one cannot say that a device runs."""
+    if report.has_left:
+        return Presence.WITHDRAWN
     runs = report.state in (DeviceState.ALIVE, DeviceState.JOINING)
     return Presence.UNKNOWN if runs and not is_current else Presence(report.state.value)
 

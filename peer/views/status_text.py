@@ -33,6 +33,7 @@ STYLES: Mapping[str, str] = {
     Presence.SUSPECT.word: "yellow",
     Presence.FINISHED: "green",
     Presence.REVOKED: "dim",
+    Presence.WITHDRAWN.word: "dim",
     "gain": "green",
     "loss": "bold red",
 }
@@ -86,7 +87,7 @@ def _partners(log: FederationLog) -> list[RenderableType]:
     """Return who learns with whom unless a single verdict has said so, and who no longer does."""
     lines = overview.partner_lines(log)
     lines = [] if len(lines) == len(log.verdicts()) == 1 else lines
-    lines += overview.revoked_lines(log)
+    lines += overview.former_lines(log)
     return [Text(line) for line in ("", *lines) if lines]
 
 
@@ -114,6 +115,8 @@ def verdict_parts(
     """Return a table of verdicts, one of two classes' scores, and the warnings. `titles` head the
     columns `peer` and `score`; `rounds` are those of the verdicts, where they are renewed.
     `pooled` has the pooled model's scores, in a simulation."""
+    if not verdicts:
+        return []
     rows, by_class = [], []
     measures = [told.verdict.error.measure for told in verdicts if told.verdict.error]
     headings = {"outcome": "verdict", "difference": measures[0] if measures else "difference"}

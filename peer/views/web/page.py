@@ -105,7 +105,7 @@ class _Panel:
         for part in self._status:
             part.draw()
         self._method.text = overview.method_line(log)
-        self._partners.show([*overview.partner_lines(log), *overview.revoked_lines(log)])
+        self._partners.show([*overview.partner_lines(log), *overview.former_lines(log)])
         self._topology.draw()
         # With a blend, nobody uses the network of a round by itself.
         self._accuracy.visible = not (log.plan.blends and log.plan.has_verdict)

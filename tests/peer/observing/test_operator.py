@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import time
 from pathlib import Path
 from typing import Any
@@ -178,3 +179,35 @@ async def test_a_missing_federation_file_is_named(tmp_path: Path) -> None:
         observer = FederationObserver([node.address.rpartition("@")[2]])
         with pytest.raises(UserError, match="the federation file is missing"):
             await asyncio.wait_for(look_once(observer), 3)
+
+
+def test_who_has_left_by_its_own_wish_is_not_called_revoked(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    gone = report(1, "b", "revoked", round=50, has_left=True, verdict=GAIN, verdict_round=40)
+    log = log_of(OPEN, [report(0, "a", "alive", round=50), gone])
+    assert print_status(log, as_json=False)
+    text = capsys.readouterr().out
+    assert "1 left by its own wish" in text and "revoked" not in text
+    assert log.summary()["peers"][1]["state"] == "withdrawn"
+    assert log.members == [0] and not log.verdicts()
+
+
+def test_a_watched_state_starts_anew_with_a_changed_federation(tmp_path: Path) -> None:
+    def write(generation: int, rows: list[MetricRow]) -> None:
+        # In place, as when a file system gives a new file the inode of the removed one.
+        plan = OPEN.model_copy(update={"generation": generation})
+        (tmp_path / "plan.toml").write_text(plan.to_toml())
+        os.utime(tmp_path / "plan.toml", (generation, generation))
+        (tmp_path / "metrics.jsonl").write_text("".join(f"{r.model_dump_json()}\n" for r in rows))
+
+    write(1, [MetricRow(t=t, index=0, verdict=GAIN) for t in (40, 50)])
+    observer = Directories([tmp_path])
+    observer.look()
+    assert observer.log.verdicts()
+    write(2, [MetricRow(t=t, index=0) for t in (1, 2, 3)])
+    observer.look()
+    observer.look()
+    assert observer.log.rounds == [1, 2, 3]
+    assert not observer.log.verdicts() and not observer.log.sighting(0).renewals
+    assert "since the federation was changed" in overview.state_line(observer.log)
