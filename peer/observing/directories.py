@@ -129,10 +129,8 @@ class _Directory:
             done = bool(health["status"].get("done"))
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return None
-        if (self.path / LEFT).exists():
-            return _Life(index, Presence.WITHDRAWN, None)
-        if self._is_revoked:
-            return _Life(index, Presence.REVOKED, None)
+        if (has_left := (self.path / LEFT).exists()) or self._is_revoked:
+            return _Life(index, Presence.WITHDRAWN if has_left else Presence.REVOKED, None)
         if done:
             return _Life(index, Presence.FINISHED, None)
         if health.get("stopped"):

@@ -258,6 +258,32 @@ class FederationView(LiveView):
     def last_line(self) -> str:
         total = self._totals()
         finished = sum(row.t >= self._plan.last for row in self._rows.values())
+        titles = {"balanced": BALANCED_ACCURACY.title, "precision": "precision"}
+        parts = [f"{self._headline.title} {total['score']}"]
+        parts += [f"{title} {total[key]}" for key, title in titles.items() if total[key] != "-"]
+        parts.append(f"{total['sent']} sent")
+        return f"{finished} of {self._plan.n} peers finished: {', '.join(parts)}"
+
+    def _totals(self) -> Mapping[str, str]:
+        rows = list(self._rows.values())
+        headline = self._headline
+        precision = [row.precision for row in rows if row.precision is not None]
+        return {
+            "peer": "all",
+            "round": str(min((row.t for row in rows), default=0)),
+            "score": headline.format(headline.mean(map(headline.of, rows))),
+            "balanced": percent(headline.mean(balanced_beside(self._plan, row) for row in rows)),
+            "precision": ratio(sum(precision) / len(precision) if precision else None),
+            "sent": human_bytes(sum(row.wire_sent for row in rows)),
+            "received": human_bytes(sum(row.wire_received for row in rows)),
+        }
+
+    def _render(self) -> Table:
+        from rich import box
+
+        plan, totals = self._plan, self._totals()
+        rows = [self._cells(index) for index in range(plan.n)]
+        optional = ("site", "cluster", "balanced", "precision")
         titles = {"score": self._headline.title, "balanced": "balanced\naccuracy"}
         titles["bag"] = "learns\nwith"
         headings = columns_of(rows, titles, optional)
