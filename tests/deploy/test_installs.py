@@ -286,7 +286,8 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
             assert time.monotonic() < deadline
             assert [process.poll() for process in running.values()] == [None] * 3
             time.sleep(0.2)
-        doctor, _, predictions, audit = (shell(line, 0) for line in (joining[0], *joining[2:]))
+        doctor, _, predictions, _, audit = (shell(line, 0) for line in (joining[0], *joining[2:]))
+        assert "north" in (folders[0] / "report.html").read_text(encoding="utf-8")
         assert "south" in audit
         assert "relays carry its bytes" in doctor
         assert (clinic(0, 200)["state"][150:] == predictions.split()).mean() > 0.8

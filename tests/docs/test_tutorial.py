@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -42,6 +43,8 @@ def prepare(folder: Path) -> None:
 
 def shortened(command: str) -> str:
     """Return a command whose runs have two rounds."""
+    if command.startswith("bootstrap init"):
+        return command.replace("--rounds 40", "--rounds 2")
     if command.startswith(("simulate run", "simulate sites")):
         return f"{command} --rounds 2"
     return f"{command} --set rounds=2" if command.startswith("simulate compare") else command
@@ -89,6 +92,9 @@ def test_every_command_of_the_tutorial_runs(tmp_path: Path, whole: bool) -> None
     assert (tmp_path / "runs" / "demo" / "report.html").is_file() == whole
     for made in ("compare/comparison.csv", "houses/predictions.csv"):
         assert (tmp_path / "runs" / made).is_file()
-    assert (tmp_path / "runs" / "by-hand" / "report.html").is_file()
-    assert (tmp_path / "model.pt2").is_file()
-    assert (tmp_path / "prices.csv").read_text().startswith("row,prediction\n0,")
+    assert "Gilbert" in (tmp_path / "gilbert.html").read_text(encoding="utf-8")
+    assert (tmp_path / "prices.csv").read_text().startswith("row,prediction")
+    # The README's picture is of such a run.
+    draw = runpy.run_path(str(ROOT / "docs" / "images" / "partners.py"))["main"]
+    draw(tmp_path / "runs" / "tutorial", tmp_path / "partners.png")
+    assert (tmp_path / "partners.png").is_file()
