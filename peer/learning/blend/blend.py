@@ -18,7 +18,8 @@ from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
 
 PREFIX = f"{FINAL}blend/"
-_SHARE, _OWN, _LEAST = "share", f"{PREFIX}own.encoding", f"{PREFIX}least.score"
+_SHARE, _OWN = "share", f"{PREFIX}own.encoding"
+LEAST, MARGINS = f"{PREFIX}least.score", f"{PREFIX}interval.margins"
 LEAST_PROBABLE = 1e-30
 """A blend's logits are the logarithms of its probabilities, which trees can make 0."""
 
@@ -46,13 +47,14 @@ class Blend:
     """The `parts` by name, and their positive `weights`, which sum to 1.
 
     `own` is the site's encoding, if a part takes its inputs. No score of a regression is below
-    `least`.
+    `least`, and its `margins` [p] are those of `margins_of`, in the scale of its scores.
     """
 
     weights: Mapping[str, float]
     parts: Mapping[str, Part]
     own: OwnEncoding | None = None
     least: float | None = None
+    margins: Array | None = None
 
     def scores(
         self, x: Inputs, networks: NetworksOf, exported: Network, *, classifies: bool
@@ -77,7 +79,9 @@ class Blend:
         `own` as the bytes of its JSON."""
         found = {} if self.own is None else {_OWN: as_tensor(self.own)}
         if self.least is not None:
-            found[_LEAST] = np.array([self.least])
+            found[LEAST] = np.array([self.least])
+        if self.margins is not None:
+            found[MARGINS] = self.margins
         for name, part in self.parts.items():
             tensors: LocalState = {}
             if isinstance(part, Network):
@@ -114,10 +118,13 @@ class Blend:
             else:
                 parts[name] = estimator = entry.model(**arrays)
                 estimator.check(shape[0] if apart is None else apart.width, k)
-        least = float(tensors[_LEAST].item()) if _LEAST in tensors else None
+        least = float(tensors[LEAST].item()) if LEAST in tensors else None
         if not np.isfinite(least or 0):
             raise ValueError("a least score that is no number")
-        return cls(weights, parts, own, least)
+        margins = tensors.get(MARGINS)
+        if margins is not None and not (margins.ndim == 1 and (margins >= 0).all()):
+            raise ValueError("margins that are no distances")
+        return cls(weights, parts, own, least, margins)
 
 
 def shares_of(tensors: LocalState) -> dict[str, float]:

@@ -23,7 +23,7 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.encoding.own import WIDEST
 from peer.errors import UserError
-from peer.learning.blend import comparison, weights
+from peer.learning.blend import comparison, margins, weights
 from peer.learning.blend.alone import MakeLearner, OwnModels
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
 from peer.learning.blend.candidates import (
@@ -133,6 +133,8 @@ class Finishing(Wrapper):
         if summed is not None:
             errors |= {name: own / self.alone.unit for name, own in summed.errors(rows).items()}
         self.progress.summary = replace(summarise(errors), folds=self._folds())
+        if self._scorer.task is REGRESSION:
+            self.progress.validated = {name: own * self.alone.unit for name, own in errors.items()}
         if self._plan.until is None:
             self.alone.forget()
 
@@ -215,6 +217,7 @@ class Finishing(Wrapper):
             if NETWORK in shares:
                 self.alone.train(t + plan.training.fine_tune)
             blend = self._blend(made, shares)
+            blend = replace(blend, margins=self._margins(blend, shares))
             model, shares = self._keep(blend, federated), {**blend.weights}
         if plan.has_verdict:
             progress.verdict = comparison.with_parts(self._verdict(model), shares)
@@ -297,6 +300,17 @@ class Finishing(Wrapper):
             None if self._plan.final.single_network else self.alone.least,
         )
 
+    def _margins(self, blend: Blend, shares: Mapping[str, float]) -> Array | None:
+        """Return the margins of a regression's blend, whose candidates have these `shares`."""
+        if self._scorer.task is not REGRESSION or self._plan.final.single_network:
+            return None
+        alone, validated = self.alone, self.progress.validated
+        on_folds = {name: alone.held_out(name) * alone.unit for name in alone.estimators}
+        if (summed := self._summed) is not None:
+            on_folds |= summed.errors(alone.scored)
+        whole = margins.blended(validated if shares.keys() <= validated.keys() else {}, shares)
+        return margins.margins_of(margins.held_out_errors(whole, on_folds, blend.weights))
+
     def _keep(self, blend: Blend, federated: Network) -> Vector:
         """Make a blend the final model, and return the vector [e] of its heaviest network on the
         federation's inputs."""
@@ -306,7 +320,7 @@ class Finishing(Wrapper):
                 federated, parts[name] = part, None
                 restore(self.whole, part.local)
                 break
-        if [*parts.values()] != [None] or blend.least is not None:
+        if [*parts.values()] != [None] or blend.least is not None or blend.margins is not None:
             self.progress.blend = replace(blend, parts=parts)
         return federated.vector
 

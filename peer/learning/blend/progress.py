@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import Blend, NetworksOf, as_tensor, under, within
 from peer.learning.blend.networks import Network
@@ -59,7 +60,8 @@ def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
 class Progress:
     """The `networks` of the `tracks` and their numbers of `rounds` so far, the `summary` of the
     candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
-    sums, and `checksum` is that of the rows which the peer had when it got them."""
+    sums, and `checksum` is that of the rows which the peer had when it got them. Of a
+    regression, `validated` has the errors [m, 1] that the summary is of; they never leave."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
@@ -68,6 +70,7 @@ class Progress:
     verdict: Verdict | None = None
     common: Common | None = None
     checksum: int = 0
+    validated: dict[str, Array] = field(default_factory=dict)
 
     @property
     def has_ended(self) -> bool:
@@ -96,6 +99,7 @@ class Progress:
             making |= under("summary/", named)
             if self.summary.folds is not None:
                 making["folds"] = self.summary.folds.values
+        making |= under("validated/", self.validated)
         if self.common is not None:
             making |= under("common/", self.common.tensors())
             making["checksum"] = np.array([self.checksum])
@@ -126,6 +130,7 @@ class Progress:
         self.summary = None if values is None else ErrorSummary.joined(values, named)
         if self.summary is not None and "folds" in making:
             self.summary = self.summary.with_folds(making["folds"])
+        self.validated = within("validated/", making)
         common = within("common/", making)
         self.common = Common.of(common, shape[0], k) if common else None
         self.checksum = int(making["checksum"].item()) if common else 0
