@@ -310,4 +310,5 @@ class Contacts:
             fatal = fatal and time.monotonic() >= contact.clash_since + mismatches.CLASH_PATIENCE
         if fatal:
             raise UserError(complaint, mismatches.MISFIT_HINT)
-        self.transport.blame(Fault.CONTENT, ("misfit", who), complaint)
+        level = self.transport.level_of(refusal.reason)
+        self.transport.blame(Fault.CONTENT, ("misfit", who), complaint, level=level)

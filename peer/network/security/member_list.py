@@ -83,6 +83,8 @@ class ListedCredentials(Credentials):
     Until the first list, that node is the only other member. `name` is this device's.
     """
 
+    brings_plan = True
+
     def __init__(self, key: IdentityKey, node: Card, name: str) -> None:
         self.key, self.node, self.name = key, node, name
         self.version = 0

@@ -190,6 +190,9 @@ class Credentials:
     Raises UserError when the file cannot be used, or does not admit this peer.
     """
 
+    brings_plan = False
+    """Whether every member gets its plan with the list of members."""
+
     def __init__(self, key: IdentityKey, path: Path) -> None:
         self.key = key
         self.version = 0

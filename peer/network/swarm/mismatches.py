@@ -76,7 +76,8 @@ class Mismatches:
             return
         complaint = f"{who} {MISFITS[Reason(refusal.reason)]} ({refusal.detail})"
         if self._view.has_joined or not fatal:
-            self._transport.blame(Fault.CONTENT, ("misfit", who), complaint)
+            level = self._transport.level_of(refusal.reason)
+            self._transport.blame(Fault.CONTENT, ("misfit", who), complaint, level=level)
             return
         if refusal.reason == Reason.SCHEMA_MISMATCH:
             await self._part(address, UserError(complaint, _SCHEMA_HINT))

@@ -19,7 +19,7 @@ from peer.network.transport.versions import VersionWatch
 from peer.network.wire.address import is_ip, resolve
 from peer.network.wire.contents import kind_of
 from peer.network.wire.counters import Counters, Fault
-from peer.network.wire.messages import Buffer, Message, Request
+from peer.network.wire.messages import Buffer, Message, Reason, Request
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -110,9 +110,15 @@ class Endpoint:
     ) -> None:
         """Count a fault, and log it unless something of the same culprit was logged before."""
         self.counters.fault(fault)
-        if culprit not in self._logged and len(self._logged) < MAX_LOGGED:
+        is_new = culprit not in self._logged and len(self._logged) < MAX_LOGGED
+        if is_new and log.isEnabledFor(level):
             self._logged.add(culprit)
             log.log(level, "%s (further ones are counted as '%s', not logged)", detail, fault)
+
+    def level_of(self, reason: str) -> int:
+        """Return the log level of a refusal. With tickets, plans differ only during a change."""
+        passes = self.credentials is not None and self.credentials.brings_plan
+        return logging.DEBUG if passes and reason == Reason.PLAN_MISMATCH else logging.WARNING
 
     async def send(
         self,

@@ -241,8 +241,9 @@ class Server:
                 if refused.reason in MISTAKES:
                     proved = self._endpoint.credentials is not None  # then `host` names the sender
                     who = host if proved else f"{request.sender or 'nobody'} at {host}"
-                    why = f"{refused.reason}: {refused.detail}"
-                    self._endpoint.blame(Fault.REFUSED, who, f"{request.kind} of {who}: {why}")
+                    detail = f"{request.kind} of {who}: {refused.reason}: {refused.detail}"
+                    level = self._endpoint.level_of(refused.reason)
+                    self._endpoint.blame(Fault.REFUSED, who, detail, level=level)
                 await self._respond(channel, routing_id, request, refused)
             except Exception as error:  # whatever a handler does wrong, the peer lives on
                 self._endpoint.counters.fault(Fault.HANDLER)

@@ -99,6 +99,8 @@ async def test_members_add_a_column_and_predict_by_their_last_model_meanwhile(tm
         assert made.directory.invitations.read().invitations == members
         assert front_in(made.directory.path / "earlier/1")
     assert caplog.text.count("the new model also uses the column troponin") == 2
+    assert "plan-mismatch" not in caplog.text
+    assert "follows another plan" not in caplog.text
 
 
 async def test_a_mistyped_label_ends_no_device_and_a_mended_table_is_taken_up(tmp_path, caplog):
