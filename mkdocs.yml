@@ -59,45 +59,54 @@ markdown_extensions:
 
 nav:
   - Home: README.md
-  - Tutorial: guides/tutorial.md
-  - One peer per site: guides/sites.md
-  - auto: reference/methods/auto.md
-  - Models from masked sums: reference/methods/sums.md
-  - The verdict: reference/running/verdict.md
-  - Algorithms: reference/methods/algorithms.md
-  - kith: reference/methods/kith.md
-  - Researcher:
-      - The laboratory: research/laboratory.md
-      - Plans: reference/methods/plans.md
-      - Results: research/results.md
-      - Reports: research/reports.md
-      - Extending: guides/extending.md
-      - Attacks and defences: research/attacks.md
-      - Scale: research/scale.md
-      - Performance: research/performance.md
-      - Upgrades and releases: releasing.md
-  - Device engineer:
-      - Running peers: reference/running/peers.md
-      - Models: reference/data/models.md
-      - Pretrained models: reference/data/pretrained.md
-      - Data: reference/data/data.md
-      - Table files: reference/data/tables.md
-      - The check of the data: reference/data/checks.md
-      - Training and test rows: reference/data/splits.md
-      - Tasks: reference/data/tasks.md
-      - Deployment: guides/deployment.md
+  - Guides:
+      - Tutorial: guides/tutorial.md
+      - One peer per site: guides/sites.md
+      - Setting up a consortium: guides/consortium.md
       - What leaves a site: guides/what-leaves.md
-      - Sums only, and noise: reference/running/sums-only.md
-      - Security: reference/running/security.md
-      - The coordinator: reference/running/coordinator.md
-      - Reliability: reference/running/reliability.md
-  - Topology experimenter:
-      - Scenarios: research/scenarios.md
-      - The network: reference/running/network.md
+      - Using the model: guides/using-the-model.md
+      - A site's report: guides/site-report.md
+      - Changing a federation: guides/changing.md
+      - Running as a service: guides/service.md
+      - Deployment: guides/deployment.md
+      - Extending: guides/extending.md
   - Reference:
-      - Keys of a plan: reference/plan.md
-      - Keys of a scenario: reference/scenario.md
-      - peer: reference/peer.md
-      - bootstrap: reference/bootstrap.md
-      - simulate: reference/simulate.md
-      - Python API: reference/api.md
+      - Glossary: reference/glossary.md
+      - Data and models:
+          - Data: reference/data/data.md
+          - Table files: reference/data/tables.md
+          - The check of the data: reference/data/checks.md
+          - Training and test rows: reference/data/splits.md
+          - Tasks: reference/data/tasks.md
+          - Models: reference/data/models.md
+          - Pretrained models: reference/data/pretrained.md
+      - Running a federation:
+          - Running peers: reference/running/peers.md
+          - The verdict: reference/running/verdict.md
+          - The network: reference/running/network.md
+          - Sums only, and noise: reference/running/sums-only.md
+          - Security: reference/running/security.md
+          - Reliability: reference/running/reliability.md
+          - The coordinator: reference/running/coordinator.md
+          - Upgrades and releases: releasing.md
+      - Methods:
+          - auto: reference/methods/auto.md
+          - Models from masked sums: reference/methods/sums.md
+          - Algorithms: reference/methods/algorithms.md
+          - kith: reference/methods/kith.md
+          - Plans: reference/methods/plans.md
+      - Options and keys:
+          - peer: reference/peer.md
+          - bootstrap: reference/bootstrap.md
+          - simulate: reference/simulate.md
+          - Keys of a plan: reference/plan.md
+          - Keys of a scenario: reference/scenario.md
+          - Python API: reference/api.md
+  - Research:
+      - The laboratory: research/laboratory.md
+      - Scenarios: research/scenarios.md
+      - Attacks and defences: research/attacks.md
+      - Reports: research/reports.md
+      - Results: research/results.md
+      - Performance: research/performance.md
+      - Scale: research/scale.md
