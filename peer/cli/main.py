@@ -11,6 +11,7 @@ from peer.cli.commands.model import export, predict
 from peer.cli.commands.observing import status, watch
 from peer.cli.commands.report import report
 from peer.cli.commands.run import run
+from peer.cli.commands.serve import serve
 from peer.cli.entry_points import make_callable
 from peer.cli.parsing import VERSION_HELP, Commands
 from peer.cli.process import run_command
@@ -26,7 +27,7 @@ app.callback(invoke_without_command=True)(run)
 _OTHER = "Other commands"
 for _panel, _commands in {
     "Commands before you join": (inspect, doctor),
-    "Commands for the model": (report, predict, export),
+    "Commands for the model": (report, predict, export, serve),
     "Commands for a member": (status, watch, audit, health, leave),
     _OTHER: (cache,),
 }.items():

@@ -18,14 +18,15 @@ from peer.data.sources.texts import prompt_inputs
 from peer.data.tables.reading import read_prose
 from peer.errors import UserError
 from peer.export.model import LearnedModel
-from peer.export.prediction import TEXT_SUFFIXES, Given, image_inputs, read_inputs
+from peer.export.prediction import TEXT_SUFFIXES, Given, image_inputs, kept_cells, read_inputs
 
 
 class _Part(NamedTuple):
-    """Some inputs [m, *shape], and the file of each."""
+    """Some inputs [m, *shape], the file of each, and its cells that are kept."""
 
     inputs: Array
     files: Sequence[str]
+    kept: Sequence[Sequence[str]] = ()
 
 
 def predictions(
@@ -36,19 +37,26 @@ def predictions(
     *,
     scores: bool,
     as_csv: bool,
+    interval: bool = False,
 ) -> tuple[str, int]:
     """Return the predictions as text, and their number. Unless there is a single file, each names
-    its file. With `scores`, or `as_csv`, it is CSV. Raises UserError."""
+    its file. With `scores`, or `as_csv`, it is CSV. The columns `given.keep` and the `interval`
+    go with `scores`. Raises UserError."""
     parts = [*_parts(model, paths, given)]
     if texts:
         parts.append(_Part(_text_inputs(model, texts), [""] * len(texts)))
     named = len(paths) + bool(texts) > 1 or any(_holds_samples(path, model.card) for path in paths)
     header, rows = list[str](), list[list[str]]()
-    for inputs, files in parts:
+    for inputs, files, kept in parts:
+        if len(kept) != len(inputs) and given.keep:
+            raise UserError("only a table has columns to keep", "leave out --keep")
         if scores:
-            header, *own = model.records(inputs)
+            header, *own = model.records(inputs, interval=interval)
             if len(set(files)) > 1:  # each file is one sample
                 own = [["0", *row[1:]] for row in own]
+            if given.keep:
+                header = [*given.keep, *header]
+                own = [[*cells, *row] for cells, row in zip(kept, own, strict=True)]
         else:
             own = [[line] for line in model.labels(model.classes_of(inputs))]
         rows += [[file] * named + row for file, row in zip(files, own, strict=True)]
@@ -77,7 +85,8 @@ def _parts(model: LearnedModel, paths: Sequence[Path], given: Given) -> Iterator
         if not together:
             for file in group:
                 inputs = read_inputs(file, card, given)
-                yield _Part(inputs, [str(file)] * len(inputs))
+                kept = kept_cells(file, card, given, len(inputs)) if given.keep else ()
+                yield _Part(inputs, [str(file)] * len(inputs), kept)
             continue
         files = [f for path in group for f in (_files(path, suffixes) if path.is_dir() else [path])]
         if reads_text:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, Self
+from collections.abc import Mapping
+from typing import Any, Protocol, Self
 
 import numpy as np
 from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
@@ -17,11 +18,20 @@ from peer.data.tables.rules import rules_of
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
 
-if TYPE_CHECKING:
-    from peer.export.model import LearnedModel
+
+class Learned(Protocol):
+    """What an estimator needs of a `LearnedModel`."""
+
+    card: ModelCard
+
+    def predict(self, inputs: Any) -> Array:
+        """Return the class number [m] of each input, or its value."""
+
+    def scores(self, inputs: Any) -> Array:
+        """Return the probabilities [m, classes]."""
 
 
-def frozen_estimator(model: LearnedModel) -> Any:
+def frozen_estimator(model: Learned) -> Any:
     """Return what `LearnedModel.estimator` does. Raises UserError for a task of another kind."""
     kinds = {"classification": Classifier, "regression": Regressor}
     if (task := model.card.task) not in kinds:
@@ -53,7 +63,7 @@ def class_labels(card: ModelCard) -> Array:
 class _Fitted(BaseEstimator):  # type: ignore[misc]
     """What classifiers and regressors share: a `model` that has learned already."""
 
-    def __init__(self, model: LearnedModel) -> None:
+    def __init__(self, model: Learned) -> None:
         self.model = model
 
     def fit(self, X: Any, y: Any = None) -> Self:  # noqa: ARG002
@@ -66,27 +76,29 @@ class _Fitted(BaseEstimator):  # type: ignore[misc]
     def __sklearn_tags__(self) -> Any:
         tags = super().__sklearn_tags__()
         inputs = tags.input_tags
-        inputs.allow_nan = inputs.string = inputs.categorical = bool(self.model.columns)
+        inputs.allow_nan = inputs.string = inputs.categorical = bool(self.model.card.columns)
         return tags
 
     @property
     def feature_names_in_(self) -> Array:
         """The columns [n_features_in_] as the site's table names them; only of a table."""
-        if not self.model.columns:
+        if not self.model.card.columns:
             raise AttributeError("a model that is not of a table has no feature_names_in_")
         return np.array(site_columns(self.model.card), dtype=object)
 
     @property
     def n_features_in_(self) -> int:
         """The number of columns, or of values in one input."""
-        return len(self.model.columns) or math.prod(self.model.card.schema.shape)
+        return len(self.model.card.columns) or math.prod(self.model.card.schema.shape)
 
     def _raw(self, rows: Any) -> Any:
         """Return an array of a table as raw columns. `LearnedModel` would take its numbers as
         cells that are converted and numbered already."""
-        if not self.model.columns or not isinstance(rows, np.ndarray | list | tuple):
+        if not self.model.card.columns or not isinstance(rows, np.ndarray | list | tuple):
             return rows
         if not isinstance(rows, np.ndarray):
+            if rows and isinstance(rows[0], Mapping):
+                return rows
             rows = np.array(rows, dtype=object)
         names = site_columns(self.model.card)
         if rows.shape[1:] != (len(names),):

@@ -60,10 +60,11 @@ if TYPE_CHECKING:
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
 _OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
+_OUTPUTS = {"classification": "logits", "regression": "prediction"}
 
 
 class LearnedModel:
-    """The model of a state directory's last finished round, ready for use."""
+    """What a peer has learned, as `load_model` has read it. It does not change afterwards."""
 
     def __init__(self, learner: Learner, card: ModelCard, checkpoint: Checkpoint) -> None:
         own, dialect = own_encoding_in(checkpoint.local), card.dialect
@@ -84,9 +85,10 @@ class LearnedModel:
     def predict(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the class number [m] of each input, or its value in the label's unit.
 
-        Inputs are a data frame of raw rows, or [m, *shape] as the training's data were: bytes, or
-        numbers that are scaled already. A pretrained model takes texts, or images as paths, images
-        of Pillow or an array. A language model returns how each text goes on.
+        Inputs are raw rows (a data frame, a dict of one row, or a list of such), or [m, *shape] as
+        the training's data were: bytes, or numbers that are scaled already. A pretrained model
+        takes texts, or images as paths, images of Pillow or an array. A language model returns how
+        each text goes on.
 
         Raises UserError when the inputs have another shape or scale, or are not finite numbers.
         """
@@ -142,7 +144,11 @@ class LearnedModel:
         as in `predict`. Of rows like the site's own, about the share `level` (0.5 to 0.99) lie
         within them. Raises UserError where the model has stored too few held-out errors, or none.
         """
-        return bounds(self.predict(inputs), level, self.card, self.checkpoint.local)
+        return self.around(self.predict(inputs), level)
+
+    def around(self, predicted: npt.NDArray[Any], level: float = LEVEL) -> npt.NDArray[Any]:
+        """Return the `interval` [m, 2] of predictions [m] that are made already."""
+        return bounds(predicted, level, self.card, self.checkpoint.local)
 
     def cells(self, rows: Any) -> npt.NDArray[np.float32]:
         """Return a data frame, or the table at a path, as an exported module takes it: [m,
@@ -174,9 +180,9 @@ class LearnedModel:
             f"not be your table's: {names}"
         )
 
-    def records(self, inputs: npt.NDArray[Any]) -> Iterator[list[str]]:
+    def records(self, inputs: npt.NDArray[Any], *, interval: bool = False) -> Iterator[list[str]]:
         """Yield a header, then row number, prediction and probabilities (a custom task's scores)
-        of each input [m, *shape] as the model takes it."""
+        of each input [m, *shape] as the model takes it; with `interval`, also its two bounds."""
         card, scores = self.card, self.scores_of(inputs)
         predicted, names = self.classes_of(inputs), card.schema.class_names
 
@@ -190,6 +196,8 @@ class LearnedModel:
             scores = np.empty((len(inputs), 0))
         word = "probability" if card.task == "classification" else "score"
         scored = headings(word, scores.shape[1], names or card.labels)
+        if interval:
+            scored, scores = ["lower", "upper"], self.around(predicted)
         yield header + (["perplexity"] if card.task == LANGUAGE_MODEL else scored)
         for row, cells in enumerate(prediction_cells(predicted, names)):
             yield [str(row), *cells, *(f"{score:.7g}" for score in scores[row])]
@@ -249,8 +257,9 @@ class LearnedModel:
             logging.getLogger("torch.onnx._internal.exporter._registration").setLevel(logging.ERROR)
             with warnings.catch_warnings(action="ignore", category=FutureWarning):
                 program = torch.onnx.export(
-                    module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False
-                )
+                    module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False,
+                    output_names=[_OUTPUTS.get(self.card.task, "outputs")],
+                )  # fmt: skip
             assert program is not None
             program.model.metadata_props.update(self._descriptions)
             program.model.doc_string = f"This model {self.inputs_text()}"

@@ -44,12 +44,13 @@ log = logging.getLogger(__name__)
 
 
 class Given(NamedTuple):
-    """A person's options for a table to predict: the label's column, others to omit, and how the
-    file is written."""
+    """A person's options for a table to predict: the label's column, others to omit, how the
+    file is written, and the columns to keep beside the predictions."""
 
     label: str | None = None
     omit: Sequence[str] = ()
     dialect: Dialect = Dialect()
+    keep: Sequence[str] = ()
 
 
 NOTHING_GIVEN = Given()
@@ -136,14 +137,16 @@ def _check_unnamed(file: Path, card: ModelCard) -> None:
 def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> Array:
     """Return inputs [m, ...] as the model takes them [m, *shape], as they were in training.
 
-    A model of a table takes a data frame, or the numbers of `read_cells`; a pretrained one what
-    `items_of` does; one of a torch Dataset with several inputs a dict or a tuple of them.
+    A model of a table takes a data frame, a dict of one row or a list of such, or the numbers of
+    `read_cells`; a pretrained one what `items_of` does; one of a torch Dataset with several
+    inputs a dict or a tuple of them.
+
     Bytes are scaled where the training's were, other numbers are then taken as scaled already; all
     are standardised where the training's were. The inputs of `card.own` follow in each row. `what`
     names them in messages. Raises UserError when they have another shape or scale, or are not
     finite numbers.
     """
-    schema = card.schema
+    schema, inputs = card.schema, _by_column(inputs, card)
     if card.base is not None:
         return _base_inputs(items_of(inputs, card), card)
     if card.fields:
@@ -175,6 +178,16 @@ def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> A
         _warn_of_unit(x, what)
         return x
     return to_inputs(x, _scale(x, schema, what))
+
+
+def _by_column(inputs: Any, card: ModelCard) -> Any:
+    """Return a dict of one row, or a list of such, as a dict of columns; anything else as it is."""
+    rows = inputs if isinstance(inputs, list | tuple) else [inputs]
+    takes_rows = card.columns or (card.base is not None and card.base.columns)
+    if not takes_rows or is_frame(inputs) or not all(isinstance(row, Mapping) for row in rows):
+        return inputs
+    names = dict.fromkeys(name for row in rows for name in row)
+    return {name: [row.get(name) for row in rows] for name in names} or inputs
 
 
 def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> Array:
@@ -262,7 +275,7 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
         "skip": (*omitted, *unused),
         "fallback": card.dialect or Dialect(),
     }
-    read = partial(from_frame, source, "the inputs")
+    read = partial(from_frame, _by_column(source, card), "the inputs")
     if isinstance(source, Path):
         # Numbers among the expected names would be evidence of a file without a header.
         named = card.dialect is None or card.dialect.header != "no"
@@ -294,9 +307,39 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     x = cells_of(table, rows, used)
     if encoding is None:
         check_complete(x, table, rows, used, "fill it in: this model knows no value for it")
+    needed |= set(map(name_key, given.keep))
     if features and (unknown := [name for name in names if name_key(name) not in needed]):
         warn_once(f"{table.source}: ignored {shown(unknown)}, which the model does not know")
     return x
+
+
+def kept_cells(file: Path, card: ModelCard, given: Given, rows: int) -> list[tuple[str, ...]]:
+    """Return the cells of the columns `given.keep` for each of a table's `rows`, as the file has
+    them. Raises UserError."""
+    if not is_table(file) and not (card.columns and file.suffix.lower() != ".npz"):
+        raise UserError(f"{file} is no table, and has no column to keep", "leave out --keep")
+    stored = card.dialect or Dialect()
+    renames = (rule for rule in rules_of(given.dialect, stored) if rule.key == "rename")
+    new = {name_key(rule.column): rule.parts[0] for rule in renames}
+    names = [new.get(name_key(name), name) for name in given.keep]
+    known = (*card.columns, *card.labels, *(card.base.columns if card.base else ()))
+    expect = [name for name in known if stored.header == "no" or not name.isdecimal()]
+    table = read_table(
+        file, given.dialect, fallback=stored, text=names, expect=expect, verbatim=True
+    )
+    found = []
+    for name in names:
+        if (column := table.find(name)) is None:
+            raise UserError(
+                f"{file} has no column {printable(name)!r}", f"{file} has {shown(table.header)}"
+            )
+        found.append([column.levels[at] for at in column.values])
+    if len(table) != rows:
+        raise UserError(
+            f"the {len(table):,} rows of {file} do not match its {rows:,} predictions",
+            "give a table with a header and nothing but rows, or leave out --keep",
+        )
+    return list(zip(*found, strict=True))
 
 
 def _tell_of_label(card: ModelCard) -> None:

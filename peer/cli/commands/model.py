@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import user_path, write_output
 from peer.cli import table_options as table
 from peer.cli.process import harmless
@@ -36,7 +37,11 @@ def export(
         bool, typer.Option("--common", help="Write the federation's common model alone.")
     ] = False,
 ) -> None:
-    """Write the newest usable model of a state directory, and say what the file can reveal."""
+    """Write a peer's model to a file, and say what the file can reveal.
+
+    A peer that keeps learning makes its model anew from time to time, which is called a renewal.
+    This writes the model of the last renewal. Later renewals do not change the file.
+    """
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import format_of, load_model
 
@@ -70,6 +75,15 @@ def predict(
         bool,
         typer.Option("--csv", "--probabilities", help="Write CSV with a header and probabilities."),
     ] = False,
+    keep: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="COLUMN", help="Column to copy into the CSV, such as an id; repeatable."
+        ),
+    ] = None,
+    interval: Annotated[
+        bool, typer.Option("--interval", help="Write CSV with a 90 % interval for each number.")
+    ] = False,
     model: Pretrained = None,
     task: Annotated[
         str | None, typer.Option(help="The custom task of an export, to allow its import.")
@@ -100,12 +114,13 @@ def predict(
     with table.in_terms_of_flags():
         written, count = predictions(
             load_model(state, task=task, model=model), paths, text or (),
-            Given(label, omit or (), dialect=Dialect(**dialect)),
-            scores=as_csv, as_csv=out is not None and out.suffix.lower() == ".csv",
+            Given(label, omit or (), Dialect(**dialect), keep or ()),
+            scores=as_csv or interval or bool(keep), interval=interval,
+            as_csv=out is not None and out.suffix.lower() == ".csv",
         )  # fmt: skip
     if out is None:
         # Programs get the names of classes exactly, a terminal what cannot command it.
         sys.stdout.write(harmless(written) if sys.stdout.isatty() else written)
     else:
-        write_output(out, written)
+        write_output(out, written, mode=OWNER_ONLY)
         print(f"wrote {count} predictions to {out}")

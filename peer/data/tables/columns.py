@@ -56,7 +56,7 @@ def typed(raw: Table, options: Options, decimal: str | None = None) -> Table:
 
     `decimal` is the mark that its columns of numbers have proved. Raises UserError.
     """
-    return _Typing(recoded(raw, options), options, decimal).table()
+    return raw if options.verbatim else _Typing(recoded(raw, options), options, decimal).table()
 
 
 class _Typing:

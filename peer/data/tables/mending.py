@@ -57,7 +57,7 @@ def converted(table: Table, options: Options) -> Table:
     mending = options.mending
     before = {column.name: column for column in table.columns}
     columns = dict(before)
-    for rule, names in mending.columns:
+    for rule, names in () if options.verbatim else mending.columns:
         if rule.key == "convert" and (rows := _rows(table, rule, options)).any():
             for name in filter(before.__contains__, names):
                 columns[name] = _scaled(before[name], columns[name], rule, rows, table.source)

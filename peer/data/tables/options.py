@@ -42,6 +42,7 @@ class Options:
     sites: frozenset[str] = frozenset()
     aliases: Mapping[str, str] = field(default_factory=dict)
     numbers: frozenset[str] = frozenset()
+    verbatim: bool = False
     mending: Fitted = field(default_factory=lambda: Fitted({}))
 
     def among(self, header: Collection[str]) -> Options:

@@ -51,6 +51,7 @@ def read_table(
     fallback: Dialect = _UNKNOWN,
     sites: Collection[str] = (),
     aliases: Mapping[str, str] | None = None,
+    verbatim: bool = False,
 ) -> Table:
     """Read a file of one of the `formats`, gzipped or not, or a folder of Parquet files.
 
@@ -62,7 +63,8 @@ def read_table(
 
     The table is mended by the rules of `dialect`, and by those of `fallback` that they do not
     replace; all names above are the new ones. A rule's site is the file's name, or a cell of the
-    column in `sites`. `aliases` rename columns before any rule does.
+    column in `sites`. `aliases` rename columns before any rule does. With `verbatim`, the columns
+    `text` are as the file has them, and no rule changes a cell.
 
     Raises UserError for a file that is damaged, ambiguous or past a limit of `options`.
     """
@@ -81,6 +83,7 @@ def read_table(
         frozenset(sites),
         aliases or {},
         frozenset(numbers),
+        verbatim,
     )
     try:
         return arrow.read_parquet_set(path, options) if _is_set(path) else _read(path, options)
