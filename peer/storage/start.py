@@ -62,7 +62,8 @@ class Start(NamedTuple):
             if wanted not in (None, own):
                 raise UserError(
                     f"the model to start from has the {what} {own}, and the plan {wanted}",
-                    f"keep its {what}, or found a federation without --start-from",
+                    f"keep its {what}, or leave out --start-from; for a federation that exists "
+                    "already, bootstrap change keeps the members",
                 )
 
     def content(self) -> bytes:

@@ -305,8 +305,9 @@ def test_a_start_has_nothing_of_a_site_but_its_network(tmp_path, sites):
         ({"task": {"kind": "regression"}}, "the task classification, and the plan regression"),
         ({"class_names": ["ill", "well", "new"]}, "classes ill, well, and the plan ill, well, new"),
     ):
-        with pytest.raises(UserError, match=cause):
+        with pytest.raises(UserError, match=cause) as refusal:
             Start.of(tmp_path / "model.safetensors").check(table_plan(**keys))
+        assert "bootstrap change keeps the members" in refusal.value.hint
     with pytest.raises(UserError, match="is not a safetensors file of peer export"):
         Start.of(tmp_path / "site-0.csv")
 

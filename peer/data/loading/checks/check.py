@@ -107,8 +107,9 @@ def _column_notes(sites: Sequence[Site], roles: TablePlan, encoding: Encoding) -
                 left_out[reason][column.name] = None
                 continue
             spare.append(name := column.name)
-            text = f"cells of {quoted(name)} are left out of the federated model: {reason}; if "
-            text += "the others call it differently, add "
+            text = f"cells of {quoted(name)} are left out of the federated model: {reason}; "
+            text += "bootstrap change adds it once most sites have it; " * (len(sites) == 1)
+            text += "if the others call it differently, add "
             text += mending_option("rename", (name, "NEW"), site=at)
             yield Note("columns", table.source, name, len(table), len(table), text)
         names.check_columns(table, encoding, spare, at)

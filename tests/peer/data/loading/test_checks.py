@@ -342,6 +342,18 @@ def test_a_late_site_is_told_its_rules(told):
         assert option_in(caught.value.hint) == option
 
 
+def test_a_new_column_or_class_is_a_case_for_bootstrap_change(told):
+    encoding = alone(patients(1).assign(y=ill)).dataset().encoding
+    late = patients(0).assign(y=ill)
+    alone(late.assign(troponin=late.age / 7)).dataset(encoding)
+    (note,) = told()
+    assert "no such column; bootstrap change adds it once most sites have it" in note
+    late.assign(y=every(2, "y", "cured")).to_csv("t.csv", index=False)
+    with pytest.raises(UserError) as caught:
+        read_data("t.csv", Plan(n=0, data="own", table=ROLES), "classes").dataset(encoding)
+    assert caught.value.hint.endswith('["ill", "well", "cured"], and run bootstrap change')
+
+
 def test_categories_beyond_the_limit_are_counted(told):
     frame = patients(0, 2000).assign(item=drawn(*(f"item-{number}" for number in range(220))))
     data = alone(frame).dataset()
