@@ -84,15 +84,15 @@ def bootstrap(
         _option(
             "--state",
             "Directory of the federation; a new one is founded unless --plan is given. "
-            "It keeps indices, and what a coordinator knows, across restarts.",
+            "It keeps the members and their progress across restarts.",
         ),
     ] = None,
     reclaim_after: Annotated[
         float,
         _option(
             "--reclaim-after",
-            "Without tickets: seconds of absence after which a peer's index can go to a new peer, "
-            "if no index is free.",
+            "Without tickets: seconds of absence after which a peer's place can go to a new peer, "
+            "if no place is free.",
             min=0,
         ),
     ] = 60.0,
@@ -110,10 +110,11 @@ def bootstrap(
         Path | None, _option("--key", "The bootstrap node's secret key, with --federation.")
     ] = None,
     insecure: Annotated[
-        bool, _option("--insecure", "Listen beyond loopback without keys.")
+        bool,
+        _option("--insecure", "Accept other machines without keys: anybody can join and read."),
     ] = False,
     observable: Annotated[
-        bool, _option("--observable", "Answer observers on other machines without keys.")
+        bool, _option("--observable", "Let other machines watch, though there are no keys.")
     ] = False,
     web: Annotated[
         str | None,

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def status(context: typer.Context, state: State = None, as_json: AsJson = False) -> None:
-    """Print each device's health, gain and partners; exit with 1 if something is wrong."""
+    """Show whether devices run, gain from joining, and with whom they learn; exit 1 on trouble."""
     from bootstrap.tickets.directory import FederationDirectory
     from peer.cli.observe import look_once
     from peer.observing.members import FederationObserver

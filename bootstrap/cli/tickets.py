@@ -52,7 +52,7 @@ def init(
         typer.Option(help="classification or regression; if not given, the devices' labels tell."),
     ] = None,
     metric: Annotated[
-        str | None, typer.Option(help="The headline metric, such as balanced_accuracy or mae.")
+        str | None, typer.Option(help="The score to show first, such as auc or mae.")
     ] = None,
     subject: Annotated[
         str | None,
@@ -65,9 +65,11 @@ def init(
     text: table.Texts = None,
     positive: table.Positive = None,
     omit: table.Omit = None,
-    rounds: Annotated[str, typer.Option(help="A number, or open.", metavar="N|open")] = OPEN,
+    rounds: Annotated[
+        str, typer.Option(help="Rounds to learn; open goes on without end.", metavar="N|open")
+    ] = OPEN,
     pace: Annotated[
-        str | None, typer.Option(help="Time from round to round; 10m with open rounds.")
+        str | None, typer.Option(help="Time between two rounds, such as 30s; 10m with open rounds.")
     ] = None,
     min_peers: Annotated[int, typer.Option(help="Devices that must be present to begin.")] = 2,
     share: table.Share = None,
@@ -202,6 +204,7 @@ def invite(
     print(ticket.text() if out is None else f"wrote {out}")
     print(
         f"This ticket admits one device as {name.strip()}, within {expires}. Keep it secret.\n"
+        "Send it as you would a password: whoever uses it first joins under this name.\n"
         f"On the device: peer --bootstrap {out.name if out else 'TICKET'} --data FILE\n"
         f"The device must reach {' or '.join(map(str, ticket.addresses))}; "
         "bootstrap --advertise HOST changes that.",

@@ -294,7 +294,9 @@ class Peers:
             return
         if self._lines[index] == MAX_LINES:
             what += " (the last line about it)"
-        status = self.registered[index].update.status
+        # A newcomer has finished no round itself: it joins in that of the others.
+        counted = [index, *self.here()] if what.startswith("joined") else [index]
+        finished = max(self.registered[own].update.status.finished for own in counted)
         peer = self.registered[index].update.record.peer
         name = (self._credentials and self._credentials.name_of(peer)) or f"peer {index}"
-        log.info("%s %s in round %d: %s", name, what, status.finished, self.presence())
+        log.info("%s %s in round %d: %s", name, what, finished, self.presence())

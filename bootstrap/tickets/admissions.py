@@ -187,7 +187,7 @@ class Admissions(Entrance):
             raise DeniedError(Denial.BUSY) from None
         except DeniedError as error:
             named = f" ({error.detail})" if error.detail else ""
-            told = f"{visit.host}: {error.denial}{named}: refused"
+            told = f"refused a device at {visit.host}: {error.denial}{named}"
             self.overlay.transport.blame(Fault.UNLISTED, told, told)
             raise
         return invitation

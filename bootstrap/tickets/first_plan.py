@@ -27,10 +27,10 @@ _TEXT: Final = """\
 # The plan of this federation. Devices get it from the bootstrap node, which follows this file.
 # rounds, pace and renew may change at any time. Once learning has begun, any other edit takes
 # effect when you run bootstrap change, which makes the devices learn a new model.
-# docs/reference/plan.md lists every key.
+# The manual's page "Keys of a plan" lists every key.
 
 {name}
-{method}  # each device learns with those whose models fit its data, and is told its gain
+{method}  # each device learns with those whose models fit its data
 {data}  # every device names its own: peer --data FILE
 {model}
 {share}
@@ -39,8 +39,9 @@ _TEXT: Final = """\
 {min_peers}  # learning begins when so many are present
 
 {rounds}  # a number ends the federation there, and can be raised later
-{pace}  # from round to round; with open rounds, all run 40 at once when a device is new
-# renew = 10  # open rounds between two usable models and verdicts
+{pace}  # the time between two rounds
+# With open rounds, all devices run 40 rounds without pauses whenever a new one has joined.
+# renew = 10  # after those, the model in use and its verdict are replaced every 10 rounds
 
 # The first devices agree on columns and classes. List the classes if those devices may lack some:
 # class_names = ["ok", "worn", "broken"]
@@ -50,7 +51,7 @@ _TEXT: Final = """\
 
 [table]
 {roles}
-# omit = ["patient_id"]  # columns that are no features
+# omit = ["patient_id"]  # columns to ignore
 
 [training]
 {training}

@@ -123,8 +123,9 @@ class Invitations:
             found = saved.named(unicodedata.normalize("NFC", name.strip()))
             if found is None:
                 names = [own.name for own in saved.invitations if not own.revoked]
-                near = difflib.get_close_matches(name, names, 1)
+                near = difflib.get_close_matches(name, [own.name for own in saved.invitations], 1)
                 hint = f"is it {near[0]}?" if near else f"there are {shown(names) or 'none'}"
+                hint += " That one is revoked already" * bool(near and near[0] not in names)
                 raise UserError(f"no device is called {_checked(name)}", hint)
             if not found.revoked:
                 self._put(saved, found.model_copy(update={"revoked": True, "changed": time.time()}))

@@ -47,7 +47,7 @@ def _check_central(plan: Plan, settings: PeerSettings) -> None:
     if plan.permutes and settings.shared_secret() is None:
         raise UserError(
             "the plan permutes updates by a secret, which this peer has not been given",
-            "give every peer, and never the coordinator, the same --secret FILE",
+            "give every peer, and never the coordinator, the same --secret-file FILE",
         )
 
 

@@ -433,6 +433,19 @@ async def test_who_comes_after_the_end_takes_no_place_of_one_who_has_finished(
         assert await b.enrol() == b.index
 
 
+async def test_a_newcomer_joins_in_the_round_of_the_others(caplog):
+    caplog.set_level(logging.INFO)
+    async with (
+        BootstrapNode(PLAN, listen="127.0.0.1:0") as node,
+        asker(node, 1) as first,
+        asker(node, 2) as late,
+    ):
+        for each, finished in ((first, 3), (late, 0)):
+            await each.enrol()
+            await each.announce(finished=finished)
+    assert "peer 1 joined in round 3: 2 of 3 present" in caplog.messages
+
+
 async def test_the_node_says_how_many_are_waited_for_and_how_far_they_are(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

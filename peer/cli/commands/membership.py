@@ -13,8 +13,12 @@ from peer.cli.setting_options import BrokerFlags, State, settings_of
 from peer.errors import UserError
 from peer.plan import Plan
 
-federation_app = Commands(no_args_is_help=True, help="Who belongs to a federation.")
-keys_app = Commands(no_args_is_help=True, help="Who this peer is.")
+federation_app = Commands(
+    no_args_is_help=True, help="Manage the members of a federation that has no tickets."
+)
+keys_app = Commands(
+    no_args_is_help=True, help="Make or show this peer's key, for a federation that has no tickets."
+)
 
 FederationFile = Annotated[Path, typer.Argument(help="Federation file.")]
 

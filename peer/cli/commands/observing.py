@@ -50,7 +50,7 @@ def watch(
         bool,
         typer.Option(
             "--web-open",
-            help="Ask for no token. Use it only if the port is published on loopback alone.",
+            help="Ask for no password. Use it only if no other machine can reach the port.",
         ),
     ] = False,
 ) -> None:
@@ -68,7 +68,7 @@ def watch(
 
 
 def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = False) -> None:
-    """Print health, gain and partners; exit with 1 if something is wrong."""
+    """Show whether peers run, gain from joining, and with whom they learn; exit 1 on trouble."""
     from peer.cli.observe import look_once
     from peer.observing.directories import Directories
     from peer.views.status_text import print_status

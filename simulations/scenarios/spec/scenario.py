@@ -302,7 +302,7 @@ def _refuse(error: ValidationError, table: Mapping[str, Any], source: str, text:
             message = f"there is no {item['ctx']['tag']!r}; there are {tags}"
     mistake = MistakeError(key, message)
     if not text:
-        raise UserError(f"{name_of(key)}: {message}", "docs/reference/scenario.md lists every key")
+        raise UserError(f"{name_of(key)}: {message}", 'see "Keys of a scenario" in the manual')
     raise mistake.located(source, text)
 
 

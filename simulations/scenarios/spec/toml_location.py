@@ -36,7 +36,7 @@ class MistakeError(Exception):
         return UserError(
             f"{source}, line {line}: {name}: {self.message}" if name
             else f"{source}: {self.message}",
-            self.hint or "docs/reference/scenario.md lists every key",
+            self.hint or 'see "Keys of a scenario" in the manual',
         )  # fmt: skip
 
 

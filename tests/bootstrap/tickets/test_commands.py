@@ -104,6 +104,7 @@ def test_bad_tickets_and_a_revoked_device_are_each_refused_in_one_line(terminal)
         said.append(terminal.run("peer", "--bootstrap", text, "--state", "x", *data, code=2).stderr)
         (line,) = errors(said[-1])
         assert cause in line
+    assert "refused a device at 127.0.0.1: used ticket (north)" in terminal.log("node")
     assert "only if three members remain" in terminal.run("bootstrap", "revoke", "west").stdout
     assert terminal.running.pop("west").wait(10) == 2
     last = "error: west was revoked: it is no longer a member of the federation"
@@ -221,8 +222,9 @@ def test_init_takes_ranges_from_an_example_and_invite_writes_a_private_file(term
     age, ward = plan.encoding.columns
     assert (age.centre, age.scale, ward.categories) == (50, 14, ("east", "south", "west"))
     assert plan.encoding.classes == ("ill", "well")
-    said = terminal.run("bootstrap", "invite", "north", "--out", "north.ticket").stdout
+    said = terminal.run("bootstrap", "invite", "north", "--out", "north.ticket")
+    assert "Send it as you would a password" in said.stderr
     ticket = terminal.folder / "north.ticket"
-    assert Ticket.load(ticket).text() not in said
+    assert Ticket.load(ticket).text() not in said.stdout
     assert not (ticket.stat().st_mode | (terminal.folder / "fed").stat().st_mode) & 0o077
     terminal.run("bootstrap", "invite", "south", "--out", "north.ticket", code=2)

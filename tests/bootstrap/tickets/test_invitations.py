@@ -123,6 +123,10 @@ def test_a_wrong_name_gets_the_near_one(tmp_path):
         directory.invitations.revoke("Munchen")
     assert refusal.value.hint == "is it München?"
     assert directory.invitations.revoke("Mu\N{COMBINING DIAERESIS}nchen").name == "München"
+    directory.invite("Bunchen", 60)
+    with pytest.raises(UserError) as refusal:
+        directory.invitations.revoke("Münhcen")
+    assert refusal.value.hint == "is it München? That one is revoked already"
 
 
 def test_lost_invitations_do_not_become_an_empty_federation(tmp_path):

@@ -1,7 +1,10 @@
 """Common messages name their cause and the next step, in words that need no source code."""
 
+import ast
+import re
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
@@ -33,6 +36,22 @@ def test_a_contradiction_in_a_plan_has_one_prefix_and_no_path():
         "the plan: min_peers = 4 is more than n = 3 | "
         'the manual\'s "Keys of a plan" lists every key'
     )
+
+
+def test_no_text_cites_a_file_of_the_manual_which_the_wheel_lacks():
+    root = Path(__file__).parents[3]
+    cited = []
+    for package in ("peer", "bootstrap", "simulations"):
+        for file in (root / package).rglob("*.py"):
+            if ".md" not in (source := file.read_text(encoding="utf-8")):
+                continue
+            nodes = list(ast.walk(ast.parse(source)))
+            docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+            texts = [
+                own for own in nodes if isinstance(own, ast.Constant) and own not in docstrings
+            ]
+            cited += [own.value for own in texts if re.search(r"docs/|see \S+\.md", str(own.value))]
+    assert cited == []
 
 
 def test_a_near_match_of_a_missing_column_comes_first(tmp_path):

@@ -102,8 +102,9 @@ async def test_a_secret_is_needed_and_must_be_everybodys(tmp_path: Path) -> None
     plan = small("cfl", n=4, min_peers=2, cfl={"permute": True})
     async with coordinated_federation(plan, tmp_path) as made:
         await made.open()
-        with pytest.raises(UserError, match="has not been given"):
+        with pytest.raises(UserError, match="has not been given") as refusal:
             await made.join("without")
+        assert refusal.value.hint.endswith("--secret-file FILE")
         made.join("first", secret=SECRET)
         await made.until(lambda: bool(made.coordinator._contacts))
         file = tmp_path / "secret.txt"
