@@ -285,8 +285,9 @@ class FederationLog:
         return self.sighting(index).verdict
 
     def verdicts(self) -> list[PeerVerdict]:
-        """Return the members' verdicts, by index."""
-        return [told for told in map(self.verdict_of, self.members) if told is not None]
+        """Return the members' verdicts, by index. A former member's own state keeps its last."""
+        asked = self.peers if self.partial else self.members
+        return [told for told in map(self.verdict_of, asked) if told is not None]
 
     def cluster_of(self, index: int) -> int | None:
         """Return a peer's true cluster, None where it is not known."""

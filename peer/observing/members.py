@@ -301,13 +301,14 @@ class FederationObserver:
             status = update.status
             self.log.see_round(index, status.finished, self.log.headline.of_status(status))
 
-    def _reported(self, index: int) -> Presence | None:
-        report = self._reports.get(index)
-        return presence_in(report, is_current=self._are_reports_current) if report else None
+    def _reported(self, index: int) -> tuple[Presence | None, float | None]:
+        if (report := self._reports.get(index)) is None:
+            return None, None
+        return presence_in(self.log.plan, report, is_current=self._are_reports_current)
 
     def _is_worth_asking(self, index: int, contact: _Contact) -> bool:
         """Tell whether a peer may answer; each that does not costs a timeout."""
-        reported = self._reported(index) if self._are_reports_current else None
+        reported = self._reported(index)[0] if self._are_reports_current else None
         has_ended = reported is Presence.FINISHED and contact.silences
         return not (contact.is_revoked or reported in GONE or has_ended)
 
@@ -318,7 +319,7 @@ class FederationObserver:
     def _presence(self, index: int) -> tuple[Presence, float | None]:
         """Return a peer's state and its start: the node's word, unless more is known here."""
         contact, report = self._contacts.get(index), self._reports.get(index)
-        reported, since = self._reported(index), report.since if report else None
+        reported, since = self._reported(index)
         if contact is None:
             return reported or Presence.UNKNOWN, since
         if contact.is_revoked:
@@ -329,7 +330,9 @@ class FederationObserver:
             return reported, since
         # A device that is still reading its data may be slow to answer.
         if reported is Presence.JOINING or answers:
-            return Presence.JOINING if reported is Presence.JOINING else Presence.ALIVE, since
+            is_new = reported is Presence.UNKNOWN and self._are_reports_current
+            is_new |= reported is Presence.JOINING
+            return Presence.JOINING if is_new else Presence.ALIVE, since
         if (lost := contact.lost()) is not None:  # the node needs 20 s to see that
             return lost, max(contact.answered or 0, (report.heard or 0) if report else 0) or None
         before = self.log.presence(index)
@@ -353,7 +356,8 @@ class FederationObserver:
             contact.silences += 1
             return
         except RefusedError as refusal:
-            if refusal.reason != Reason.NOT_YET:
+            follows = refusal.reason == Reason.PLAN_MISMATCH and self.log.plan.generation > 1
+            if refusal.reason != Reason.NOT_YET and not follows:
                 self._note(index, contact, str(refusal))
         except (ProtocolError, ValueError) as error:
             self._note(index, contact, f"sends an invalid row: {str(error).splitlines()[0]}")

@@ -133,8 +133,12 @@ def gain_lines(log: FederationLog) -> list[str]:
     due = []
     if log.round < (plan.rounds if plan.hides_scores else plan.last) and not summed:
         due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
+        due[0] += ", with their verdicts" * (not plan.hides_scores)
+        due += ["Until then, each device uses its model from before the change"] * (
+            plan.generation > 1
+        )
     if not plan.hides_scores:
-        return [f"{line}, with their verdicts" for line in due]
+        return due
     private = "Each site's own scores and verdict stay on its device"
     private += ". With noise, there is no verdict over all sites either" * plan.has_noise
     return [*summed, *due, private]
@@ -150,7 +154,7 @@ def former_lines(log: FederationLog) -> list[str]:
     """Return a sentence about former members that the others' models have learned from."""
     plan = log.plan
     former = [i for i in log.peers if log.presence(i) in FORMER and log.sighting(i).round]
-    if not former or plan.traits.is_alone:
+    if not former or log.partial or plan.traits.is_alone:
         return []
     who = f"the former member{'s' * (len(former) > 1)} {peer_names(plan, former)}"
     said = f"The models still hold what they learned from {who}"

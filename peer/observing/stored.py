@@ -59,12 +59,18 @@ def reports_in(directory: Path) -> Sequence[DeviceReport]:
     return ()
 
 
-def presence_in(report: DeviceReport, *, is_current: bool) -> Presence:
-    """Return the state in a report. An old one cannot say that a device runs."""
+def presence_in(
+    plan: Plan, report: DeviceReport, *, is_current: bool
+) -> tuple[Presence, float | None]:
+    """Return the state in a report, and its start. An old one cannot say that a device runs."""
     if report.has_left:
-        return Presence.WITHDRAWN
+        return Presence.WITHDRAWN, report.since
     runs = report.state in (DeviceState.ALIVE, DeviceState.JOINING)
-    return Presence.UNKNOWN if runs and not is_current else Presence(report.state.value)
+    # After a change the node has heard nobody yet, and goes by the day on which a ticket was used.
+    is_unheard = plan.generation > 1 and report.heard is None
+    if (runs and not is_current) or (is_unheard and report.state is DeviceState.DEAD):
+        return Presence.UNKNOWN, None
+    return Presence(report.state.value), None if runs and is_unheard else report.since
 
 
 def log_of(
@@ -75,6 +81,5 @@ def log_of(
     log.rename({report.index: report.name for report in reports})
     for report in reports:
         log.see_report(report)
-        presence = presence_in(report, is_current=is_current)
-        log.see(report.index, presence, None if presence is Presence.UNKNOWN else report.since)
+        log.see(report.index, *presence_in(plan, report, is_current=is_current))
     return log

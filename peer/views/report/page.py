@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 import time
 from contextlib import suppress
 from functools import partial
@@ -57,6 +58,7 @@ def site_report(state: Path, data: str | None = None) -> str:
             warn_once.cache_clear()
             with collected_warnings() as notes:
                 found = find_held_out(folder, model, data)
+            notes = [re.sub(r"^\w+:/[^:]*/", "", note) for note in notes]  # the file's name will do
             page |= {"notes": notes, "found": found, **_of_model(model, found, plan)}
         except UserError as error:
             if data is not None:
@@ -108,7 +110,7 @@ def _template() -> jinja2.Template:
     environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True)
     environment.filters |= {
         "bytes": human_bytes,
-        "percent": percent,
+        "percent": lambda share: percent(share).replace(" ", "\N{NO-BREAK SPACE}"),
         "count": "{:,}".format,
         "number": lambda value: f"{value:,.0f}" if 100 <= abs(value) < 1e9 else f"{value:.3g}",
         "day": lambda when: time.strftime("%Y-%m-%d", time.localtime(when)),

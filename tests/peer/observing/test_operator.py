@@ -211,3 +211,10 @@ def test_a_watched_state_starts_anew_with_a_changed_federation(tmp_path: Path) -
     assert observer.log.rounds == [1, 2, 3]
     assert not observer.log.verdicts() and not observer.log.sighting(0).renewals
     assert "since the federation was changed" in overview.state_line(observer.log)
+
+
+@pytest.mark.parametrize(("generation", "state"), [(1, Presence.DEAD), (2, Presence.UNKNOWN)])
+def test_a_change_makes_no_device_dead_since_its_ticket(generation: int, state: Presence) -> None:
+    plan = OPEN.model_copy(update={"generation": generation})
+    log = log_of(plan, [report(0, "a", "dead", since=1.0), report(1, "b", "dead", heard=2.0)])
+    assert [log.presence(index) for index in log.peers] == [state, Presence.DEAD]
