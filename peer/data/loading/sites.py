@@ -15,7 +15,7 @@ from peer.data.dataset.units import Evidence
 from peer.data.encoding.columns import Rows, distinct
 from peer.data.loading.labels import RowLabels, one_spelling
 from peer.data.sources.tables import column_of
-from peer.data.tables.cells import canonical, is_missing
+from peer.data.tables.cells import canonical, first_padded, is_missing
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan import PartitionPlan
@@ -65,6 +65,10 @@ def groups_of(table: Table, name: str, rows: Rows, partition: PartitionPlan) -> 
     named = {"none", "NA"} if codes else {"none"}
     spelled = ["" if is_missing(c) and c not in named else canonical(c) for c in cells]
     if partition.kind == "sites":  # the clusters of a plan count groups as they are spelled
+        # 007 and 7 are one site, which keeps its zeros unless the plan lists it without them.
+        padded = filter(None, (first_padded([cell]) for cell in cells))
+        written = {canonical(own): own for own in (*padded, *(partition.names or ()))}
+        spelled = [written.get(cell, cell) for cell in spelled]
         frequent = [spelled[at] for at in np.argsort(-np.bincount(places), kind="stable")]
         alike = one_spelling(frequent, partition.names or (), "site")
         spelled = [alike[cell] for cell in spelled]

@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -122,7 +123,7 @@ def test_plan_and_report_name_the_sites(study):
     assert (plan.partition.names, plan.knows_clusters) == (("2", "10", "<b>2"), False)
     assert "Who learned with whom" in page
     assert "&lt;b&gt;2" in page
-    assert "<b>2" not in page
+    assert not re.search(r"<b>2(?![\d.,]+</b>)", page)  # a score in bold is no name
 
 
 def test_the_report_of_the_folder_is_the_same_page_again(study, tmp_path):
@@ -334,3 +335,14 @@ def test_yes_and_no_are_two_classes_in_any_spelling(tmp_path, positive):
     expected = np.concatenate([frame.state[site.train] == "ill" for site in data.sites])
     assert len(plan.class_names) == 2
     np.testing.assert_array_equal(data.dataset().train_y, expected)
+
+
+def test_a_site_keeps_its_leading_zeros(tmp_path):
+    file = tmp_path / "all.csv"
+    clinic(0, 80).assign(site=["007", "7", "10", "3"] * 20).to_csv(file, index=False)
+    roles = TablePlan(label="state", group="site")
+    plan, task, _ = plan_sites(str(file), roles, None, ["auto"], {})
+    assert plan.partition.names == ("3", "007", "10")
+    earlier = plan.partition.model_copy(update={"names": ("3", "7", "10")})
+    sites = read_sites(str(file), plan.model_copy(update={"partition": earlier}), task).sites
+    assert [(site.name, len(site.train) + len(site.test)) for site in sites][1] == ("7", 40)
