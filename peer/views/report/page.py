@@ -58,7 +58,9 @@ def site_report(state: Path, data: str | None = None) -> str:
             warn_once.cache_clear()
             with collected_warnings() as notes:
                 found = find_held_out(folder, model, data)
-            notes = [re.sub(r"^\w+:/[^:]*/", "", note) for note in notes]  # the file's name will do
+            notes = [
+                re.sub(r"^(\w+:)?/[^:]*/", "", note) for note in notes
+            ]  # a file's name will do
             page |= {"notes": notes, "found": found, **_of_model(model, found, plan)}
         except UserError as error:
             if data is not None:

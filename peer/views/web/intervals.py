@@ -47,6 +47,7 @@ STYLE = """<style>
   .paid .tiles { flex-direction: column; gap: .4rem; }
   .paid .tiles b { float: right; font-size: 1.4rem; margin-left: .6rem; }
   .paid tr { grid-template-columns: 1.4fr repeat(var(--scores), 1fr); column-gap: .4rem; }
+  .paid thead th:not(.wide) { font-size: .85em; white-space: nowrap; }
   .paid .wide { grid-column: 1 / -1; padding-inline: .4rem; }
   .paid thead .wide:last-child { display: none; }
 }

@@ -101,3 +101,11 @@ def test_the_rarest_of_many_classes_are_one_in_the_chart() -> None:
     found = quality.of_classes(y, np.eye(12)[y], y, [f"c{at}" for at in range(12)])
     assert [own[0] for own in found["classes"]] == [f"c{at}" for at in range(5, 12)]
     assert (found["accuracy"], found["usual"], found["auc"]) == (1, "c11", None)
+
+
+@pytest.mark.system
+def test_arrays_have_no_columns_to_compare(tmp_path: Path) -> None:
+    x = np.random.default_rng(0).normal(size=(120, 3, 4)).astype(np.float32)
+    np.savez(tmp_path / "mine.npz", x=x, y=(x[:, 0, 0] > 0).astype(int))
+    text = text_of(site_report(learned(tmp_path, str(tmp_path / "mine.npz"))))
+    assert "The model is right for" in text and "no named columns to compare" in text
