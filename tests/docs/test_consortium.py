@@ -1,0 +1,81 @@
+"""consortium.md does what it says: its commands are rehearsed in order, on loopback."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from simulations.running.launcher import free_port
+
+PAGE = (Path(__file__).parents[2] / "docs" / "guides/consortium.md").read_text(encoding="utf-8")
+SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)[0]
+COMMANDS = re.findall(r"^\$ (.*)", PAGE, flags=re.M)
+WAITS = {
+    "bootstrap invite north": ("clinics", "meets at"),
+    "peer doctor --bootstrap west": ("north", "round 1 "),
+    "bootstrap status": ("west", "verdict of west"),
+    "peer inspect --state": ("west", "also uses the column troponin.*verdict of west"),
+}
+"""What the reader waits for before a command, and in whose log."""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
+    (tmp_path / "hospitals.py").write_text(SCRIPT, encoding="utf-8")
+    variables = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    }
+    how = {"cwd": tmp_path, "env": variables, "text": True, "stderr": subprocess.STDOUT}
+    running: dict[str, subprocess.Popen[str]] = {}
+    said: dict[str, str] = {}
+
+    def wait_for(name: str, pattern: str) -> None:
+        deadline, log = time.monotonic() + 300, tmp_path / f"{name}.log"
+        while not re.search(pattern, text := log.read_text(encoding="utf-8"), flags=re.S):
+            assert running[name].poll() is None and time.monotonic() < deadline, text
+            time.sleep(0.2)
+
+    with ExitStack() as stack:
+        for line in ("python hospitals.py", *COMMANDS):
+            command = line.replace(
+                "--advertise node.example.org", f"--listen 127.0.0.1:{free_port()}"
+            )
+            for start, awaited in WAITS.items():
+                if line.startswith(start):
+                    wait_for(*awaited)
+            if line.startswith("DATA="):
+                variables["DATA"] = line.split("'")[1]
+            elif line.endswith("# keeps running"):
+                name = re.findall(r"--state (\w+)", line)[0]
+                log = stack.enter_context((tmp_path / f"{name}.log").open("w", encoding="utf-8"))
+                process = subprocess.Popen(["bash", "-c", f"exec {command}"], stdout=log, **how)
+                running[name] = stack.enter_context(process)
+                stack.callback(process.kill)
+            else:
+                if "tar -czf" in line:
+                    stopped = running[re.findall(r"(\w+)\.tar", line)[0]]
+                    stopped.terminate()
+                    stopped.wait(60)
+                done = subprocess.run(
+                    ["bash", "-c", command], stdout=subprocess.PIPE, check=False, **how
+                )
+                assert done.returncode == 0, f"{line}\n{done.stdout}"
+                said[line] = " ".join(done.stdout.split())
+        wait_for("west", "resuming after round")
+        wait_for("clinics", "west joined")
+
+    unmended, mended = (text for line, text in said.items() if "doctor --bootstrap west" in line)
+    for shown in re.findall(r"hint: (.*)", PAGE):
+        assert shown in unmended and shown not in mended
+    assert "4 devices" in said["peer --state west status"]
+    assert "troponin" in said["peer inspect --state west"]
+    assert "north" in said["peer audit --state west"]
+    assert (tmp_path / "predictions.csv").read_text().startswith("id,row,prediction")
