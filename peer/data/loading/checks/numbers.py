@@ -71,16 +71,17 @@ def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = 
     codes = missing_codes(seen)
     if 0 not in codes and (seen == 0).any() and _NEVER_ZERO.search(name):
         others = np.unique(seen[~np.isin(seen, [0, *codes]) & ~np.isnan(seen)])
-        codes += [0.0] * bool(len(others) > 10 and 10 * others[0] > np.median(others))
+        is_never_measured = not len(others) and (seen == 0).sum() >= 50
+        if is_never_measured or (len(others) > 10 and 10 * others[0] > np.median(others)):
+            codes.append(0.0)
     if not codes:
         return []
     written = [f"{code:.7g}" if code % 1 else f"{code:.15g}" for code in codes]
     option = mending_option("missing", *((name, code) for code in written))
-    text = (
-        f"cells of {quoted(name)} are {shown(written)}, apart from all other values; if that "
-        f"stands for a missing value, add {option}"
-    )
     count = int(np.isin(values, codes).sum())
+    text = f"cells of {quoted(name)} are {shown(written)}"
+    text += ", apart from all other values" * (count < len(values))
+    text += f"; if that stands for a missing value, add {option}"
     return [Note("codes for missing values", where, name, count, len(values), text)] * bool(count)
 
 

@@ -108,6 +108,13 @@ def test_sound_sites_get_no_note(count, label, told):
     assert (told(), live(count, told)) == ([], [[]] * count)
 
 
+def test_a_measurement_that_is_0_in_every_row_gets_a_note(told):
+    alone(patients(0).assign(chol=0)).dataset()
+    (found,) = told()
+    assert "250 of 250 cells of 'chol' are 0; if" in found
+    assert option_in(found) == "#missing=chol:0"
+
+
 @pytest.mark.parametrize(
     ("change", "note", "option"),
     [
