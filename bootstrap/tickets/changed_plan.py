@@ -86,8 +86,8 @@ def _with_example(text: str, example: Path) -> str:
     plan = Plan.from_toml(text)
     task = None if plan.task.infer else plan.task.kind
     has_columns = not plan.model.startswith(HUB)
-    encoding, task = example_of(example, plan.table, task, has_columns=has_columns)
-    keys = {"task.infer": None, "task.kind": task}
+    encoding, kind = example_of(example, plan.table, task, has_columns=has_columns)
+    keys = {"task.infer": None, "task.kind": kind}
     return edited(
         text, keys | {"encoding": encoding.model_dump(mode="json", exclude_defaults=True)}
     )
