@@ -108,7 +108,7 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
         raise UserError(f"{folder} does not remember its data", "name them with --data")
     local = read_data(
         spec, read_plan(folder), task_of(card.task).targets, index=model.checkpoint.index,
-        card=card, model=card.base and f"hf:{card.base.folder or card.base.name}",
+        card=card, model=f"hf:{card.base.folder or card.base.name}" if card.base else None,
     )  # fmt: skip
     fresh = local.dataset()
     keys = np.concatenate([hashes(fresh.train_x), hashes(fresh.test_x)])
@@ -186,5 +186,5 @@ def _cells(column: Column | None, rows: Array) -> Array:
     if column.kind == "text":
         return np.array([cell or None for cell in column.levels], dtype=object)[values]
     if column.kind == "date":
-        return np.rint(values * 86_400_000).astype("datetime64[ms]")
+        values = np.rint(values * 86_400_000).astype("datetime64[ms]")
     return values

@@ -94,9 +94,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _answer(self) -> tuple[int, Any]:
         model, size = self.server.model, self.headers.get("Content-Length", "")
-        host = parse_address(self.headers.get("Host", "localhost"), default_port=80, listening=True)
+        host = self.headers.get("Host", "localhost")
         # A page in a browser could reach this machine under a name of its own (DNS rebinding).
-        if self.server.is_local and not _is_local(host.host):
+        if self.server.is_local and not _is_local(parse_address(host, default_port=80).host):
             return 421, _refusal("this model answers its own machine only", "call it localhost")
         if (self.command, self.path) == ("GET", "/"):
             columns = [*dict.fromkeys(site_columns(model.card))]

@@ -250,7 +250,7 @@ def test_the_commands_serve_and_export_quietly(tmp_path):
     import onnx
 
     command = [sys.executable, "-m", "peer"]
-    out = ["export", "--out", str(file := tmp_path / "model.onnx")]
+    out = ["export", "--common", "--out", str(file := tmp_path / "model.onnx")]
     assert subprocess.run([*command, *out], capture_output=True, check=True).stderr == b""
     assert [own.name for own in onnx.load(file).graph.output] == ["logits"]
     assert file.stat().st_mode & 0o777 == 0o600
