@@ -292,7 +292,7 @@ def test_the_readme_s_device_commands_run_as_written(install: Install, tmp_path:
         assert "relays carry its bytes" in doctor
         assert (clinic(0, 200)["state"][150:] == predictions.split()).mean() > 0.8
         status, _ = (shell(line, None) for line in operating)
-        assert all(word in status for word in ("north", "south", "2 alive", "alone"))
+        assert all(word in status for word in ("north", "south", "2 running", "alone"))
         assert running[1].wait(30) == 2
 
 

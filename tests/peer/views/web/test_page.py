@@ -118,7 +118,7 @@ def test_a_live_federation_is_followed_and_a_killed_peer_turns_grey(
             "request", lambda asked: url.split("/")[2] in asked.url or problems.append(asked.url)
         )
         page.goto(url)
-        page.wait_for_selector("canvas")
+        page.wait_for_selector("canvas:visible")
         before = page.get_by_role("status").first.inner_text()
         page.wait_for_function(
             "before => document.querySelector('[role=status]').innerText !== before",
@@ -155,7 +155,7 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
         problems: list[str] = []
         page.on("console", lambda said: said.type == "error" and problems.append(said.text))
         page.goto(url)
-        page.wait_for_selector("canvas")
+        page.wait_for_selector("canvas:visible")
         assert page.get_by_role("status").count() == 2
         assert page.evaluate("document.documentElement.scrollWidth") <= 390
         assert len(series(page, 0)[0]["data"]) == 8
@@ -164,7 +164,7 @@ def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
         wait_for(lambda: len(series(page, 0)[0]["links"]) == 4, 60)
         page.get_by_role("link", name="3").first.click()
         page.wait_for_url("**/peer/0/3")
-        page.wait_for_selector("canvas")
+        page.wait_for_selector("canvas:visible")
         assert "round 12 of 12" in page.get_by_role("status").inner_text()
         own, others, points = series(page, 1)
         assert [own["name"], others["name"]] == ["own cluster", "others"]
@@ -182,7 +182,7 @@ def test_no_serious_fault_of_accessibility(tmp_path: Path, browser: Any) -> None
             page = browser.new_page(color_scheme=scheme, bypass_csp=True)
             for place in (url, f"{url}peer/0/3"):
                 page.goto(place)
-                page.wait_for_selector("canvas")
+                page.wait_for_selector("canvas:visible")
                 # Colours that still fade in have less contrast.
                 page.wait_for_function(
                     "() => document.getAnimations().every(own => own.playState !== 'running')"
@@ -199,7 +199,7 @@ def test_verdicts_appear_with_the_last_round(tmp_path: Path, browser: Any) -> No
     with served("simulations", "view", str(tmp_path), "--web", "127.0.0.1:0") as url:
         page = browser.new_page(viewport={"width": 390, "height": 800})
         page.goto(url)
-        page.wait_for_selector("canvas")
+        page.wait_for_selector("canvas:visible")
         assert not page.get_by_role("heading", name="Does the federation pay?").is_visible()
         verdict_run(tmp_path, site_plan())
         page.get_by_text("gain at 1 of 5 peers").wait_for()
