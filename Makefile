@@ -86,7 +86,7 @@ docker-short: $(DEV)
 
 docs: $(DEV)
 	$(BIN)/python docs/reference/generate.py
-	$(BIN)/mkdocs build --quiet
+	$(BIN)/mkdocs build
 
 clean:
 	rm -rf $(VENV) build dist runs site *.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 class PeerSettings(BaseSettings):
     """Settings of one `peer` process.
 
-    Example:
+    Examples:
         >>> from panmesh import PeerSettings
         >>> settings = PeerSettings(bootstrap=["127.0.0.1:7700"], data="mine.csv", state="p0")
         >>> settings.check()  # raises UserError if the settings contradict each other

@@ -67,7 +67,7 @@ def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, An
     Raises UserError without pandas, without a model, for other data than a table, and when the
     table has none of the held-out rows.
 
-    Example:
+    Examples:
         >>> from panmesh import held_out, load_model
         >>> X, y = held_out("state", data="mine.csv")
         >>> list(X.columns), y.name

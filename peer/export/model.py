@@ -357,11 +357,18 @@ def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -
 def load_model(
     state: Path | str, *, task: str | None = None, model: str | None = None
 ) -> LearnedModel:
-    """Return the model of a state directory's last finished round, or of a safetensors export.
+    """Return the model that a state directory has in use, or that of a safetensors export.
 
-    Where rounds go on after T, it is the model of the last renewal. An export's custom task is
+    A device that goes on learning replaces this model at each renewal. An export's custom task is
     imported only if `task` names it. `model` says where a pretrained base is: hf:FOLDER, or hf:NAME
     to allow its download. Raises UserError when there is none, StateError when it is damaged.
+
+    Examples:
+        >>> import pandas as pd
+        >>> from panmesh import load_model
+        >>> estimator = load_model("state").estimator()
+        >>> estimator.predict_proba(pd.read_csv("new.csv")).shape
+        (5, 2)
     """
     from peer.learning.build import rebuild
 
@@ -457,7 +464,7 @@ def export_model(state: Path | str, out: Path | str, form: str | None = None) ->
 
     Raises UserError.
 
-    Example:
+    Examples:
         >>> from panmesh import export_model
         >>> export_model("state", "model.safetensors")
         'safetensors'

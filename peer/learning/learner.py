@@ -201,7 +201,7 @@ class Learner(Protocol):
     changes a vector it is given. Vectors have shape [manifest.size]; another size raises
     ValueError. The methods may be called from a worker thread, one call at a time.
 
-    Example:
+    Examples:
         A learner keeps its model in one vector. docs/guides/extending.md has a whole learner.
 
         >>> import numpy as np

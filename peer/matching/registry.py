@@ -23,7 +23,7 @@ _Class = TypeVar("_Class", bound="Callable[[MatcherSettings], Matcher]")
 def method(name: str) -> Callable[[_Class], _Class]:
     """Register the decorated matcher class as `name`. Raises ValueError when the name is taken.
 
-    Example:
+    Examples:
         >>> from panmesh import Plan, run
         >>> from peer.matching.common import BaseMatcher
         >>> from peer.matching.registry import method

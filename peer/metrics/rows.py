@@ -25,7 +25,7 @@ def metric(name: str) -> Callable[[OwnMetric], OwnMetric]:
     """Register the decorated function: every row of an evaluated round then has its figure, and the
     summary its mean. Raises ValueError when the name is taken.
 
-    Example:
+    Examples:
         >>> from sklearn.metrics import cohen_kappa_score
         >>> from peer.metrics import metric
         >>> @metric("kappa")

@@ -56,7 +56,7 @@ digest would pass to its changed copies."""
 class Plan(PlanTable):
     """What a federation agrees on. Equal plans have equal digests; others are refused.
 
-    Example:
+    Examples:
         >>> from panmesh import Plan
         >>> plan = Plan(n=4, method="auto", data="own", table={"label": "diagnosis"})
         >>> Plan.from_toml(plan.to_toml()).digest == plan.digest

@@ -25,7 +25,7 @@ class Result:
     `keeps` keeps a temporary directory alive. `diverged` counts rounds with diverged training;
     `untrained`: all diverged. `headline` is the metric that the plan names.
 
-    Example:
+    Examples:
         >>> from panmesh import Plan, run
         >>> result = run(Plan(n=2, rounds=1, data="digits"))[0]
         >>> print(f"accuracy {result.score:.2f} after {result.rounds} round")

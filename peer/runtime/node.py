@@ -90,7 +90,7 @@ class Peer:
     round, once its checkpoint is written. `hooks` are an experiment's; `surroundings` is their
     former name. `traces` has no effect.
 
-    Example:
+    Examples:
         >>> import asyncio
         >>> from panmesh import Peer, PeerSettings, Plan
         >>> async def two_peers(plan):

@@ -128,7 +128,7 @@ def run(
     raised, after the current training step (at once when Ctrl-C comes again). Raises UserError and
     StateError.
 
-    Example:
+    Examples:
         >>> from panmesh import Plan, run
         >>> results = run(Plan(n=2, rounds=1, data="digits"))  # both peers, in this process
         >>> [result.index for result in results]

@@ -72,7 +72,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("name", [*panmesh.__all__, *FOR_EXTENDING])
 def test_every_public_name_has_an_example(name: str) -> None:
     text = inspect.getdoc(FOR_EXTENDING.get(name) or getattr(panmesh, name)) or ""
-    assert "\nExample:\n" in text and doctest.DocTestParser().get_examples(text)
+    assert "\nExamples:\n" in text and doctest.DocTestParser().get_examples(text)
 
 
 @pytest.mark.parametrize("example", examples(), ids=lambda example: example.name)

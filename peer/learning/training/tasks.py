@@ -38,7 +38,7 @@ class Task(ABC):
     "classes": class numbers, int64 [m]. "number": one standardised number, float32 [m].
     Peers may share an instance, so it must keep no state.
 
-    Example:
+    Examples:
         >>> import torch
         >>> from panmesh import Task
         >>> class AbsoluteError(Task):  # run it with --task MODULE:AbsoluteError
