@@ -73,6 +73,10 @@ def change(
     except OSError as error:
         raise UserError(f"cannot write {file}: {error.strerror}") from None
     print(f"wrote generation {plan.generation} of {file}")
+    members = sum(not own.revoked for own in directory.invitations.read().invitations)
+    if members < plan.quorum:
+        print(f"warning: {plan.quorum} devices must be present to begin, and {members} are invited")
+        print(f"hint: invite more, or lower min_peers in {file}")
     for paragraph in _consequences(served or plan, plan):
         print(textwrap.fill(paragraph, 100))
 

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import tomlkit
 
 from bootstrap.tickets.first_plan import example_of
+from peer.base.names import name_key
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.plan import Plan
@@ -58,6 +59,9 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     if is_new_label or is_new_task or ("positive" in roles and plan.task.kind != "classification"):
         keys |= dict.fromkeys(("task.kind", "task.metric", "task.direction"))
         keys["task.infer"] = None if "positive" in roles else True
+    if is_new_label:  # it may have been a label before, and was omitted since
+        labels = set(map(name_key, change.roles.labels))
+        keys["table.omit"] = [own for own in plan.table.omit if name_key(own) not in labels] or None
     keys |= {f"table.{key}": value for key, value in roles.items()}
     if change.task is not None:
         keys |= {"task.infer": None, "task.kind": task_kind(change.task)}

@@ -39,6 +39,12 @@ def test_a_new_label_forgets_what_belonged_to_the_old_one():
     assert (plan.task.infer, plan.task.kind, plan.task.metric) == (False, "regression", "mae")
 
 
+def test_a_label_that_was_omitted_is_used_again():
+    other = changed(roles=TablePlan(label="days", omit=("id", "diagnosis")))
+    plan = Plan.from_toml(changed(other, roles=TablePlan(label="Diagnosis")))
+    assert (plan.table.label, plan.table.omit) == ("Diagnosis", ("id",))
+
+
 def test_a_new_model_keeps_the_task():
     plan = Plan.from_toml(changed(model="linear"))
     assert (plan.model, plan.table, plan.task.metric) == ("linear", ILL, "auc")
