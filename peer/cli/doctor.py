@@ -81,7 +81,7 @@ def check_data(settings: PeerSettings, preview: Preview) -> list[Finding]:
     with collected_warnings() as notes:
         try:
             if (plan := known_plan(settings, preview)) is None:
-                found = _without_plan(settings.data)
+                found = _without_plan(settings.data, is_invited=settings.is_invited)
             else:
                 found = _rehearsed(*rehearse(settings, plan, preview))
         except (UserError, StateError) as error:
@@ -111,7 +111,7 @@ def _rehearsed(dataset: Dataset | None, unchecked: str) -> Finding:
     return Finding("data", Level.WARNING, f"{text}; not checked yet: {unchecked}", hint)
 
 
-def _without_plan(spec: str) -> Finding:
+def _without_plan(spec: str, *, is_invited: bool) -> Finding:
     """Check that a table can be read; its label is the plan's to name. Raises UserError."""
     from peer.data.dataset.classes import ClassPlan
     from peer.data.sources.registry import parse_spec
@@ -120,6 +120,8 @@ def _without_plan(spec: str) -> Finding:
     request = parse_spec(spec, ClassPlan())[1]
     unchecked = "not checked yet: label, columns and classes, since the plan is not known"
     hint = "give --bootstrap or --plan; upgrade an older node, and make a keyless one --observable"
+    if is_invited:
+        hint = "the node shows the plan once it accepts the ticket; upgrade a node of 0.3.0"
     if not request.text.startswith(("table:", "csv:")) or request.options:
         return Finding("data", Level.WARNING, unchecked, hint)
     tables = [read_table(path) for path in named_files(request.parts)]

@@ -28,6 +28,15 @@ OUTCOMES: Mapping[Outcome, str] = {
 OWN_ONLY = "the exported model uses nothing of the federation"
 _ISOLATED = "it learned with nobody"
 _UNSKILLED = "cannot tell (a constant answer may do as well)"
+_PARTS = {
+    "tuned-lightly": "federated with a little local training",
+    "tuned-heavily": "federated with much local training",
+    "common-linear": "linear model of all sites",
+    "common-trees": "trees of all sites",
+    "personal-linear": "linear model of all sites adapted here",
+    "personal-trees": "trees of all sites adapted here",
+}
+"""Words for those models of a blend whose names do not explain themselves."""
 HEADINGS = {
     "peer": "peer",
     "outcome": "verdict",
@@ -200,7 +209,7 @@ def counts_line(headline: Headline, counts: Mapping[str, Any]) -> str:
     if counts["own_only"]:
         text += f"; at {counts['own_only']} {OWN_ONLY}"
     if counts.get("warned"):
-        text += f"; at {counts['warned']} a constant answer does as well"
+        text += f"; at {counts['warned']} always giving the same answer does as well"
     return text
 
 
@@ -301,5 +310,9 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
 
 def _blend(verdict: Verdict) -> str:
     parts, own = sorted(verdict.parts.items(), key=lambda part: -part[1]), verdict.own_parts
-    named = [f"{100 * w:.0f} % {'own ' * (name in own)}{name}" for name, w in parts if w > 0]
+    named = [
+        f"{100 * weight:.0f} % {'own ' * (name in own)}{_PARTS.get(name, name)}"
+        for name, weight in parts
+        if weight > 0
+    ]
     return ", ".join(named) or "-"

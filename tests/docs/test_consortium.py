@@ -52,7 +52,8 @@ def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
                 if line.startswith(start):
                     wait_for(*awaited)
             if line.startswith("DATA="):
-                variables["DATA"] = line.split("'")[1]
+                assigned = subprocess.check_output(["bash", "-c", f'{line}; echo "$DATA"'], **how)
+                variables["DATA"] = assigned.strip()
             elif line.endswith("# keeps running"):
                 name = re.findall(r"--state (\w+)", line)[0]
                 log = stack.enter_context((tmp_path / f"{name}.log").open("w", encoding="utf-8"))

@@ -280,7 +280,8 @@ def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> 
     if labels and len(hits) in (0, len(labels)):
         raise UserError(
             f"{'every' if hits else 'no'} label is positive ({shown(positive)})",
-            f"the labels are {shown(labels)}",
+            f"the labels are {shown(labels)}"
+            + "; for another spelling, add #recode=COLUMN:OLD:NEW" * (not hits),
         )
     names = plan.class_names or (labels if len(labels) == 2 else ("0", "1"))
     if len(names) != 2:

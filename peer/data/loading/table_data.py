@@ -230,7 +230,7 @@ class TableData(LocalData):
     def _fitted(self, encoding: Encoding) -> Dataset:
         """Return the data set by the federation's encoding, and warn of what does not fit it."""
         classes = self._classes(encoding.classes)
-        check_fit(self.sites, self.roles, encoding, classes)
+        check_fit(self.sites, self.roles, encoding, classes, is_new=self.reading.card is None)
         return self._dataset(encoding, classes)
 
     def _scales_exactly(self, encoding: Encoding) -> bool:

@@ -73,7 +73,7 @@ def revoked_error(name: str) -> UserError:
     """Return the last line of a revoked device."""
     return UserError(
         f"{name or 'this device'} was revoked: it is no longer a member of the federation",
-        "its model stays usable; to join again, get a new ticket and give another --state",
+        "any model of it stays usable; to join again, get a new ticket and give another --state",
     )
 
 

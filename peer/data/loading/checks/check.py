@@ -18,12 +18,13 @@ from peer.data.loading.advice import UNSHARED, why_left_out
 from peer.data.loading.checks import label, names, numbers
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted, sampled, tell
 from peer.data.loading.checks.units import unit_notes
-from peer.data.loading.labels import Classes, recoding, respelling_hint
+from peer.data.loading.labels import Classes, positives, recoding, respelling_hint
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.data.sources.tables import column_of
 from peer.data.tables.rules import rules_of
 from peer.data.tables.table import Column, Dialect, Table
+from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 
 _FEDERATED = "the federated model"
@@ -58,11 +59,17 @@ def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
 
 
 def check_fit(
-    sites: Sequence[Site], roles: TablePlan, encoding: Encoding, classes: Classes | None
+    sites: Sequence[Site],
+    roles: TablePlan,
+    encoding: Encoding,
+    classes: Classes | None,
+    *,
+    is_new: bool = False,
 ) -> None:
     """Warn of the sites' columns and labels that do not fit the federation's encoding and classes.
 
-    Raises UserError for a column that a table seems to have under another name.
+    Raises UserError for a column that a table seems to have under another name, and where a site
+    that `is_new` has only labels of its own, which would all count as negative.
     """
     notes = list(_column_notes(sites, roles, encoding))
     parts = [(site, _where(site), site.name * (len(sites) > 1), _rows(site)) for site in sites]
@@ -87,7 +94,7 @@ def check_fit(
                 )
         notes += names.spelling_notes(spelled, name, listed, label=False)
     if classes is not None:
-        notes += _class_notes(parts, roles.labels[0], encoding, classes)
+        notes += _class_notes(parts, roles.labels[0], encoding, classes, is_new=is_new)
     elif encoding.target is not None and len(roles.labels) == 1:
         for site, where, at, rows in (part for part in parts if len(part[3]) >= _TELLING):
             y, scale = site.labels.values[rows, 0], encoding.target
@@ -143,7 +150,12 @@ def _number_notes(
 
 
 def _class_notes(
-    parts: Sequence[tuple[Site, str, str, Rows]], name: str, encoding: Encoding, classes: Classes
+    parts: Sequence[tuple[Site, str, str, Rows]],
+    name: str,
+    encoding: Encoding,
+    classes: Classes,
+    *,
+    is_new: bool,
 ) -> Iterator[Note]:
     listed = encoding.classes or (() if classes.positive else classes.names or ())
     spelled = []
@@ -157,8 +169,11 @@ def _class_notes(
             and not is_yes_no((*listed, *unknown))
         ):
             text = f"labels in {quoted(name)} are {shown(list(unknown))}, where the federation has "
-            text += f"{shown(listed)}; {respelling_hint(name, [*known, *unknown], listed, at)}"
-            yield Note("spellings", where, name, unknown.total(), len(rows), text)
+            text, hint = text + shown(listed), respelling_hint(name, [*known, *unknown], listed, at)
+            is_foreign = not known and not positives(list(unknown), classes.positive).any()
+            if is_new and is_foreign and len(unknown) > 1:
+                raise UserError(f"{where}: the {text}, so none would count as positive", hint)
+            yield Note("spellings", where, name, unknown.total(), len(rows), f"{text}; {hint}")
     yield from names.spelling_notes(spelled, name, listed, label=True)
 
 

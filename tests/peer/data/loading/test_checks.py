@@ -108,6 +108,19 @@ def test_sound_sites_get_no_note(count, label, told):
     assert (told(), live(count, told)) == ([], [[]] * count)
 
 
+def test_labels_that_would_all_count_as_negative_are_refused(told):
+    first = alone(patients(0).assign(y=ill), "#positive=ill", task="classification")
+    encoding = merge({0: first.summary()}, first.plan)
+    late = patients(1).assign(y=lambda frame: ill(frame, ("fine", "sick")))
+    with pytest.raises(UserError, match=r"are fine, sick, .* none would count") as error:
+        alone(late, "#positive=ill", task="classification").dataset(encoding)
+    assert "#recode=y:" in error.value.hint
+    mended = alone(late, "#positive=ill&recode=y:sick:ill|y:fine:well", task="classification")
+    assert set(mended.dataset(encoding).train_y) == {0, 1}
+    alone(late.assign(y="fine"), "#positive=ill", task="classification").dataset(encoding)
+    assert "are fine, where the federation has" in told()[-1]
+
+
 def test_a_measurement_that_is_0_in_every_row_gets_a_note(told):
     alone(patients(0).assign(chol=0)).dataset()
     (found,) = told()
