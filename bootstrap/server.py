@@ -163,7 +163,7 @@ class BootstrapNode:
             "federation %s (%s, %s) meets at %s",
             self.plan.name,
             self.plan.method,
-            f"{self.plan.n} peers" if self.plan.n else "open membership",
+            f"{self.plan.n} peers" if self.plan.n else "any number of peers",
             self._entrance.advertised,
         )
         self._progress.begin()

@@ -55,6 +55,7 @@ def change(
     of plan.toml take effect too. Members and keys stay, and each device predicts with its last
     model until the new one is ready.
     """
+    from bootstrap.registry.results import front_in
     from bootstrap.tickets.changed_plan import Change, next_text
     from bootstrap.tickets.directory import FederationDirectory, check_change, checked
 
@@ -77,11 +78,12 @@ def change(
     if members < plan.quorum:
         print(f"warning: {plan.quorum} devices must be present to begin, and {members} are invited")
         print(f"hint: invite more, or lower min_peers in {file}")
-    for paragraph in _consequences(served or plan, plan):
+    has_learned = bool(front_in(directory.run))
+    for paragraph in _consequences(served or plan, plan, has_learned=has_learned):
         print(textwrap.fill(paragraph, 100))
 
 
-def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
+def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[str]:
     """Yield what the operator should know of a change."""
     if plan.encoding != Encoding():
         yield "The columns are those of [encoding] in the plan; --example FILE replaces them."
@@ -91,7 +93,7 @@ def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
             f"first {plan.quorum} or more present have. Each logs the columns that are new."
         )
     former = set(before.table.labels) - {*plan.table.labels, *plan.table.omit}
-    if former:
+    if former and has_learned:  # else it may have been mistyped
         yield (
             f"The former label {shown(sorted(former))} becomes a feature. If it is not known when "
             "you predict, run this again with --omit."
@@ -107,5 +109,6 @@ def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
     yield (
         "The bootstrap node and running devices follow by themselves; start the others again. Each "
         f"keeps predicting with its last model until the new one has had {plan.rounds} rounds. "
-        "bootstrap status shows how far they are."
+        "bootstrap status shows how far they are, and which cannot follow. The new verdicts may "
+        "rest on other test rows, so they cannot be compared with the last ones."
     )

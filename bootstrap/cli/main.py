@@ -231,7 +231,7 @@ def check(plan: Annotated[Path, typer.Argument(help="Plan file.")]) -> None:
     check_plan(checked, central=True)
     plan_text(checked)
     warn_of_choice(checked)
-    peers = f"{checked.n} peers" if checked.n else "open membership"
+    peers = f"{checked.n} peers" if checked.n else "any number of peers"
     print(
         f"{plan}: {checked.name} ({checked.method}, {checked.data}), {peers}, {rounds_of(checked)}"
     )

@@ -121,7 +121,7 @@ def _without_plan(spec: str, *, is_invited: bool) -> Finding:
     unchecked = "not checked yet: label, columns and classes, since the plan is not known"
     hint = "give --bootstrap or --plan; upgrade an older node, and make a keyless one --observable"
     if is_invited:
-        hint = "the node shows the plan once it accepts the ticket; upgrade a node of 0.3.0"
+        hint = "the node shows the plan once it accepts the ticket, unless its release is older"
     if not request.text.startswith(("table:", "csv:")) or request.options:
         return Finding("data", Level.WARNING, unchecked, hint)
     tables = [read_table(path) for path in named_files(request.parts)]

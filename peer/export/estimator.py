@@ -121,6 +121,15 @@ class Classifier(ClassifierMixin, _Fitted):  # type: ignore[misc]
         """Return the most probable label [m] of each row. Raises UserError."""
         return class_labels(self.model.card)[self.model.predict(self._raw(X))]
 
+    def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:
+        """Return the accuracy. Raises UserError if no label of `y` [m] is one of `classes_`."""
+        if not set(np.ravel(y).tolist()) & set(self.classes_.tolist()):
+            raise UserError(
+                f"no label is one of the model's classes, {shown([*map(str, self.classes_)])}",
+                "spell the labels as the federation does, or take the rows of held_out",
+            )
+        return float(super().score(X, y, sample_weight))
+
     def predict_proba(self, X: Any) -> Array:
         """Return probabilities [m, classes], in the order of `classes_`. Raises UserError."""
         return self.model.scores(self._raw(X))[:, np.argsort(class_labels(self.model.card))]

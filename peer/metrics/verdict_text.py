@@ -205,11 +205,11 @@ def counts_line(headline: Headline, counts: Mapping[str, Any]) -> str:
         if counts["own_only"] < total:
             text += f" with the federation, {headline.format(counts['alone_mean'])} alone"
     if share := counts.get("from_sums"):
-        text += f"; models from sums have {_percent(share)} % of the weight in the exported models"
+        text += f"; models from sums have {_percent(share)} % of the weight in the models in use"
     if counts["own_only"]:
         text += f"; at {counts['own_only']} {OWN_ONLY}"
     if counts.get("warned"):
-        text += f"; at {counts['warned']} always giving the same answer does as well"
+        text += f"; at {counts['warned']} of them, one constant answer does as well as the model"
     return text
 
 

@@ -211,6 +211,10 @@ class FederationLog:
             seen.verdict, seen.verdict_round = told, t
             self.version += 1
 
+    def see_stuck(self, index: int, *, is_stuck: bool) -> None:
+        """Take in whether a device says that it cannot follow the plan."""
+        self._seen.setdefault(index, Sighting()).is_stuck = is_stuck
+
     def see_left_out(self, index: int, left_out: Iterable[int]) -> None:
         """Take in whom a peer leaves out of exchanges, because of offences."""
         seen = self._seen.setdefault(index, Sighting())
@@ -390,7 +394,8 @@ class FederationLog:
                     return f"{behind} rounds behind"
             case Presence.LEFT | Presence.REVOKED | Presence.WITHDRAWN:
                 return ""
-        return "its training diverged" if row is not None and row.diverged else ""
+        stuck = "cannot follow the changed plan; its own log has the reason" * seen.is_stuck
+        return stuck or ("its training diverged" if row is not None and row.diverged else "")
 
     def _has(self, indices: set[int]) -> bool:
         return not indices or (min(indices) >= 0 and max(indices) < self.plan.places)

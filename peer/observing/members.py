@@ -357,11 +357,13 @@ class FederationObserver:
             return
         except RefusedError as refusal:
             follows = refusal.reason == Reason.PLAN_MISMATCH and self.log.plan.generation > 1
-            if refusal.reason != Reason.NOT_YET and not follows:
+            self.log.see_stuck(index, is_stuck=refusal.reason == Reason.GONE)
+            if refusal.reason not in (Reason.NOT_YET, Reason.GONE) and not follows:
                 self._note(index, contact, str(refusal))
         except (ProtocolError, ValueError) as error:
             self._note(index, contact, f"sends an invalid row: {str(error).splitlines()[0]}")
         else:
+            self.log.see_stuck(index, is_stuck=False)
             self.log.see_left_out(index, reply.left_out)
             for metric, topology in rows:
                 # A row beyond the plan's end is asked for again, once the new plan is known.

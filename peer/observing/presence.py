@@ -53,7 +53,7 @@ class Sighting:
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
     `round`: its last finished one, with its `score`. `path`: see
     `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
-    model alone, by the round of a verdict.
+    model alone, by the round of a verdict. `is_stuck`: it cannot follow the changed plan.
     """
 
     presence: Presence = Presence.WAITED
@@ -64,6 +64,7 @@ class Sighting:
     verdict: PeerVerdict | None = None
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()
+    is_stuck: bool = False
     renewals: dict[int, tuple[float, float]] = field(default_factory=dict)
 
 

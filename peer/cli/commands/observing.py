@@ -80,7 +80,12 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
         # A device that has finished needs no bootstrap node.
         own = asyncio.run(look_once(Directories([settings.state])))
         found = own if own.is_over else found
-    if not print_status(found, as_json=as_json):
+    is_healthy = print_status(found, as_json=as_json)
+    paths = [*(source["paths"] or []), *(source["state"] or [])]
+    devices = [own for own in paths if (own / ADMISSION).exists()]
+    if not as_json and len(paths) == len(devices) == 1 and not (paths[0] / INVITATIONS).exists():
+        print(f"\nThis is one device's own record. For all: peer --state {paths[0]} status")
+    if not is_healthy:
         raise typer.Exit(1)
 
 

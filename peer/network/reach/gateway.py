@@ -246,7 +246,7 @@ class Gateway:
             return self.guest_handlers[verb]
         if not credentials.is_member(caller):
             name = credentials.name_of(caller)
-            told = f"{name} at {visit.host} is revoked" if name else f"{visit.host} is no member"
+            told = f"{name} is no longer a member" if name else f"{visit.host} is no member"
             self._blame(Fault.UNLISTED, ("gateway", visit.host, name), f"{told}, so it was refused")
             raise DeniedError(Denial.REVOKED if name else Denial.STRANGER)
         if not self._calls.admits(caller.encode(), asyncio.get_running_loop().time()):

@@ -172,7 +172,7 @@ class Overlay:
             before, members = members, {c.peer: c.name for c in self.credentials.federation.member}
             for peer in before.keys() - members.keys() - {self.credentials.key.peer}:
                 if self._listening is not None:  # an observer shows it in its own way
-                    log.info("%s is revoked", before[peer])
+                    log.info("%s is revoked, or has left for good", before[peer])
                 self._cut(peer)
                 if self.relay is not None:
                     self.relay.expel(peer)

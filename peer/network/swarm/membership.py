@@ -74,7 +74,7 @@ class Change(StrEnum):
     RETURNED = "returned"
     MOVED = "moved"
     RESTARTED = "restarted"
-    EXPELLED = "expelled"
+    EXPELLED = "is no longer a member"
     UNREACHABLE = "alive, but unreachable"
     REACHABLE = "reachable again"
 

@@ -49,6 +49,8 @@ STYLE = """<style>
   .paid tr { grid-template-columns: 1.4fr repeat(var(--scores), 1fr); column-gap: .4rem; }
   .paid thead th:not(.wide) { font-size: .85em; white-space: nowrap; }
   .paid .wide { grid-column: 1 / -1; padding-inline: .4rem; }
+  .paid svg { overflow-y: clip; }
+  .paid thead .wide { margin-top: .4rem; text-align: center; }
   .paid thead .wide:last-child { display: none; }
 }
 </style>"""

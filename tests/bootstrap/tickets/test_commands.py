@@ -78,7 +78,7 @@ def test_a_wrong_flag_of_init_leaves_nothing_behind(terminal, flags, cause):
 
 def test_state_alone_founds_and_serves(terminal):
     terminal.start("node", "bootstrap", "--state", "fed", "--listen", f"127.0.0.1:{free_port()}")
-    terminal.wait(lambda: "(auto, open membership) meets at" in terminal.log("node"))
+    terminal.wait(lambda: "(auto, any number of peers) meets at" in terminal.log("node"))
     assert "is in use" in terminal.run("bootstrap", "--state", "fed", code=2).stderr
     assert terminal.stop("node") == 0
 

@@ -63,7 +63,8 @@ def test_status_of_one_finished_peer(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(observe, "_ONE_SHOT", 0.5)
     said = status("--state", verdict_run(tmp_path, site_plan(), only=3))
     assert "): cannot tell (too few test rows)\n" in said
-    assert said.endswith("learned with         Old Town\n")
+    assert "learned with         Old Town\n" in said
+    assert (said.count("learned with"), said.count("learns with")) == (1, 0)
     assert "\x1b" not in said
 
 

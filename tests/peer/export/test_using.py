@@ -113,6 +113,8 @@ def test_a_classifier_works_with_the_tools_of_scikit_learn():
     assert by_sex["average"].shape == (1, 2)
     assert CalibrationDisplay.from_estimator(model, x, y).pos_label == "ill"
     np.testing.assert_array_equal(model.predict(x.to_numpy()), model.predict(x))
+    with pytest.raises(UserError, match="no label is one of the model's classes"):
+        model.score(x, y.replace({"ill": "sick", "healthy": "well"}))
 
 
 def test_a_regressor_works_with_them():

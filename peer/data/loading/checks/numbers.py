@@ -19,7 +19,7 @@ _USUAL_CODE = re.compile(r"-[1-9]|9|-?(9+[6-9]|77+|88+|99+\.9+|999\.25)|-32768|3
 _CODE_NAME = re.compile(
     r"(?i)(^|[\W_])(zip|(zip|post|postal)?code|plz|icd\d*|fips|drg|id)$|(?-i:[a-z](Code|Id|ID))$"
 )
-_NEVER_ZERO = re.compile(r"(?i)^(body.?)?(weight|height)|bmi|bps?$|pressure|glucose|chol|pulse")
+NEVER_ZERO = re.compile(r"(?i)^(body.?)?(weight|height)|bmi|bps?$|pressure|glucose|chol|pulse")
 _CLOCK_NAME = re.compile(r"(?i)month|week|day|hour|minute|second|time|year|^(mm|dd|hh)$")
 _DATE_NAME = re.compile(r"(?i)dat(e|um)|fecha|(day|time|stamp|_at|_on|_dt)$|dob|birth|admi|visit")
 
@@ -69,7 +69,7 @@ def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = 
     """Return a note of the codes for missing among values [m]; `known` values are ordinary."""
     seen = np.append(values[sampled(np.arange(len(values)))], known)
     codes = missing_codes(seen)
-    if 0 not in codes and (seen == 0).any() and _NEVER_ZERO.search(name):
+    if 0 not in codes and (seen == 0).any() and NEVER_ZERO.search(name):
         others = np.unique(seen[~np.isin(seen, [0, *codes]) & ~np.isnan(seen)])
         is_never_measured = not len(others) and (seen == 0).sum() >= 50
         if is_never_measured or (len(others) > 10 and 10 * others[0] > np.median(others)):

@@ -12,7 +12,7 @@ import numpy as np
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.summary import CLIP, Moments
 from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
-from peer.data.loading.checks.numbers import missing_codes
+from peer.data.loading.checks.numbers import NEVER_ZERO, missing_codes
 from peer.data.sources.mending import mending_option
 from peer.plan.tables.data import ColumnEncoding, Scale
 
@@ -61,7 +61,8 @@ def unit_notes(
     z = (seen - scale.centre) / scale.scale
     if len(seen) >= _FEW and abs(z.mean()) < 0.5 < z.std() < 1.5:
         return []
-    seen = seen[~np.isin(seen, missing_codes(seen))]
+    # Codes for missing values would hide the unit of the others.
+    seen = seen[~np.isin(seen, [*missing_codes(seen), *[0] * bool(NEVER_ZERO.search(name))])]
     far = np.abs(seen - scale.centre) > CLIP * scale.scale
     own = Moments(float(seen.mean()), float(seen.std()))
     tiny = own.deviation < scale.scale / 50 and 0 < abs(own.mean) < abs(scale.centre) / 20

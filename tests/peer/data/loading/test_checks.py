@@ -118,7 +118,14 @@ def test_labels_that_would_all_count_as_negative_are_refused(told):
     mended = alone(late, "#positive=ill&recode=y:sick:ill|y:fine:well", task="classification")
     assert set(mended.dataset(encoding).train_y) == {0, 1}
     alone(late.assign(y="fine"), "#positive=ill", task="classification").dataset(encoding)
-    assert "are fine, where the federation has" in told()[-1]
+    assert any("are fine, where the federation has" in note for note in told())
+
+
+def test_zeros_for_missing_values_hide_no_unit(told):
+    first = alone(patients(0))
+    late = patients(1).assign(chol=lambda f: every(4, "chol", 0)(f) / 38.67)
+    alone(late).dataset(merge({0: first.summary()}, first.plan))
+    assert [*map(option_in, told())] == ["#missing=chol:0", "#convert=chol:38.67"]
 
 
 def test_a_measurement_that_is_0_in_every_row_gets_a_note(told):
