@@ -70,6 +70,14 @@ def _ports_of_its_own() -> None:
         _given_out.update(port for port in range(0, 2**16, 2) if port // 2 % workers != worker)
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _no_waiting_for_the_disk() -> Iterator[None]:
+    """No test cuts the power, so only the processes that tests start need to flush for real."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "fsync", os.fstat)  # which still refuses a closed file
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _no_warning_was_given():
     warn_once.cache_clear()

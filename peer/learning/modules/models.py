@@ -55,6 +55,12 @@ def build_model(
     return instantiate(MODELS[name], shape, classes, seed)
 
 
+def seed_torch(number: int) -> None:
+    """Seed torch. Without a GPU, `torch.manual_seed` spends milliseconds on absent devices."""
+    has_gpu = torch.cuda.is_available() or torch.backends.mps.is_available()
+    (torch.manual_seed if has_gpu else torch.default_generator.manual_seed)(number)
+
+
 def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.Module:
     """Call `factory` with the generators seeded for the initial weights; their state is kept.
 
@@ -64,7 +70,7 @@ def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.M
     """
     with GLOBAL_RNG, torch.random.fork_rng(devices=[]):
         number = integer_seed(seed, Purpose.INITIAL_WEIGHTS)
-        torch.manual_seed(number)
+        seed_torch(number)
         with generators_kept(), user_code_errors("the model factory failed"):
             np.random.seed(number)
             random.seed(number)

@@ -18,6 +18,7 @@ from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.learning.modules.calling import logits_of
 from peer.learning.modules.flat import IN_PLACE, FlatModule, Layout
+from peer.learning.modules.models import seed_torch
 from peer.learning.modules.untouched import kept_buffers, untouched
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.privacy import UNTRAINABLE, PrivateSgd
@@ -63,7 +64,7 @@ class ModelTrial:
     def _output_of_one(self) -> torch.Tensor:
         """Return the logits of one input in evaluation. Raises UserError."""
         self.module.eval()
-        torch.manual_seed(0)
+        seed_torch(0)
         with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
             output = logits_of(self.module(self.train[0][:1].clone()))
         _check_logits(output, 1, self.width)
@@ -87,12 +88,12 @@ class ModelTrial:
     def check_same(self, module: nn.Module) -> None:
         """Raise UserError when `module`, from the same factory, computes something else."""
         with GLOBAL_RNG, torch.random.fork_rng(devices=[]), untouched(self.module):
-            torch.manual_seed(integer_seed(self.plan.seed, Purpose.INITIAL_WEIGHTS))
+            seed_torch(integer_seed(self.plan.seed, Purpose.INITIAL_WEIGHTS))
             with torch.no_grad(), user_code_errors("the model failed in evaluation"):
                 module.eval()(self.train[0].new_zeros(2, *self.train[0].shape[1:]))
             outputs = []
             for each in (self.module, self.module, module):
-                torch.manual_seed(0)
+                seed_torch(0)
                 with torch.no_grad(), user_code_errors("the model failed in evaluation"):
                     outputs.append(logits_of(each.eval()(self.train[0][:2].clone())))
         if _close(outputs[0], outputs[1]) and not _close(outputs[0], outputs[2]):
@@ -244,7 +245,7 @@ def check_output(module: nn.Module, x: torch.Tensor, width: int, seed: int) -> C
     shape = tuple(x.shape[1:])
     version = x._version
     with GLOBAL_RNG, torch.random.fork_rng(devices=[]), torch.no_grad():
-        torch.manual_seed(integer_seed(seed, Purpose.INITIAL_WEIGHTS))
+        seed_torch(integer_seed(seed, Purpose.INITIAL_WEIGHTS))
         with user_code_errors(f"the model cannot take inputs of shape {shape}"):
             output = module(x)
     _check_logits(logits_of(output), 2, width)
