@@ -5,6 +5,8 @@ They were functions in earlier releases, and are modules now. An editable instal
 
 from __future__ import annotations
 
+import atexit
+import gc
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -28,8 +30,12 @@ def _uncaught(kind: type[BaseException], error: BaseException, trace: Any) -> No
         sys.__excepthook__(kind, error, trace)
 
 
-if is_command():  # Ctrl-C may come while the command's modules are imported
-    sys.excepthook = _uncaught
+if is_command():
+    sys.excepthook = _uncaught  # Ctrl-C may come while the command's modules are imported
+    # The collector's walks through all of torch and scikit-learn find nothing. They would take
+    # half a second during the imports, and a whole one at the end.
+    gc.set_threshold(*gc.get_threshold()[:2], 100)
+    atexit.register(gc.freeze)
 
 
 class _Command(ModuleType):
