@@ -86,6 +86,7 @@ def test_a_sweep_runs_no_script(folder: Path) -> None:
     assert any((folder / "out").rglob("summary.json"))
 
 
+@pytest.mark.system
 def test_workers_of_sites_import_the_users_module_and_no_script(folder: Path) -> None:
     program = (
         "import sys; sys.path.remove('')\n"

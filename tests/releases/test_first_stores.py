@@ -99,6 +99,7 @@ def test_remembered_peers_are_read():
     ("case", "stage"),
     [*((case, "interrupted") for case in CASES), ("table", "finished"), ("cfl", "finished")],
 )
+@pytest.mark.system
 async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp_path, caplog):
     plan, folder = plan_of(case), copy_of(stage, case, tmp_path)
     states, before = sorted(folder.glob("peer-*")), files_in(folder)
@@ -120,6 +121,7 @@ async def test_a_federation_resumes_to_the_same_models(case, stage, answers, tmp
 
 
 @pytest.mark.parametrize("lost", [MODEL_CARD, CARD_COPY])
+@pytest.mark.system
 async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, answers, tmp_path):
     folder = copy_of("interrupted", "table", tmp_path)
     (folder / "peer-1" / MODEL_CARD).unlink()
@@ -130,6 +132,7 @@ async def test_an_upgraded_state_keeps_the_files_order_at_later_starts(lost, ans
         assert predict_file(folder / name, NEW) == answers["labels"][f"finished/table/{name}"]
 
 
+@pytest.mark.system
 async def test_a_permuted_tree_serves_later_starts_and_a_new_device(tmp_path, caplog):
     folder = copy_of("interrupted", "cfl", tmp_path)
     await federate("cfl", folder)

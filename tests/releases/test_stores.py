@@ -91,6 +91,7 @@ def test_remembered_peers_are_read() -> None:
 
 @pytest.mark.parametrize("stage", STAGES)
 @pytest.mark.parametrize("case", CASES)
+@pytest.mark.system
 async def test_a_federation_resumes_to_the_same_models(
     case: str, stage: str, answers: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -172,6 +173,7 @@ def test_the_tree_of_a_coordinator_is_drawn(tmp_path: Path) -> None:
     assert "<svg" in out.read_text(encoding="utf-8")
 
 
+@pytest.mark.system
 def test_a_run_is_reported_and_exported(tmp_path: Path) -> None:
     run = shutil.copytree("run", tmp_path / "run")
     (run / "rounds.csv").unlink()

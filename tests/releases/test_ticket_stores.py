@@ -157,6 +157,7 @@ def address():
         yield own
 
 
+@pytest.mark.system
 async def test_members_go_on_and_only_the_unused_ticket_admits_a_device(address, answers):
     folder = Path("invited")
     for name, ticket, refusal in (

@@ -27,6 +27,7 @@ def verdicts(folder):
 
 
 @pytest.mark.parametrize("method", METHODS)
+@pytest.mark.system
 def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
     _, models = check_simulations(four(method, KEYS), tmp_path)
     priors = {own["final/prior"].tobytes() for own in models.values()}
@@ -46,6 +47,7 @@ def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
         pytest.param("panm-grad", {"rounds": 3}, marks=pytest.mark.system),
     ],
 )
+@pytest.mark.system
 def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_path):
     check_live(four(method, KEYS | changes), tmp_path)
     expected = verdicts(tmp_path / "reference")

@@ -30,6 +30,7 @@ def test_every_method_ends_with_it_in_every_driver(method, tmp_path):
 
 
 @pytest.mark.parametrize("method", ["panm-grad", "fedavg"])
+@pytest.mark.system
 def test_live_peers_do_it_once(method, tmp_path):
     plan = four(method, TUNED)
     _, models = check_live(plan, tmp_path)

@@ -199,6 +199,7 @@ def test_running_statistics_are_averaged_or_stay_everywhere(
 
 
 @pytest.mark.parametrize("method", ["panm-grad", "panm-loss", "kith"])
+@pytest.mark.system
 def test_live_peers_reach_what_the_laboratory_computes(tmp_path: Path, method: str) -> None:
     check(eight(method), tmp_path)
 

@@ -104,6 +104,7 @@ def test_every_method_has_personal_tensors(method, tmp_path):
         ),
     ],
 )
+@pytest.mark.system
 def test_live_peers_do_the_same_with_and_without_a_restart(method, changes, tmp_path):
     check_live(four(method, changes), tmp_path)
 

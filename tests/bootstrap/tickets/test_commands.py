@@ -47,6 +47,7 @@ def reached(terminal, name):
         return 0
 
 
+@pytest.mark.system
 def test_init_writes_what_the_flags_say_and_invite_prints_one_word(terminal):
     flags = [
         "--label",

@@ -125,6 +125,7 @@ def test_a_state_directory_serves_one_process_and_one_plan(
     assert "belongs to peer 0" in mistake("--plan", plan, "--index", "1", "--state", str(done))
 
 
+@pytest.mark.system
 def test_a_damaged_state_directory_is_no_fresh_start(done: Path, tmp_path: Path) -> None:
     plan = tmp_path / "plan.toml"
     plan.write_text(PLAN.to_toml())

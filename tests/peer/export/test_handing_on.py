@@ -21,6 +21,7 @@ def export(state, out, *flags):
 
 
 @pytest.mark.parametrize("noise", [False, True])
+@pytest.mark.system
 def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
     data = write(tmp_path, 3)
     plan = private_plan(data) if noise else summed_plan(share="sums")

@@ -78,6 +78,7 @@ async def learned(made, names):
     await made.until(lambda: front_in(made.directory.run))
 
 
+@pytest.mark.system
 async def test_members_add_a_column_and_predict_by_their_last_model_meanwhile(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     async with federation(tmp_path, table_plan(**OPEN)) as made:
@@ -103,6 +104,7 @@ async def test_members_add_a_column_and_predict_by_their_last_model_meanwhile(tm
     assert "follows another plan" not in caplog.text
 
 
+@pytest.mark.system
 async def test_a_mistyped_label_ends_no_device_and_a_mended_table_is_taken_up(tmp_path, caplog):
     async with federation(tmp_path, table_plan(**OPEN)) as made:
         files = await learn(made, tmp_path)

@@ -47,6 +47,7 @@ def accuracy(row: MetricRow) -> float:
     return row.accuracy
 
 
+@pytest.mark.system
 def test_a_killed_peer_goes_on_where_it_was(federation: Start) -> None:
     # However long a busy machine takes to start it again, the others wait for it.
     plan = small(n=3, network={**NETWORK, "request_timeout": 60.0, "suspicion": 60.0})

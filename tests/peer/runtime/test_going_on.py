@@ -63,6 +63,7 @@ def test_a_finished_plan_file_goes_on_with_more_rounds(tmp_path, sites):
 
 
 @pytest.mark.parametrize("method", ["panm-loss", "cfl", "fedavg"])
+@pytest.mark.system
 def test_a_bootstrap_node_with_more_rounds_takes_its_peers_on(tmp_path, sites, method):
     keys = {"n": 2, "method": method, "final": {"verdict": True}}
     federate(table_plan(rounds=2, **keys), tmp_path, sites)
@@ -75,6 +76,7 @@ def test_a_bootstrap_node_with_more_rounds_takes_its_peers_on(tmp_path, sites, m
 
 
 @pytest.mark.parametrize("t", [4, pytest.param(5, marks=pytest.mark.system)])
+@pytest.mark.system
 def test_rolling_rounds_give_the_same_bits_after_a_power_cut(tmp_path, sites, t):
     plan = table_plan(n=2, rounds=4, until=8, rolling=True, renew=2, **AUTO)
     with power_cut(t, tmp_path / "cut"):
@@ -87,6 +89,7 @@ def test_rolling_rounds_give_the_same_bits_after_a_power_cut(tmp_path, sites, t)
     assert load_model(tmp_path / "cut" / "peer-0").checkpoint.t == 8
 
 
+@pytest.mark.system
 def test_the_rows_of_a_long_run_stay_few(tmp_path, sites, monkeypatch):
     monkeypatch.setattr(run_directory, "KEPT_ROUNDS", 10)
     monkeypatch.setattr(recorder, "KEPT_ROUNDS", 10)
@@ -126,6 +129,7 @@ async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path,
         assert read_plan(tmp_path / "a").devices == ("a", "b", "late")
 
 
+@pytest.mark.system
 async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(
     tmp_path, sites, monkeypatch, caplog
 ):
@@ -153,6 +157,7 @@ async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(
 
 
 @pytest.mark.parametrize("method", ["cfl", "fedavg"])
+@pytest.mark.system
 async def test_a_coordinator_leads_hidden_devices_through_open_rounds(tmp_path, sites, method):
     plan = table_plan(method=method, until="open", pace=0.05, renew=2, final={"blend": True})
     async with federation(tmp_path, plan) as made:
@@ -194,6 +199,7 @@ async def test_a_device_rests_while_it_is_alone(tmp_path, sites, caplog):
         await made.until(lambda: min(map(made.round_of, "ab")) > rested + 3)
 
 
+@pytest.mark.system
 async def test_open_rounds_end_when_the_node_serves_a_number(tmp_path, sites):
     keys = {"final": {"verdict": True}}
     async with federation(tmp_path, table_plan(until="open", pace="1h", **keys)) as made:

@@ -58,6 +58,7 @@ def test_a_lockstep_run_repeats_bit_by_bit(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "method", ["panm-loss", "pens", "random", "fixed", "oracle", "local", "panm-grad"]
 )
+@pytest.mark.system
 def test_every_method_runs_to_the_last_round(tmp_path: Path, method: str) -> None:
     results = run(small(method=method, rounds=4), state=tmp_path)
     for result in results:
@@ -80,6 +81,7 @@ def test_bounded_and_asynchronous_runs_finish(tmp_path: Path, staleness: int | s
 
 
 @pytest.mark.parametrize("precision", ["float16", "bfloat16"])
+@pytest.mark.system
 def test_half_precision_halves_the_models_on_the_wire(tmp_path: Path, precision: str) -> None:
     def model_bytes(name: str, **network: Any) -> int:
         plan = small(method="random", rounds=3, network={"linger": 10.0, **network})

@@ -207,6 +207,7 @@ calm = settings(deadline=None, suppress_health_check=[HealthCheck.function_scope
 
 @settings(calm, max_examples=40)
 @given(harms=one_file)
+@pytest.mark.system
 def test_a_damaged_file_is_no_fresh_start(
     finished: Path, tmp_path: Path, harms: list[tuple[str, tuple[str, int, bytes]]]
 ) -> None:
@@ -407,6 +408,7 @@ def test_a_process_killed_fifty_times_over_its_whole_run_ends_the_same(tmp_path:
 # Clocks.
 
 
+@pytest.mark.system
 def test_a_clock_that_jumps_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

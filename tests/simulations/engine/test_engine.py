@@ -452,6 +452,7 @@ def test_a_model_that_cannot_be_trained_is_refused_before_there_are_workers() ->
     assert psutil.Process().children() == before
 
 
+@pytest.mark.system
 def test_a_worker_that_dies_is_one_error() -> None:
     before = psutil.Process().children()
     with Engine(make_plan(n=4), workers=2) as engine:

@@ -85,6 +85,7 @@ PLANS = {
 
 @pytest.mark.parametrize("exact", [False, True], ids=["stacked", "exact"])
 @pytest.mark.parametrize("name", PLANS)
+@pytest.mark.system
 def test_shards_choose_as_one_engine_does(
     name: str, exact: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

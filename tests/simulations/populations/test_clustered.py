@@ -137,6 +137,7 @@ def test_a_permutation_changes_nothing_but_what_the_server_sees() -> None:
 
 
 @pytest.mark.parametrize("precision", ["float32", "bfloat16"])
+@pytest.mark.system
 def test_learners_and_the_engine_agree(precision: str) -> None:
     real = Plan.model_validate(
         {

@@ -54,6 +54,7 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.system
 def test_the_reference_leaves_a_run_directory(tmp_path: Path) -> None:
     told: list[tuple[str, int]] = []
     summary = run_population(
@@ -299,6 +300,7 @@ def test_plans_that_differ_in_their_method_alone_share_an_engine(tmp_path: Path)
     assert len(set(map(id, engines))) == 3
 
 
+@pytest.mark.system
 def test_a_mistake_is_one_line_and_a_hint(tmp_path: Path) -> None:
     done = simulate("report", str(tmp_path))
     assert done.returncode == 2

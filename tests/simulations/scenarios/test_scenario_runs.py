@@ -82,6 +82,7 @@ def test_lockstep_is_the_laboratory(method: str, exact: bool) -> None:
             np.testing.assert_allclose(models, laboratory.models, rtol=0, atol=1e-4)
 
 
+@pytest.mark.system
 def test_some_of_the_peers_train_as_all_do() -> None:
     """The engine trains, sketches and judges a few peers, of different rounds, as it would all."""
     scenario = make_scenario()

@@ -86,6 +86,7 @@ def test_a_safetensors_export_is_all_of_it_and_no_more(blended, tmp_path):
 
 
 @pytest.mark.parametrize("ending", ["pt2", pytest.param("onnx", marks=pytest.mark.system)])
+@pytest.mark.system
 def test_other_programs_get_the_same_scores(blended, tmp_path, ending):
     result, new = blended
     model, path = load_model(result.state), tmp_path / f"model.{ending}"

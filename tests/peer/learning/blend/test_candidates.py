@@ -55,6 +55,7 @@ def seventh(monkeypatch):
         pytest.param("auto", "onnx", True, marks=pytest.mark.system),
     ],
 )
+@pytest.mark.system
 def test_a_further_one_is_pooled_resumed_named_and_exported(
     method, ending, is_own, tmp_path, monkeypatch
 ):

@@ -139,6 +139,7 @@ def test_a_central_method_has_one_coordinator(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("method", [pytest.param("fedavg", marks=pytest.mark.slow), "ifca", "cfl"])
+@pytest.mark.system
 async def test_everything_restarted_in_mid_run_ends_the_same(tmp_path: Path, method: str) -> None:
     plan = small(method, rounds=5)
     async with coordinated_federation(plan, tmp_path) as made:
@@ -434,6 +435,7 @@ async def test_a_coordinator_that_asks_for_nonsense_is_not_obeyed(
     assert "the coordinator: " in caplog.text
 
 
+@pytest.mark.system
 async def test_a_checkpoint_of_another_kind_is_refused(tmp_path: Path) -> None:
     plan = small("fedavg", n=2, rounds=2)
     results = await live(plan, tmp_path)

@@ -75,6 +75,7 @@ async def at_broker(folder, plan, data):
         pytest.param(by_ticket, None, marks=pytest.mark.system),
     ],
 )
+@pytest.mark.system
 async def test_only_the_stated_list_leaves_and_the_audit_has_every_byte(
     run, keys, tmp_path, monkeypatch
 ):
@@ -121,6 +122,7 @@ def _unmasked(words):
 
 
 @pytest.mark.parametrize("noise", [False, pytest.param(True, marks=pytest.mark.system)])
+@pytest.mark.system
 def test_live_peers_have_the_bits_of_the_laboratory_also_after_a_restart(noise, tmp_path):
     data, keys = write(tmp_path, 3), {"partition": {"kind": "sites", "names": [*"012"]}}
     plan = summed_plan(share="sums", matching={"weighting": "samples"}, **keys)

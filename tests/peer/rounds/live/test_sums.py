@@ -51,6 +51,7 @@ def from_sums(verdict):
         pytest.param("panm-loss", 3, "onnx", marks=pytest.mark.system),
     ],
 )
+@pytest.mark.system
 def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path, said):
     task = {"kind": "regression" if classes == 1 else "classification"}
     plan, data = summed_plan(method=method, task=task), write(tmp_path, 3, classes)
@@ -78,6 +79,7 @@ def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path
     np.testing.assert_allclose(np.asarray(found), expected, rtol=1e-4, atol=1e-4)
 
 
+@pytest.mark.system
 def test_a_coordinated_peer_first_learns_of_the_others(tmp_path, said, monkeypatch):
     plan, before, heard = summed_plan(method="fedavg"), LiveSums.before, math.inf
 

@@ -145,6 +145,7 @@ def test_a_live_federation_is_followed_and_a_killed_peer_turns_grey(
 
 
 @needs_browser
+@pytest.mark.system
 def test_recorded_runs_stand_side_by_side_and_a_peer_has_a_page(
     tmp_path: Path, browser: Any
 ) -> None:
