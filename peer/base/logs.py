@@ -47,6 +47,27 @@ def warn_once(message: str) -> None:
     logging.getLogger("peer").warning("%s", message)
 
 
+class _Collector(logging.Handler):
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self.addFilter(lambda record: record.name == "peer")  # not those of its modules
+        self.notes: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.notes.append(record.getMessage())
+
+
+@contextmanager
+def collected_warnings() -> Iterator[list[str]]:
+    """Yield a list that grows by what `warn_once` says in the block, such as notes on the data."""
+    collector, logger = _Collector(), logging.getLogger("peer")
+    logger.addHandler(collector)
+    try:
+        yield collector.notes
+    finally:
+        logger.removeHandler(collector)
+
+
 def with_usage(text: str) -> str:
     """Return a text, and where it advises an option of --data, how that is written."""
     usage = " (options follow the file's name: --data 'FILE#FIRST&SECOND')"

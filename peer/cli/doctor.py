@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from peer.base.logs import collected_warnings
 from peer.cli.process import harmless
 from peer.data.dataset.dataset import Dataset
 from peer.errors import StateError, UserError
@@ -20,7 +21,6 @@ from peer.joining.preview import Preview
 from peer.metrics.formatting import human_bytes
 from peer.network.wire.contents import contents_of
 from peer.plan import Plan
-from peer.runtime.data_source import collected_warnings
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
 from peer.runtime.last_data import with_last_data

@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 
+from peer.base.logs import collected_warnings, warn_once
 from peer.errors import UserError
 from peer.export.estimator import class_labels, site_columns
 from peer.export.model import LearnedModel
@@ -29,6 +30,8 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
     card, rows = model.card, asked if isinstance(asked, list) else [asked]
     if not rows or (card.columns and not all(isinstance(row, dict) and row for row in rows)):
         raise UserError("the request has no rows", _HOW)
+    if card.columns and any(isinstance(cell, list | dict) for row in rows for cell in row.values()):
+        raise UserError("a value of the request is a list or an object", _HOW)
     if card.columns or (card.base is not None and card.base.reads == "text"):
         inputs = model.inputs(rows)
     else:
@@ -111,8 +114,11 @@ class _Handler(BaseHTTPRequestHandler):
             asked = json.loads(self.rfile.read(int(size)))
         except (ValueError, RecursionError) as error:
             raise UserError(f"the request is no JSON: {error}", _HOW) from None
-        with self.server.lock:  # the networks of a blend share one module
-            return 200, {"predictions": answers(model, asked)}
+        # The networks of a blend share one module.
+        with self.server.lock, collected_warnings() as notes:
+            warn_once.cache_clear()  # each caller must hear what is odd in its own rows
+            found = {"predictions": answers(model, asked)}
+        return 200, found | ({"warnings": notes} if notes else {})
 
     def log_message(self, format: str, *args: Any) -> None:
         log.debug(format, *args)

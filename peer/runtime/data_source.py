@@ -7,8 +7,8 @@ import glob
 import logging
 import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -45,27 +45,6 @@ def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
         raise StateError(
             f"the model in {state} has {parted.theirs}, the data now have {parted.ours}", AS_BEFORE
         )
-
-
-class _Collector(logging.Handler):
-    def __init__(self) -> None:
-        super().__init__(logging.WARNING)
-        self.addFilter(lambda record: record.name == "peer")  # not those of its modules
-        self.notes: list[str] = []
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.notes.append(record.getMessage())
-
-
-@contextmanager
-def collected_warnings() -> Iterator[list[str]]:
-    """Yield a list that grows by what `warn_once` says in the block, such as notes on the data."""
-    collector, logger = _Collector(), logging.getLogger("peer")
-    logger.addHandler(collector)
-    try:
-        yield collector.notes
-    finally:
-        logger.removeHandler(collector)
 
 
 class DataSource:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from peer.base.logs import collected_warnings
 from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
@@ -24,7 +25,7 @@ from peer.network.wire.messages import PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.rounds.live.scales import MaskedAgreement
-from peer.runtime.data_source import DataSource, DataWatch, NewData, collected_warnings
+from peer.runtime.data_source import DataSource, DataWatch, NewData
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
 from peer.settings import PeerSettings

@@ -41,7 +41,7 @@ class Recipients:
                 return NODE
             cards = (card for card in listed.member if card.curve == curve.hex())
             if name := keys.name_of(who) or next((card.name for card in cards), ""):
-                return name
+                return "an observer with this device's key" if who == keys.key.peer else name
         if (index := self._index_of(who)) is not None and self.plan is not None:
             return self.plan.name_of(index) if self.plan.has_names else f"peer {index}"
         # Anybody can make up ids, and the audit must not grow by them.

@@ -111,7 +111,7 @@ def pictures_of_run(
             "own cluster are always the more similar.",
             matching_figure(plan, honest, everyone, stage_one(plan) if everybody else None),
         )  # fmt: skip
-    if any(row.neighbours for row in topology):
+    if not plan.by_sums and any(row.neighbours for row in topology):  # a sum has everybody
         yield Drawn(
             "heatmap", "Who averaged with whom",
             f"In how many rounds the peer of a row took the model of the peer of a column.{framed}"
@@ -229,7 +229,7 @@ def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
 def pictures_of_averaging(collection: Collection) -> Iterator[Drawn]:
     """Yield who averaged with whom in many runs, if anybody did."""
     runs = collection.runs
-    if any(row.neighbours for run in runs for row in run.topology):
+    if any(row.neighbours for run in runs if not run.plan.by_sums for row in run.topology):
         yield Drawn(
             "averaging", "Who averaged with whom",
             "Of the first seed of each method: in how many rounds the peer of a row took the model "

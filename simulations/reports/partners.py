@@ -94,4 +94,5 @@ def partner_table(run: Path, title: str) -> PartnerTable:
         for i, found in partners(run).items()
     ]
     relation = "shared a model with" if plan.traits.is_central else "averaged with"
+    relation = "in masked sums with" if plan.by_sums else relation
     return PartnerTable(f"{title}, seed {plan.seed}", headline.heading, relation, lines)

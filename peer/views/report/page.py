@@ -13,7 +13,7 @@ from typing import Any
 import jinja2
 import numpy as np
 
-from peer.base.logs import warn_once
+from peer.base.logs import collected_warnings, warn_once
 from peer.base.names import printable
 from peer.data.dataset.partition import to_inputs
 from peer.errors import UserError
@@ -24,7 +24,6 @@ from peer.learning.training.tasks import unscaled
 from peer.metrics.formatting import human_bytes, percent
 from peer.observing.directories import Directories
 from peer.plan import Plan
-from peer.runtime.data_source import collected_warnings
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory, stored_plan
 from peer.storage.state import NOTES

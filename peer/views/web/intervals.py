@@ -188,7 +188,8 @@ def _caption(measure: str, sites: int) -> str:
         "Where a line crosses the middle, the test rows cannot tell which model is better."
     )
     if measure == "Brier score":
-        text += " The Brier score is the squared error of the predicted probabilities."
+        text += " The Brier score is the squared error of the predicted probabilities, summed over "
+        text += "the classes. Of two classes, it is twice that of scikit-learn."
     if sites > LISTED:
         text += f" These are {LISTED} of {sites:,} sites, evenly spaced from best to worst."
     return text

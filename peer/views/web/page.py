@@ -142,8 +142,11 @@ class _Topology:
             ).props('inline dense aria-label="colours"')  # fmt: skip
         self._graph = ui.echart({"series": [{"type": "graph"}]}).classes("w-full h-80 sm:h-96")
         self._graph.props('role=img aria-label="topology"')
+        arrow = "An arrow leads to the peer that took another's network in this round."
+        if log.plan.by_sums:
+            arrow = "Arrows join the peers of one masked sum; none of them sees another's network."
         ui.label(
-            "An arrow leads to the peer that took another's network in this round. Among the "
+            f"{arrow} Among the "
             "chosen partners, a line joins two peers that chose each other, and a dashed arrow "
             "leads from one to its choice. A colour is a group that learns together. A grey peer "
             "is gone, a hollow one is not here yet, and one with a red edge does not answer."

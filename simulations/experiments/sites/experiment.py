@@ -191,7 +191,7 @@ def _introduction(planned: Planned, trial: Trial) -> list[str]:
 def _what_leaves(plan: Plan) -> list[str]:
     if not plan.by_sums:
         return []
-    lines = ["only masked sums leave a site, so no clusters are found: all sites share one model"]
+    lines = ["only masked sums leave a site, so no clusters are found: each learns with all others"]
     lines.append(
         "on devices, each site's scores and verdict would stay there; only a simulation shows them"
     )

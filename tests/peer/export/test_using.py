@@ -221,7 +221,7 @@ def test_a_bad_request_gets_one_line():
             (400, "no rows", []),
             (400, "no rows", [[71, 38.9, 0]]),
             (400, "temp", {"age": 71, "sex": "F"}),
-            (400, "holds dict", ROW | {"age": {"years": 71}}),
+            (400, "a list or an object", ROW | {"age": {"years": 71}}),
             (400, "age", ROW | {"age": "old"}),
             (413, "bytes", " " * (4 * MOST_BYTES)),
             (404, "route", ROW, "POST /"),
@@ -231,6 +231,8 @@ def test_a_bad_request_gets_one_line():
             assert "\n" not in answer["error"]
         assert ask(port, ROW, Host="clinic.example")[0] == 421
         assert ask(port, ROW)[1]["predictions"][0]["prediction"] == "ill"
+        for _ in range(2):
+            assert "'sex'" in ask(port, ROW | {"sex": "femal"})[1]["warnings"][0]
         with pytest.raises(UserError, match="cannot listen"):
             peer(f"serve --listen 127.0.0.1:{port}")
 

@@ -18,7 +18,7 @@ from peer.data.loading.advice import UNSHARED, why_left_out
 from peer.data.loading.checks import label, names, numbers
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted, sampled, tell
 from peer.data.loading.checks.units import unit_notes
-from peer.data.loading.labels import Classes, positives, recoding, respelling_hint
+from peer.data.loading.labels import Classes, is_comparison, positives, recoding, respelling_hint
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.data.sources.tables import column_of
@@ -163,16 +163,19 @@ def _class_notes(
         labels = Column(name, "text", site.labels.values, site.labels.names)
         known, unknown = names.counted(labels, rows, listed)
         spelled.append((where, at, known))
-        if (
-            classes.positive
-            and unknown.total() >= LEAST_ROWS
-            and not is_yes_no((*listed, *unknown))
-        ):
-            text = f"labels in {quoted(name)} are {shown(list(unknown))}, where the federation has "
-            text, hint = text + shown(listed), respelling_hint(name, [*known, *unknown], listed, at)
-            is_foreign = not known and not positives(list(unknown), classes.positive).any()
-            if is_new and is_foreign and len(unknown) > 1:
-                raise UserError(f"{where}: the {text}, so none would count as positive", hint)
+        if not classes.positive or is_yes_no((*listed, *unknown)):
+            continue
+        own = [*known, *unknown]
+        # A first site's own labels are listed, too. Two beside two others are another spelling.
+        is_first = len(known) == 2 and len(listed) == 4 and not is_comparison(classes.positive)
+        theirs = [other for other in listed if not (is_first and other in known)]
+        odd = own if is_first else [*unknown]
+        text = f"labels in {quoted(name)} are {shown(odd)}, where the federation has "
+        text, hint = text + shown(theirs), respelling_hint(name, own, theirs, at)
+        is_foreign = len(odd) == len(own) > 1 and not positives(own, classes.positive).any()
+        if is_new and is_foreign and len(rows) >= LEAST_ROWS:
+            raise UserError(f"{where}: the {text}, so none would count as positive", hint)
+        if unknown.total() >= LEAST_ROWS:
             yield Note("spellings", where, name, unknown.total(), len(rows), f"{text}; {hint}")
     yield from names.spelling_notes(spelled, name, listed, label=True)
 

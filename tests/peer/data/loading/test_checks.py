@@ -115,6 +115,11 @@ def test_labels_that_would_all_count_as_negative_are_refused(told):
     with pytest.raises(UserError, match=r"are fine, sick, .* none would count") as error:
         alone(late, "#positive=ill", task="classification").dataset(encoding)
     assert "#recode=y:" in error.value.hint
+    founder = alone(late, "#positive=ill", task="classification")
+    proposal = merge({0: first.summary(), 1: founder.summary()}, first.plan)
+    with pytest.raises(UserError, match="are fine, sick, where the federation has ill, well"):
+        founder.dataset(proposal)
+    first.dataset(proposal)
     mended = alone(late, "#positive=ill&recode=y:sick:ill|y:fine:well", task="classification")
     assert set(mended.dataset(encoding).train_y) == {0, 1}
     alone(late.assign(y="fine"), "#positive=ill", task="classification").dataset(encoding)
