@@ -69,7 +69,7 @@ def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
                     ["bash", "-c", command], stdout=subprocess.PIPE, check=False, **how
                 )
                 assert done.returncode == 0, f"{line}\n{done.stdout}"
-                said[line] = " ".join(done.stdout.split())
+                said[line + " again" * (line in said)] = " ".join(done.stdout.split())
         wait_for("west", "resuming after round")
         wait_for("clinics", "west joined")
 
