@@ -422,7 +422,9 @@ class Coordinator:
             return
         assert self._layout is not None
         assert self.method is not None
-        owners, there = dict(self._decisions.owners), tuple(self._there())
+        # Containers stop one after the other, and a round may end in between.
+        recent = {i for i, own in self._contacts.items() if own.heard > self._clock() - RETURN}
+        owners, there = dict(self._decisions.owners), tuple(sorted({*self._there(), *recent}))
         saved = Saved(self._layout, self.method, owners, assignment, there)
         await asyncio.to_thread(self._store.save, saved)
 

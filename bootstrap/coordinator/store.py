@@ -61,7 +61,7 @@ class _Saved(Checksummed):
 class Saved:
     """A coordinator after its last finished round: `method.version`.
 
-    `owners` are the peers' ids by index; `present` who was there when the round ended.
+    `owners` are the peers' ids by index; `present` who was there at or just before the round's end.
     """
 
     layout: Layout

@@ -559,6 +559,20 @@ async def test_a_restart_goes_on_after_the_last_finished_round(tmp_path: Path, m
         assert (await a.train(1, 1, 1, 1)).round == 2
 
 
+async def test_a_restart_waits_for_one_that_was_stopped_just_before(tmp_path: Path) -> None:
+    one = plan("fedavg", rounds=3)
+    async with theatre(one, 2, tmp_path) as (a, b):
+        await asyncio.gather(a.report(), b.report())
+        await b.ask(Leave(update=b.update()))
+        await a.train(1, 1, 1, 1)
+        await a.close()
+    async with theatre(one, 2, tmp_path) as (a, b):
+        a.status = Status(finished=1)
+        assert (await a.report(wait=0.7))[0] is None
+        await b.close()
+        assert (await a.train(1, 1, 1, 1)).round == 2
+
+
 async def test_a_state_that_cannot_be_trusted_is_refused(tmp_path: Path) -> None:
     async with theatre(plan("ifca"), state=tmp_path) as (a, b):
         await asyncio.gather(a.report(), b.report())
