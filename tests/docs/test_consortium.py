@@ -19,7 +19,7 @@ SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)[0]
 COMMANDS = re.findall(r"^\$ (.*)", PAGE, flags=re.M)
 WAITS = {
     "bootstrap invite north": ("clinics", "meets at"),
-    "peer doctor --bootstrap west": ("north", "round 1 "),
+    "peer doctor --bootstrap west": ("north", r"north  round \d"),
     "bootstrap status": ("west", "verdict of west"),
     "peer inspect --state": ("west", "also uses the column troponin.*verdict of west"),
 }
