@@ -21,7 +21,7 @@ from pydantic import BaseModel
 
 _TOP = "Peer PeerSettings Plan Result Task export_model load_model run"
 PUBLIC = {
-    "panmesh": _TOP,
+    "panmesh": f"{_TOP} held_out",
     "peer": _TOP,
     "peer.plan": "Plan",
     "peer.catalog": "DATA_SETS",
