@@ -144,6 +144,8 @@ def table_spec(
     files: Sequence[Path | str], dialect: Dialect, roles: TablePlan | None = None
 ) -> str:
     """Return the spec of some files. Columns that `roles` list must then be there."""
+    from peer.base.names import name_key
+    from peer.data.sources.roles import SPLITTING, named_by
     from peer.data.sources.spec import encoded
     from peer.data.tables.rules import FORMS, rules_of, with_rules
 
@@ -151,6 +153,11 @@ def table_spec(
     options = {key: own if key in FORMS else encoded(own) for key, own in written if own}
     for key in ("omit", "keep", "categorical"):
         if names := getattr(roles, key, ()):
+            options[key] = "|".join(map(encoded, names))
+    # An omitted column keeps another role only if the same spec gives it.
+    for key in (*SPLITTING, "text"):
+        names = named_by(roles, key) if roles else ()
+        if roles and {*map(name_key, names)} & {*map(name_key, roles.omit)}:
             options[key] = "|".join(map(encoded, names))
     tail = "&".join(f"{key}={value}" for key, value in options.items())
     return f"table:{'|'.join(encoded(str(file)) for file in files)}{'#' if tail else ''}{tail}"

@@ -22,7 +22,7 @@ from peer.data.encoding.own import OwnEncoding
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
-from peer.plan.tables.data import Scale
+from peer.plan.tables.data import Encoding, Scale
 
 
 class Ties(NamedTuple):
@@ -64,6 +64,8 @@ class PeerData:
     """A site's own encoding, and the cells [m, columns] of which it makes inputs."""
     pretrained: bool = False
     """Whether the inputs come of a pretrained model."""
+    encoding: Encoding | None = None
+    """The federation's encoding, by which the inputs were made."""
 
     @property
     def ties(self) -> Ties:
@@ -105,6 +107,9 @@ def deal(
     if poison is not None:
         train_x, train_y = poison(np.asarray(train_x), train_y, dataset.classes)
     test_x, test_y = transform(dataset.test_x[test], dataset.test_y[test], kind)
+    # Earlier releases drew validation samples without units, and their states go on so. Epsilon
+    # needs the units in any case, because they bound what one subject adds to a sum.
+    is_former = dataset.data_version and not plan.epsilon
     return PeerData(
         to_inputs(train_x, dataset.scale),
         train_y,
@@ -115,14 +120,14 @@ def deal(
         dataset.class_names,
         dataset.target,
         dataset.is_coded,
-        # Earlier releases drew validation samples without units, and their states go on so.
-        None if dataset.train_unit is None or dataset.data_version else dataset.train_unit[train],
+        None if dataset.train_unit is None or is_former else dataset.train_unit[train],
         None if dataset.test_unit is None else dataset.test_unit[test],
         dataset.is_in_time(index),
         None if dataset.train_cells is None else dataset.train_cells[train],
         None if dataset.test_cells is None else dataset.test_cells[test],
         dataset.own_of(index),
         dataset.base is not None,
+        dataset.encoding,
     )
 
 

@@ -151,7 +151,7 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
     if stored is None or all(map(np.array_equal, fresh, stored)):
         return dataset, fresh
     keys, before = np.concatenate(fresh), np.concatenate(stored)
-    copies, earlier = _copies(keys), _copies(before)
+    copies, earlier = numbered_copies(keys), numbered_copies(before)
     known, gone = np.isin(copies, earlier), ~np.isin(earlier, copies)
     if gone.any() or not known.all():
         log.warning(
@@ -188,9 +188,9 @@ def keep_sides(dataset: Dataset, stored: Sides | None) -> tuple[Dataset, Sides |
 
 def renamed(sides: Sides, before: Keys, now: Keys) -> Sides:
     """Return the sides of samples whose keys `before` [m] have become those of `now` [m]."""
-    keys, old = np.concatenate(sides), _copies(before)
+    keys, old = np.concatenate(sides), numbered_copies(before)
     order = np.argsort(old)
-    places = order[np.searchsorted(old, _copies(keys), sorter=order) % len(old)]
+    places = order[np.searchsorted(old, numbered_copies(keys), sorter=order) % len(old)]
     keys = np.where(before[places] == keys, now[places], keys)
     return Sides(*np.split(keys, [len(sides.train)]))
 
@@ -202,7 +202,7 @@ def hashes(x: Array) -> Keys:
     return np.frombuffer(digests, dtype="<u8").astype(np.uint64)
 
 
-def _copies(keys: Keys) -> Keys:
+def numbered_copies(keys: Keys) -> Keys:
     """Return keys [m] that tell equal samples apart: the i-th copy has its key plus i."""
     order = np.argsort(keys, kind="stable")
     copies = keys.copy()

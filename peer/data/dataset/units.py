@@ -80,7 +80,8 @@ def known(held: Array, keys: Keys) -> int:
     return int(np.count_nonzero(others.searchsorted(tested, "right") - others.searchsorted(tested)))
 
 
-def _hash(text: str) -> int:
+def text_key(text: str) -> int:
+    """Return 64 bits of a text's hash."""
     return int.from_bytes(hashlib.blake2b(text.encode(errors="replace"), digest_size=8).digest())
 
 
@@ -90,7 +91,7 @@ def _number(text: str) -> float:
         return math.nan
     if len(text) < 16 and text[0] in "+-.0123456789" and is_numeric(text):
         return float(text)
-    return float(text == "true") if text in ("true", "false") else _hash(text) >> 12
+    return float(text == "true") if text in ("true", "false") else text_key(text) >> 12
 
 
 def _values(column: Column, rows: Labels) -> Array:
@@ -114,7 +115,7 @@ def _row_keys(columns: Sequence[Column], rows: Labels) -> Keys:
     """
     keys = np.zeros(len(rows), dtype=np.uint64)
     for column in columns:
-        factor, values = np.uint64(_hash(name_key(column.name)) | 1), _values(column, rows)
+        factor, values = np.uint64(text_key(name_key(column.name)) | 1), _values(column, rows)
         if column.kind == "date":  # float32 would lose the seconds
             values = np.rint(values * 86_400) % 16_777_213
         for start in range(0, len(rows), _BLOCK):

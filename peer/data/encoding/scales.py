@@ -2,18 +2,22 @@
 
 The sites first agree on an encoding of names alone. Then they count their orders of magnitude, add
 up their means, and add up their distances from the common mean. Every site counts once.
+
+A category or a gap becomes an input only if three sites have it. The network's weights for any
+other would be changed by one or two sites alone, which their mean would show.
 """
 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key
-from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge
+from peer.data.encoding.summary import ColumnSummary, Moments, Summary, category_key, merge
 from peer.plan import Plan
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, Scale
@@ -40,6 +44,34 @@ def names_of(summary: Summary) -> Summary:
     target = None if summary.target is None else Moments(0.0, 1.0)
     public = {"columns": columns, "classes": tuple(sorted(summary.classes)), "target": target}
     return summary.model_copy(update={**public, "far": True})
+
+
+def merged_names(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
+    """Return the encoding of the sites' names, by peer index, without the categories that fewer
+    than three of them name. Two sites make no sums, and keep all."""
+    if len(summaries) < LEAST_MEMBERS:
+        return merge(summaries, plan)
+    sites = Counter(
+        pair
+        for summary in summaries.values()
+        for pair in {
+            _category(column, name) for column in summary.columns for name in column.categories
+        }
+    )
+
+    def usual(column: ColumnSummary) -> ColumnSummary:
+        kept = (own for own in column.categories if sites[_category(column, own)] >= LEAST_MEMBERS)
+        return column._replace(categories=tuple(kept))
+
+    narrowed = {
+        index: summary.model_copy(update={"columns": tuple(map(usual, summary.columns))})
+        for index, summary in summaries.items()
+    }
+    return merge(narrowed, plan)
+
+
+def _category(column: ColumnSummary, name: str) -> tuple[str, str]:
+    return name_key(column.name), category_key(name)
 
 
 def size_of(names: Encoding, step: int) -> int:
@@ -104,7 +136,7 @@ def with_scales(names: Encoding, totals: Sequence[Whole]) -> Encoding:
             scales.append(Scale(centre=float(f"{mean:.8g}"), scale=1.0 if count else float(usual)))
     columns, gaps = [], totals[0].reshape(-1, _COUNTS)[:, _GAPS]
     for column, scale, lacking in zip(names.columns, scales, gaps, strict=False):
-        keys: dict[str, object] = {"indicator": bool(lacking)}
+        keys: dict[str, object] = {"indicator": bool(lacking >= LEAST_MEMBERS)}
         if not column.categories:
             is_raw = names.clip is None and "date" not in column.kind
             keys |= {"fill": scale.centre} if is_raw else dict(scale)
@@ -117,7 +149,7 @@ def encoding_of(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     """Return the encoding that sites of these summaries agree on under a plan, by peer index."""
     if not plan.by_sums:
         return merge(summaries, plan)
-    names = merge({index: names_of(own) for index, own in summaries.items()}, plan)
+    names = merged_names({index: names_of(own) for index, own in summaries.items()}, plan)
     totals: list[Whole] = []
     while len(totals) < STEPS:
         totals.append(np.sum([site_values(s, names, totals) for s in summaries.values()], axis=0))

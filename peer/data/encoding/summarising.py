@@ -78,22 +78,28 @@ def _sample(values: Array) -> Array:
 
 
 def summarise(
-    columns: Sequence[Column], rows: Rows, *, identifiers: Collection[str], keep: Collection[str]
+    columns: Sequence[Column],
+    rows: Rows,
+    *,
+    identifiers: Collection[str],
+    keep: Collection[str],
+    least_gaps: int = 1,
 ) -> tuple[tuple[ColumnSummary, ...], bool]:
     """Return the summary of each column over some rows [m], and whether the numbers are far from
-    unit scale. Of `identifiers` it has the name alone; columns in `keep` are never free text."""
+    unit scale. Of `identifiers` it has the name alone; columns in `keep` are never free text.
+    A column is said to have gaps from `least_gaps` empty cells on."""
     found: dict[str, ColumnSummary] = {}
     numbers = []
     for column in columns:
         if column.name in identifiers:
             found[column.name] = ColumnSummary(column.name, "identifier")
         elif column.kind == "text":
-            found[column.name] = _of_text(column, rows, keep=column.name in keep)
+            found[column.name] = _of_text(column, rows, least_gaps, keep=column.name in keep)
         else:
             numbers.append(column)
     step = max(1, _BLOCK // max(1, len(rows)))
     blocks = map_blocks(
-        lambda at: _of_numbers(numbers[at : at + step], rows),
+        lambda at: _of_numbers(numbers[at : at + step], rows, least_gaps),
         range(0, len(numbers), step),
         len(rows),
     )
@@ -102,7 +108,9 @@ def summarise(
     return tuple(found[column.name] for column in columns), reach > LARGE or 0 < reach < SMALL
 
 
-def _of_numbers(columns: Sequence[Column], rows: Rows) -> tuple[list[ColumnSummary], float]:
+def _of_numbers(
+    columns: Sequence[Column], rows: Rows, least_gaps: int
+) -> tuple[list[ColumnSummary], float]:
     """Return the summaries of numbers or dates, and the largest root mean square among them."""
     parts = [column.values[rows] for column in columns]
     x = parts[0][None] if len(parts) == 1 else np.array(parts)
@@ -113,11 +121,12 @@ def _of_numbers(columns: Sequence[Column], rows: Rows) -> tuple[list[ColumnSumma
         kind: Kind = "empty" if not len(rows) or (gaps and np.isnan(own).all()) else "number"
         if kind == "number" and column.kind == "date":
             kind = "date-time" if (own % 1 > 0).any() else "date"
+        gaps = gaps and int(np.isnan(own).sum()) >= least_gaps
         found.append(ColumnSummary(column.name, kind, gaps, moments))
     return found, math.sqrt(np.nan_to_num(squares).max() / max(1, len(rows)))
 
 
-def _of_text(column: Column, rows: Rows, *, keep: bool) -> ColumnSummary:
+def _of_text(column: Column, rows: Rows, least_gaps: int, *, keep: bool) -> ColumnSummary:
     cells, places = distinct(column, rows)
     if not keep and len(cells) > max(MANY, 0.8 * len(rows)):
         return ColumnSummary(column.name, "identifier")
@@ -130,7 +139,7 @@ def _of_text(column: Column, rows: Rows, *, keep: bool) -> ColumnSummary:
     for count, cell in sorted(counted, reverse=True):
         if (name := category_name(cell, none=none)) is not None:
             counts[spelled.setdefault(category_key(name), name)] += count
-    missing = counts.total() < len(rows)
+    missing = len(rows) - counts.total() >= least_gaps
     if not counts:
         return ColumnSummary(column.name, "empty", missing)
     frequent = tuple(

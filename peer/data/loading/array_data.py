@@ -17,6 +17,8 @@ from peer.data.dataset.splits import DEFAULT_TEST, hashes, mixed, shard_indices,
 from peer.data.dataset.units import Content, Evidence, by_keys, content_of, count_of
 from peer.data.encoding.summarising import moments_of
 from peer.data.encoding.summary import ColumnSummary, Summary
+from peer.data.loading.by_row.classes import check_classes
+from peer.data.loading.by_row.split import held_by_row, sample_units
 from peer.data.loading.local_data import (
     LocalData,
     Reading,
@@ -61,8 +63,14 @@ class ArrayData(LocalData):
             )
         if self.standardise and (samples.base or samples.fields):
             raise UserError(f"{name}: these inputs cannot be scaled", "leave out standardise=")
+        self.counts_classes = False
+        """Whether the labels decide on the number of classes, although the plan has noise."""
+        if reading.is_private and self.targets == "classes" and not request.resumed:
+            self.counts_classes = not check_classes(samples, reading)
         share = fraction(request.options.get("test"))
         data = _parted(samples, reading, share)
+        if self.plan.epsilon:  # a unit's samples share one weight, and copies are no subject
+            data = replace(data, train_unit=None, test_unit=None)
         if (part := shard(request.options.get("shard"))) is not None:
             unit = None if "version" in request.options else data.train_unit
             data = _sharded(data, shard_indices(len(data.train_y), part, seed, name, unit))
@@ -71,6 +79,7 @@ class ArrayData(LocalData):
         elif not reading.dealt and data.base is None:  # its pixels identify an image
             data = replace(data, train_x=_spooled(data.train_x), test_x=_spooled(data.test_x))
         self._data = data
+        self.class_names = data.class_names
 
     @cached_property
     def summaries(self) -> list[Summary]:
@@ -155,9 +164,32 @@ def _compared(
     return parts, content_of(columns, label, np.arange(len(label)))
 
 
+def _split(
+    samples: tuple[Array, Array],
+    group: Labels,
+    item: Labels | None,
+    content: Content,
+    reading: Reading,
+    *,
+    share: float,
+) -> tuple[Labels, Labels]:
+    """Return the places of the training and of the test samples. Raises UserError."""
+    request, seed = reading.request, reading.plan.seed
+    if reading.is_private and reading.splits_by_row:
+        tested = held_by_row(sample_units(*samples, item), share, seed)
+        if tested.all():
+            raise UserError(f"{request.text} has no training samples", "give more samples")
+    elif item is not None:
+        return split_items(item, group, share, seed, request.text)
+    else:
+        strata = samples[1] if request.targets == "classes" else np.zeros_like(group)
+        tested = drawn(content.key, strata, group, share, reading)
+    return np.flatnonzero(~tested), np.flatnonzero(tested)
+
+
 def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
     """Return the samples with a test set: their own, or `share` of them that are held out."""
-    request, seed = reading.request, reading.plan.seed
+    request = reading.request
     name, targets, classes = request.text, request.targets, request.classes.count
     train = _checked(*samples.train, f"{name}, training data", targets, text=samples.text)
     content = Content()
@@ -167,12 +199,8 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         names, group = np.unique(samples.group or [""] * len(train[1]), return_inverse=True)
         share = share or DEFAULT_TEST
         if samples.item is None:
-            strata = train[1] if targets == "classes" else np.zeros_like(group)
             (train,), content = _compared([train], reading)
-            tested = drawn(content.key, strata, group, share, reading)
-            kept, held = np.flatnonzero(~tested), np.flatnonzero(tested)
-        else:
-            kept, held = split_items(samples.item, group, share, seed, name)
+        kept, held = _split(train, group, samples.item, content, reading, share=share)
         train, test = take(train, kept), take(train, held)
         if samples.group is not None:
             groups, train_group, test_group = tuple(names.tolist()), group[kept], group[held]
@@ -192,7 +220,9 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         units = [content.key.view(np.int64)[side] for side in (kept, held)]
         warn_of_copies(name, [Evidence(np.isin(np.arange(len(content.key)), held), content.whole)])
     if targets == "classes":
-        largest = max(int(train[1].max()), int(test[1].max()))
+        if reading.is_private and reading.card is not None:
+            classes = reading.card.schema.classes
+        largest = max(int(train[1].max()), int(test[1].max(initial=0)))
         count = _class_count(largest, samples.class_names, classes or samples.classes, name)
     elif (count := train[1].shape[1]) != test[1].shape[1]:
         raise UserError(f"{name}: {count} labels in training, {test[1].shape[1]} in the test data")
@@ -227,7 +257,7 @@ def _sharded(dataset: Dataset, chosen: Labels) -> Dataset:
 
 
 def _among(x: Array, count: int) -> bool:
-    return int(x.min()) >= 0 and int(x.max()) < count
+    return int(x.min(initial=0)) >= 0 and int(x.max(initial=0)) < count
 
 
 def _checked(

@@ -16,13 +16,16 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.encoding.columns import distinct, is_identifier
+from peer.data.dataset.splits import Keys
+from peer.data.encoding.columns import Rows, distinct, is_identifier
 from peer.data.encoding.summary import ColumnSummary, Summary
-from peer.data.loading.labels import Classes, RowLabels, read_labels
+from peer.data.loading.by_row.split import text_keys
+from peer.data.loading.labels import Classes, RowLabels
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import Base, predicted_tokens
+from peer.data.sources.roles import check_not_omitted
 from peer.data.sources.spec import encoded
 from peer.data.sources.tables import Tables, column_of
 from peer.data.tables.cells import is_missing
@@ -49,7 +52,10 @@ class ItemData(TableData):
 
     def _row_labels(self, table: Table) -> RowLabels:
         stored = self.reading.card and self.reading.card.base
-        columns = text_columns(table, self.roles, stored.columns if stored else ())
+        known = stored.columns if stored else ()
+        columns = text_columns(table, self.roles, known, by_length=not self.reading.is_private)
+        if "text" not in self.reading.request.options:
+            check_not_omitted(table, self.reading.request, columns, "text")
         self._columns = self._columns or columns
         texts = texts_of(table, columns)
         self._places[id(table)] = table, len(self._items)
@@ -58,13 +64,26 @@ class ItemData(TableData):
             rows = len(table)
             labels = RowLabels(np.zeros((rows, 1)), np.ones(rows, bool), np.zeros(rows, np.int64))
         else:
-            labels = read_labels(table, self.roles, self.targets, self.plan, named=self.read.images)
+            labels = super()._row_labels(table)
         empty = np.array([not text for text in texts], dtype=bool)
         if empty.all():
             raise UserError(f"{table.source} has no text", "name its column: #text=COLUMN")
         if len(lost := np.flatnonzero(empty & labels.present)):
             warn_once(f"{table.where(lost[0])}: no text; left out {len(lost):,} such rows")
         return labels._replace(present=labels.present & ~empty)
+
+    def _input_keys(self, site: Site, rows: Rows) -> Keys:
+        texts = texts_of(site.table.take(rows), self._columns)
+        if not self.read.images:
+            return text_keys(texts)
+        from peer.data.sources.images import picture_keys
+
+        return picture_keys(texts)
+
+    @property
+    def item_columns(self) -> tuple[str, ...]:
+        """The columns whose texts the base reads."""
+        return () if self.read.images else self._columns
 
     def _features(self, table: Table) -> tuple[tuple[Column, ...], frozenset[str]]:  # noqa: ARG002
         return (), frozenset()
@@ -107,7 +126,7 @@ class ItemData(TableData):
         self, encoding: Encoding, classes: Classes | None, *, complete: bool = False
     ) -> Dataset:
         data = super()._dataset(encoding, classes, complete=complete)
-        columns = () if self.read.images else self._columns
+        columns = self.item_columns
         base = replace(self._base, card=replace(self._base.card, columns=columns))
         x = base.inputs(self._items, language_model=self._predicts_tokens)
         data = replace(
@@ -125,15 +144,18 @@ _WORDS = 3
 """[choice] Mean number of words from which a column holds sentences, not names or categories."""
 
 
-def text_columns(table: Table, roles: TablePlan, known: Sequence[str] = ()) -> tuple[str, ...]:
+def text_columns(
+    table: Table, roles: TablePlan, known: Sequence[str] = (), *, by_length: bool = True
+) -> tuple[str, ...]:
     """Return the columns that the roles name, else those `known` from before, else the only one
-    with text, or with sentences. Raises UserError where that is ambiguous."""
+    with text, or `by_length` with sentences. Raises UserError where that is ambiguous."""
     names = roles.text or (known if all(map(table.find, known)) else ())
     others = (roles.group, roles.subject, roles.split_column, *roles.split_by_time, *roles.omit)
     used = {own.name for name in (*roles.labels, *others) if name and (own := table.find(name))}
     free = [column for column in table.columns if column.name not in used | table.index]
     texts = [column for column in free if column.kind == "text"]
-    found = [c.name for c in texts if not names and (len(texts) == 1 or _has_sentences(c))]
+    is_choice = by_length and len(texts) > 1
+    found = [c.name for c in texts if not names and (not is_choice or _has_sentences(c))]
     if names:
         found = [column_of(table, name).name for name in names]
     elif len(found) != 1:

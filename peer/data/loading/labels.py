@@ -56,10 +56,15 @@ def read_labels(
     """Return the labels of a table, and warn of rows without one. If they are `named` by folders,
     no word stands for a missing one. Raises UserError."""
     labels = _classes(table, roles, plan, named) if targets == "classes" else _numbers(table, roles)
-    if len(absent := np.flatnonzero(~labels.present)):
+    warn_of_absent(table, ~labels.present)
+    return labels
+
+
+def warn_of_absent(table: Table, is_absent: Array) -> None:
+    """Warn of the rows [m] that have no label."""
+    if len(absent := np.flatnonzero(is_absent)):
         count = "1 row" if len(absent) == 1 else f"{len(absent):,} rows"
         warn_once(f"{table.where(absent[0])}: no label; left out {count} without one")
-    return labels
 
 
 def _numbers(table: Table, roles: TablePlan) -> RowLabels:

@@ -27,6 +27,7 @@ from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Dataset, Samples
 from peer.data.dataset.lazy_rows import unread
 from peer.data.loading.array_data import ArrayData, check_image_size
+from peer.data.loading.by_row.split import check_draw
 from peer.data.loading.item_data import ItemData
 from peer.data.loading.local_data import LocalData, Reading
 from peer.data.loading.table_data import TableData
@@ -39,7 +40,7 @@ from peer.data.sources.version_1 import former_reader
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL
-from peer.plan.tables.data import Encoding, Targets
+from peer.plan.tables.data import Encoding, TablePlan, Targets
 
 __all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
 
@@ -54,10 +55,12 @@ def read_data(
     card: ModelCard | None = None,
     model: str | None = None,
     device: str = "cpu",
+    is_new: bool = False,
 ) -> LocalData:
     """Read the data that `spec` names, for a task that takes `targets`; see `Reading` for the rest.
 
-    `model` is what --model says; a pretrained one computes its features on `device`. Raises
+    `model` is what --model says; a pretrained one computes its features on `device`. A peer that
+    `is_new` has learned nothing yet, so its `card` is that of a model to start from. Raises
     UserError, in one line, for whatever cannot be used.
     """
     names = plan.class_names
@@ -73,13 +76,16 @@ def read_data(
         request, roles=plan.table, targets=targets, encoding=encoding, seed=plan.seed,
         model=plan.model, pretrained=uses_base(plan, model),
         labelled=plan.task.kind != LANGUAGE_MODEL, stored=card.dialect if card else None,
-        unnamed=card is not None and card.schema.class_names is None,
+        unnamed=card is not None and card.schema.class_names is None, dealt=dealt,
+        resumed=card is not None and not is_new,
+        by_cell=plan.has_noise and (not dealt or encoding is not None),
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
     if "version" in request.options:
         read = former_reader(read, request)
     found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
+    check_draw(reading, found.roles if isinstance(found, Tables) else TablePlan())
     if request.pretrained:
         return _for_base(found, reading, model, device)
     if not isinstance(found, Samples):

@@ -16,6 +16,7 @@ from peer.data.loading.advice import advise
 from peer.data.sources.spec import Request, flag
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding, Targets
 
 _IN_THE_PLAN = "give the plan an [encoding]: peer inspect --toml makes one of a public table"
@@ -32,6 +33,22 @@ class Reading:
     dealt: bool = False
     index: int | None = None
     card: ModelCard | None = None
+
+    @property
+    def is_private(self) -> bool:
+        """Whether noise is to protect these data: they are a device's own, and not built in."""
+        is_built_in = self.request.text.partition(":")[0] in DATA_SETS
+        return self.plan.has_noise and not (self.dealt or is_built_in)
+
+    @property
+    def splits_by_row(self) -> bool:
+        """Whether each row's side of the split depends on that row alone. Simulated sites split as
+        real ones do. Under DP-SGD, shards and the data of earlier releases keep their split."""
+        plan = self.plan
+        is_of_sites = self.is_private or (plan.has_noise and plan.partition.kind == "sites")
+        keeps_split = bool(self.request.options.keys() & {"shard", "version"})
+        keeps_split |= plan.partition.kind == "natural"
+        return bool(plan.epsilon) or (is_of_sites and not keeps_split)
 
 
 class LocalData(ABC):

@@ -37,7 +37,7 @@ def with_own_encodings(
         features = [column for column in site.features if column.name not in site.identifiers]
         kept = {column.name for column in map(site.table.find, keep) if column is not None}
         own = own_columns(site.table, features, train, shared, kept) if len(train) else None
-        if own is not None and (common := shared.target) is not None:
+        if own is not None and not site.labels.names and (common := shared.target) is not None:
             labels = scale_of(site.labels.values[train, 0]) or common
             centre = (labels.centre - common.centre) / common.scale
             target = Scale(centre=centre, scale=labels.scale / common.scale)

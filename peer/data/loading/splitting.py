@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import numpy as np
 
 from peer.base.names import name_key, printable
-from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import (
     DEFAULT_TEST,
@@ -33,6 +32,7 @@ from peer.data.dataset.units import (
     words_of,
 )
 from peer.data.encoding.columns import Rows, distinct
+from peer.data.loading.by_row.split import held_by_row, held_from, units_by_row
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.sources.spec import shard
@@ -49,11 +49,18 @@ _CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
 _TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
 
 
-def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: Reading) -> Site:
+def split_site(
+    site: Site,
+    groups: dict[str, Rows],
+    roles: TablePlan,
+    reading: Reading,
+    input_keys: Callable[[Site, Rows], Keys],
+) -> Site:
     """Return the site with the rows of its `groups` as training and test rows, its units, and its
     order in time. `site.unit`, if given, is filled in: the sites of a table can share it.
 
-    With `#version`, rows are drawn as by earlier releases. Raises UserError.
+    `input_keys` returns a key [m] of the inputs of some rows, for a split under noise. With
+    `#version`, rows are drawn as by earlier releases. Raises UserError.
     """
     table, is_former = site.table, "version" in reading.request.options
     group = np.full(len(table), -1)
@@ -63,19 +70,21 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     group, content = group[rows], _content(site, rows, roles)
     column, subjects = _subjects(site, rows, roles, content)
     unit, share = tied(content, subjects), roles.test or DEFAULT_TEST
-    if reading.plan.epsilon:
-        unit = _units_apart(site, rows, subjects if roles.subject else None)
+    if reading.splits_by_row:
+        unit = units_by_row(site, rows, input_keys(site, rows), subjects if roles.subject else None)
     has_ties = unit is not None and count_of(unit) < len(unit)
     if roles.split_column is not None:
         held = _marked(table, roles.split_column, rows).astype(bool)
+    elif roles.test_from:
+        held = held_from(table, roles, rows)
     elif roles.split_by_time:
         latest = [_latest(table, roles.split_by_time, own, share) for own in groups.values()]
         held = np.isin(rows, np.concatenate(latest))
+    elif reading.splits_by_row:
+        assert unit is not None
+        held = held_by_row(unit, share, reading.plan.seed)
     elif len(rows) == 1:
         held = np.zeros(1, dtype=bool)
-    elif reading.plan.epsilon:
-        assert unit is not None
-        held = mixed(unit, integer_seed(reading.plan.seed, Purpose.TEST_SPLIT)) < share * 2**64
     else:
         held = drawn(unit, site.labels.strata[rows], group, share, reading)
         held &= (has_ties and not is_former) or np.bincount(group)[group] > 1
@@ -100,18 +109,6 @@ def split_site(site: Site, groups: dict[str, Rows], roles: TablePlan, reading: R
     return site._replace(
         train=rows[train], test=rows[test], unit=units, in_time=times is not None, evidence=evidence
     )
-
-
-def _units_apart(site: Site, rows: Rows, subjects: Keys | None) -> Keys:
-    """Return units [m] that no other row has a say in, as epsilon needs them: the named `subjects`,
-    or else each row's cells and its number among its copies."""
-    keys = np.zeros(len(rows), dtype=np.uint64)
-    for column in site.table.columns:
-        keys = mixed(keys + cell_keys(column, rows))
-    order = keys.argsort(kind="stable")
-    ranks = np.arange(len(rows)) - np.searchsorted(keys[order], keys[order])
-    keys[order] += ranks.astype(np.uint64)
-    return keys if subjects is None else np.where(subjects > 0, subjects, keys)
 
 
 def drawn(unit: Keys | None, y: Rows, group: Rows, share: float, reading: Reading) -> Array:

@@ -15,11 +15,14 @@ from peer.base.names import natural, printable, shown
 from peer.data.dataset.classes import one_class
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import plan_line
+from peer.data.dataset.splits import Keys
 from peer.data.encoding.columns import Rows, dates_of, is_identifier
 from peer.data.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.advice import warn_of_lost_values
+from peer.data.loading.by_row.classes import planned_classes, planned_labels
+from peer.data.loading.by_row.split import input_keys
 from peer.data.loading.checks.check import check_fit, check_tables
 from peer.data.loading.checks.numbers import is_dated
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
@@ -29,6 +32,7 @@ from peer.data.loading.sites import Site, file_names, groups_of
 from peer.data.loading.split_notes import warn_of_split
 from peer.data.loading.splitting import split_site
 from peer.data.sources.mending import of_site
+from peer.data.sources.roles import check_not_omitted, without_omitted
 from peer.data.sources.tables import Tables, column_of, joined
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
@@ -49,6 +53,8 @@ class TableData(LocalData):
         super().__init__(reading)
         self.read, self.roles = read, read.roles
         self._groups: dict[str, Rows] = {}
+        self.picks_by_group = False
+        """Whether the column of the sites leaves some of the rows out."""
         partition = self.plan.partition
         self._apart = reading.dealt and partition.kind == "sites"
         if self._apart and self.roles.group is None:
@@ -83,14 +89,26 @@ class TableData(LocalData):
         if len(rows) == 1 and self.reading.dealt and not self._apart:
             raise UserError(f"{table.source} has one sample only: none is left to test on")
         unit = np.zeros(len(table), dtype=np.int64)  # one for all sites: they may be a thousand
-        for own, groups in self._parts(table, name, rows).items():
+        parts = self._parts(table, name, rows)
+        taken = sum(len(part) for groups in parts.values() for part in groups.values())
+        self.picks_by_group |= taken < len(rows)
+        for own, groups in parts.items():
             whole = Site(
                 own, of_site(table, own), labels, features, identifiers, rows[:0], rows[:0], unit
             )
-            yield split_site(whole, groups, self.roles, self.reading)
+            yield split_site(whole, groups, self.roles, self.reading, self._input_keys)
 
     def _row_labels(self, table: Table) -> RowLabels:
-        return read_labels(table, self.roles, self.targets, self.plan)
+        if self.targets == "classes" and self.reading.request.by_cell:
+            return planned_labels(table, self.roles, self.reading)
+        return read_labels(table, self.roles, self.targets, self.plan, named=self.read.images)
+
+    def _input_keys(self, site: Site, rows: Rows) -> Keys:
+        return input_keys(self.for_models(site), rows, self._fixed)
+
+    def for_models(self, site: Site) -> Site:
+        """Return a site whose table has only the columns that its owner lets a model read."""
+        return site._replace(table=without_omitted(site.table, self.reading.request))
 
     def _features(self, table: Table) -> tuple[tuple[Column, ...], frozenset[str]]:
         """Return the columns without another role, and the names of the identifiers among them."""
@@ -175,7 +193,14 @@ class TableData(LocalData):
 
     def _described(self, site: Site) -> tuple[tuple[ColumnSummary, ...], bool]:
         keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))
-        return summarise(site.features, site.train, identifiers=site.identifiers, keep=keep)
+        least_gaps = LEAST_ROWS if self.plan.averages else 1  # as for a category
+        return summarise(
+            site.features,
+            site.train,
+            identifiers=site.identifiers,
+            keep=keep,
+            least_gaps=least_gaps,
+        )
 
     def _summary(self, site: Site) -> Summary:
         columns, far = self._described(site)
@@ -229,8 +254,12 @@ class TableData(LocalData):
 
     def _fitted(self, encoding: Encoding) -> Dataset:
         """Return the data set by the federation's encoding, and warn of what does not fit it."""
+        needed = [column.name for column in encoding.columns if not column.optional]
+        check_not_omitted(self.sites[0].table, self.reading.request, needed, "encoding")
         classes = self._classes(encoding.classes)
-        check_fit(self.sites, self.roles, encoding, classes, is_new=self.reading.card is None)
+        is_new = self.reading.card is None
+        by_sums = self.plan.averages and not self.plan.encoding.columns
+        check_fit(self.sites, self.roles, encoding, classes, is_new=is_new, by_sums=by_sums)
         return self._dataset(encoding, classes)
 
     def _scales_exactly(self, encoding: Encoding) -> bool:
@@ -261,6 +290,8 @@ class TableData(LocalData):
     def _classes(self, labels: Sequence[str]) -> Classes | None:
         if self.targets != "classes":
             return None
+        if self.reading.request.by_cell:
+            return planned_classes(self.reading, self.roles)
         if (card := self.reading.card) is not None:
             return Classes(card.schema.classes, card.schema.class_names, self.roles.positive)
         classes = Classes.of(labels, self.roles.positive, self.plan)
@@ -323,10 +354,11 @@ class TableData(LocalData):
         if complete or not encoding.columns or (self.reading.dealt and not self._apart):
             return dataset
         keep = (*self.roles.keep, *self.roles.categorical)
-        return with_own_encodings(dataset, self.sites, sides, self.plan, keep)
+        sites = [*map(self.for_models, self.sites)]
+        return with_own_encodings(dataset, sites, sides, self.plan, keep)
 
     def _inputs(self, site: Site, rows: Array, encoding: Encoding, *, complete: bool) -> Array:
-        x = cells_of(site.table, rows, encoding)
+        x = cells_of(self.for_models(site).table, rows, encoding)
         if complete:
             check_complete(x, site.table, rows, encoding, "")
         return inputs_of(x, encoding)
@@ -346,7 +378,7 @@ class TableData(LocalData):
         """Return the class numbers [m] of rows; -1, and a warning, for a class that the federation
         lacks. Raises UserError where that would cost a fifth of the rows, or all training rows."""
         labels = site.labels
-        if self.plan.class_names is not None:
+        if self.plan.class_names is not None or self.reading.request.by_cell:
             return labels.strata[rows]  # numbered by the plan's list already
         y: Array = classes.numbers(labels.names)[labels.values[rows]]
         if len(lost := np.sort(rows[y < 0])):

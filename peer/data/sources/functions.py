@@ -12,8 +12,9 @@ from peer.base.user_code import import_callable, user_code_errors
 from peer.data.dataset.classes import renumbered
 from peer.data.dataset.dataset import Array, Dataset, Samples, is_text
 from peer.data.sources.arrays import as_array, from_arrays, from_one_hot
+from peer.data.sources.roles import ROLES
 from peer.data.sources.spec import Request
-from peer.data.sources.tables import DIALECT, ROLES, Tables, read_frames
+from peer.data.sources.tables import DIALECT, Tables, read_frames
 from peer.data.tables.reading import is_frame
 from peer.errors import UserError
 

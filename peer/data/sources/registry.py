@@ -11,6 +11,7 @@ from peer.base.files.user_files import parquet_parts, user_text
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
 from peer.data.sources import arrays, functions, tables, texts
+from peer.data.sources.roles import ROLES
 from peer.data.sources.spec import COMMON_OPTIONS, Request, decoded, split_list, split_spec
 from peer.data.tables.rules import FORMS
 from peer.errors import UserError
@@ -27,7 +28,7 @@ class Source:
     options: tuple[str, ...] = ()
 
 
-_TABLE = Source(tables.read_tables, (*tables.ROLES, *tables.DIALECT, "standardise"))
+_TABLE = Source(tables.read_tables, (*ROLES, *tables.DIALECT, "standardise"))
 
 
 def _read_images(request: Request) -> Samples | tables.Tables:
@@ -53,7 +54,7 @@ SOURCES: dict[str, Source] = {
     "images": Source(_read_images, ("size", "colour")),
     "text": Source(texts.read_text, ("words", "window", "vocabulary", "topic")),
 }
-_IMPORT = Source(functions.read_import, (*tables.ROLES, *FORMS, "decimal", "dates", "standardise"))
+_IMPORT = Source(functions.read_import, (*ROLES, *FORMS, "decimal", "dates", "standardise"))
 
 
 def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:

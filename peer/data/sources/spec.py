@@ -43,7 +43,9 @@ class Request:
     `|`, the options, the plan's classes and `roles` of columns, the labels that the task takes,
     the `encoding` where it is known already, and the plan's `seed` and `model`. `pretrained`: a
     base reads the samples. Those of a language model are not `labelled`. `stored` is the dialect
-    of a stored model, whose rules go on holding. `unnamed`: that model's classes have no names."""
+    of a stored model, whose rules go on holding. `unnamed`: that model's classes have no names.
+    `dealt`: all peers read these very data. `resumed`: the peer has a model of them already.
+    `by_cell`: no row may change how another is read."""
 
     text: str
     argument: str
@@ -59,10 +61,13 @@ class Request:
     labelled: bool = True
     stored: Dialect | None = None
     unnamed: bool = False
+    dealt: bool = False
+    resumed: bool = False
+    by_cell: bool = False
 
 
 COMMON_OPTIONS = ("shard", "test", "version")
-LISTS = ("text", "omit", "keep", "categorical", "positive", "split_by_time")
+LISTS = ("text", "omit", "keep", "categorical", "positive", "split_by_time", "test_from")
 """Options that take several values, between `|`; `split_list` takes them apart."""
 
 

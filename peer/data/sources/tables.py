@@ -10,25 +10,23 @@ from functools import reduce
 from typing import Any, NamedTuple
 
 import numpy as np
-from pydantic import ValidationError
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
 from peer.data.encoding.columns import as_numbers, distinct
+from peer.data.sources.by_cell import CellReader
 from peer.data.sources.mending import check_sites
-from peer.data.sources.spec import LISTS, Request, fraction, split_list
-from peer.data.tables.cells import clean
+from peer.data.sources.roles import check_roles, omitted_by_owner, roles_in, skipped
+from peer.data.sources.spec import Request, fraction
 from peer.data.tables.mending import NO_MATCH
 from peer.data.tables.reading import from_frame, named_files, read_table
 from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Column, Dialect, Table
 from peer.errors import UserError
-from peer.plan.mistakes import describe
 from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
 
-ROLES = tuple(key for key in TablePlan.model_fields if key != "test")
 DIALECT = tuple(field.name for field in fields(Dialect))
-"""The options of a table's spec."""
+"""The options of a table's spec, beside the roles of its columns."""
 _LABEL, _SIDE = "(label)", "(side)"
 """Columns that are added to a data frame whose labels and test rows come apart from it."""
 
@@ -48,7 +46,7 @@ def read_tables(request: Request, *, quiet: bool = False) -> Tables:
 
     Unless `quiet`, warns of what was skipped. Raises UserError.
     """
-    roles = _roles(request)
+    roles = roles_in(request)
     expect = (*roles.labels, *roles.text, *filter(None, (roles.group, roles.split_column)))
     # A quiet look, which finds the task, must see that labels have names.
     numbers = quantities(request.encoding)
@@ -65,7 +63,7 @@ def read_tables(request: Request, *, quiet: bool = False) -> Tables:
 def read_frames(request: Request, frames: Sequence[Any], labels: Sequence[Any] = ()) -> Tables:
     """Read a data frame, or one to train and one to test. `labels` are an array [m] or [m, labels]
     for each, unless a column holds them. Raises UserError."""
-    roles = _roles(request)
+    roles = roles_in(request)
     tables = [from_frame(frame, request.text, **_reading(request, roles)) for frame in frames]
     for place, y in enumerate(labels):
         table, count = tables[place], len(frames[place])
@@ -84,22 +82,6 @@ def read_frames(request: Request, frames: Sequence[Any], labels: Sequence[Any] =
         side = _SIDE if len(frames) == 2 else roles.split_column
         roles = roles.model_copy(update={"label": names, "split_column": side})
     return Tables((joined(_checked(tables, request, roles)),), roles, frames=True)
-
-
-def _roles(request: Request) -> TablePlan:
-    """Return the plan's roles of columns, with those of the spec in their place."""
-    given: dict[str, Any] = {}
-    for key, value in request.options.items():
-        if key in ROLES:
-            given[key] = tuple(map(clean, split_list(value))) if key in LISTS else clean(value)
-    if "label" in given and request.targets == "numbers":
-        given["label"] = tuple(given["label"].split("|"))
-    if "test" in request.options:
-        given["test"] = fraction(request.options["test"])
-    try:
-        return TablePlan.model_validate(request.roles.model_dump() | given)
-    except ValidationError as error:
-        raise UserError(f"{request.text}: {describe(error)}") from None
 
 
 def own_roles(request: Request, **columns: Any) -> TablePlan:
@@ -132,13 +114,13 @@ def _reading(request: Request, roles: TablePlan) -> dict[str, Any]:
     labels = roles.labels if request.targets == "classes" else ()
     text = (*labels, *roles.text, *roles.categorical)
     text += tuple(filter(None, (roles.group, roles.subject, roles.split_column)))
-    needed = set(map(name_key, (*roles.labels, *roles.split_by_time, *text)))
     return {
         "dialect": _given(request),
         "fallback": with_rules(Dialect(), rules_of(request.stored or Dialect())),
         "sites": [roles.group] if roles.group else [],
         "text": (*text, *categorical(request.encoding)),
-        "skip": [name for name in roles.omit if name_key(name) not in needed],
+        "skip": skipped(request, roles),
+        "retype": CellReader(request, roles) if request.by_cell else None,
     }
 
 
@@ -153,6 +135,8 @@ def _tell_notes(tables: Sequence[Table]) -> None:
 
 def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tuple[Table, ...]:
     """Return the tables. Raises UserError for a column with a role that is not there."""
+    for table in tables:
+        check_roles(table, request, roles)
     if both := set(roles.omit) & set(roles.labels):
         raise UserError(f"the column {printable(both.pop())!r} is omitted, and used")
     if len(roles.labels) > 1 and request.targets != "numbers":
@@ -181,7 +165,7 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         if names := getattr(roles, role):
             there = {name_key(name) for table in tables for name in table.header}
             for name in (name for name in names if name_key(name) not in there):
-                if role in request.options:
+                if name in omitted_by_owner(request) if role == "omit" else role in request.options:
                     column_of(tables[0], name)
                 warn_once(f"{tables[0].source} has no column {printable(name)!r} (table.{role})")
     return tuple(tables)

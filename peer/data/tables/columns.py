@@ -104,11 +104,17 @@ class _Typing:
     def _column(self, column: Column) -> Column:
         if column.kind != "text":
             return column
+        options, inferred = self.options, self._inferred(column)
+        if options.retype is None:
+            return inferred
+        return options.retype(options.mending.names[column.name], column, inferred, options.dialect)
+
+    def _inferred(self, column: Column) -> Column:
         found = self.readings.pop(column.name)
         if found is None:
-            return _text(column)
+            return clean_text(column)
         if column.name in self.options.text:
-            return _text(self._respelled(column, found))
+            return clean_text(self._respelled(column, found))
         values = self._values(column, found)
         if found.stray.any():
             count = np.count_nonzero(found.stray[column.values])
@@ -215,7 +221,7 @@ def _only(words: set[str] | frozenset[str]) -> str | None:
     return min(words) if len(words) == 1 else None
 
 
-def _text(column: Column) -> Column:
+def clean_text(column: Column) -> Column:
     """Return a column with clean levels; those that become equal are merged."""
     levels: dict[str, int] = {}
     codes = [levels.setdefault(clean(level), len(levels)) for level in column.levels]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from peer.base.names import name_key, printable
 from peer.data.tables.rules import Fitted, fitted, for_site, names_of_file, rules_of
-from peer.data.tables.table import Dialect
+from peer.data.tables.table import Column, Dialect
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_COLUMNS
 
@@ -28,6 +28,10 @@ SEPARATORS = {"tab": "\t", "semicolon": ";", "pipe": "|", "comma": ",", "space":
 MARKS = {"point": ".", "comma": ","}
 ORDERS = ("dmy", "mdy", "ymd")
 
+Retype = Callable[[str, Column, Column, Dialect], Column]
+"""Returns the column to use, given its new name, its raw text, what the reader has made of that,
+and the dialect that the owner has stated."""
+
 
 @dataclass(frozen=True)
 class Options:
@@ -43,6 +47,7 @@ class Options:
     aliases: Mapping[str, str] = field(default_factory=dict)
     numbers: frozenset[str] = frozenset()
     verbatim: bool = False
+    retype: Retype | None = None
     mending: Fitted = field(default_factory=lambda: Fitted({}))
 
     def among(self, header: Collection[str]) -> Options:

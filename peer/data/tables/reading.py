@@ -21,7 +21,15 @@ from peer.data.tables.formats.arff import is_arff, read_arff
 from peer.data.tables.formats.delimited import Content, copied, decoded, read_delimited
 from peer.data.tables.formats.workbooks import read_workbook
 from peer.data.tables.frames import is_frame, read_frame
-from peer.data.tables.options import MAX_LINE, Options, check_bytes, keys, unreadable, validated
+from peer.data.tables.options import (
+    MAX_LINE,
+    Options,
+    Retype,
+    check_bytes,
+    keys,
+    unreadable,
+    validated,
+)
 from peer.data.tables.rules import rules_of
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
@@ -52,6 +60,7 @@ def read_table(
     sites: Collection[str] = (),
     aliases: Mapping[str, str] | None = None,
     verbatim: bool = False,
+    retype: Retype | None = None,
 ) -> Table:
     """Read a file of one of the `formats`, gzipped or not, or a folder of Parquet files.
 
@@ -64,7 +73,8 @@ def read_table(
     The table is mended by the rules of `dialect`, and by those of `fallback` that they do not
     replace; all names above are the new ones. A rule's site is the file's name, or a cell of the
     column in `sites`. `aliases` rename columns before any rule does. With `verbatim`, the columns
-    `text` are as the file has them, and no rule changes a cell.
+    `text` are as the file has them, and no rule changes a cell. `retype` has the last word on each
+    column of raw text.
 
     Raises UserError for a file that is damaged, ambiguous or past a limit of `options`.
     """
@@ -84,6 +94,7 @@ def read_table(
         aliases or {},
         frozenset(numbers),
         verbatim,
+        retype,
     )
     try:
         return arrow.read_parquet_set(path, options) if _is_set(path) else _read(path, options)
@@ -101,6 +112,7 @@ def from_frame(
     fallback: Dialect = _UNKNOWN,
     sites: Collection[str] = (),
     aliases: Mapping[str, str] | None = None,
+    retype: Retype | None = None,
 ) -> Table:
     """Read what `is_frame` accepts, as `read_table` does; messages call it `source`.
 
@@ -109,7 +121,8 @@ def from_frame(
     options = Options(
         source, validated(dialect), validated(fallback), frozenset(text), frozenset(skip)
     )
-    return read_frame(frame, replace(options, sites=frozenset(sites), aliases=aliases or {}))
+    options = replace(options, sites=frozenset(sites), aliases=aliases or {}, retype=retype)
+    return read_frame(frame, options)
 
 
 def read_prose(path: Path) -> str:

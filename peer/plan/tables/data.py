@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import datetime
 import hashlib
+import re
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, ValidationInfo, field_validator, model_validator
@@ -54,7 +56,8 @@ class TaskPlan(PlanTable):
 
 
 class TablePlan(PlanTable):
-    """The roles of a table's columns at every peer. An option of --data replaces its key."""
+    """The roles of a table's columns at every peer. An option of --data replaces its key, or adds
+    to omit."""
 
     label: Text | tuple[Text, ...] | None = Field(
         default=None, description="column of the label; a custom task may have several"
@@ -85,6 +88,11 @@ class TablePlan(PlanTable):
     split_by_time: tuple[Text, ...] = Field(
         default=(), description="columns that order rows in time; the last rows are for testing"
     )
+    test_from: tuple[Text, ...] = Field(
+        default=(),
+        description="where the test rows of split_by_time begin: for each of its columns a date "
+        "such as 2025-01-31, or a whole number; a plan with noise needs it",
+    )
     test: float | None = Field(
         default=None, gt=0, lt=1, description="share of the rows for testing; 0.2 if not given"
     )
@@ -111,8 +119,24 @@ class TablePlan(PlanTable):
             return str(value) if info.field_name == "label" else [str(value)]
         return value
 
+    @field_validator("test_from", mode="before")
+    @classmethod
+    def _times(cls, value: object) -> object:
+        times = [*map(str, value if isinstance(value, list | tuple) else [value])]
+        try:
+            return [
+                own if re.fullmatch("-?[0-9]+", own) else str(datetime.date.fromisoformat(own))
+                for own in times
+            ]
+        except ValueError:
+            raise ValueError("write a date such as 2025-01-31, or a whole number") from None
+
     @model_validator(mode="after")
     def _one_split(self) -> Self:
+        if self.test_from and (len(self.test_from) != len(self.split_by_time) or self.test):
+            raise ValueError(
+                "test_from needs a value for each column of split_by_time, and no test"
+            )
         if self.split_column is not None and (self.split_by_time or self.test):
             raise ValueError("split_column goes with neither split_by_time nor test")
         return self

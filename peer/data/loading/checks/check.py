@@ -27,6 +27,7 @@ from peer.data.tables.table import Column, Dialect, Table
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 
+_THREE_SITES = " (sums take only categories that three sites have, and own models take all)"
 _FEDERATED = "the federated model"
 _TELLING = 10
 """Rows from which a site is compared with the federation's scale."""
@@ -65,13 +66,16 @@ def check_fit(
     classes: Classes | None,
     *,
     is_new: bool = False,
+    by_sums: bool = False,
 ) -> None:
     """Warn of the sites' columns and labels that do not fit the federation's encoding and classes.
 
     Raises UserError for a column that a table seems to have under another name, and where a site
-    that `is_new` has only labels of its own, which would all count as negative.
+    that `is_new` has only labels of its own, which would all count as negative. An encoding
+    that was agreed `by_sums` lacks rare categories on purpose, and the notes say so.
     """
-    notes = list(_column_notes(sites, roles, encoding))
+    why = _THREE_SITES * by_sums
+    notes = list(_column_notes(sites, roles, encoding, why))
     parts = [(site, _where(site), site.name * (len(sites) > 1), _rows(site)) for site in sites]
     for wanted in encoding.columns[:MOST_COLUMNS]:
         name, listed, spelled = wanted.name, wanted.categories, []
@@ -90,7 +94,7 @@ def check_fit(
                 # A first site's category with `LEAST_ROWS` training rows would be listed.
                 least = 2 * LEAST_ROWS if known else LEAST_ROWS
                 notes += names.unknown_notes(
-                    where, at, column, rows, listed, least=least, model=_FEDERATED
+                    where, at, column, rows, listed, least=least, model=_FEDERATED, why=why
                 )
         notes += names.spelling_notes(spelled, name, listed, label=False)
     if classes is not None:
@@ -102,7 +106,9 @@ def check_fit(
     tell(notes)
 
 
-def _column_notes(sites: Sequence[Site], roles: TablePlan, encoding: Encoding) -> Iterator[Note]:
+def _column_notes(
+    sites: Sequence[Site], roles: TablePlan, encoding: Encoding, why: str
+) -> Iterator[Note]:
     """Yield notes of columns that only some sites have, and warn of the others that are unused."""
     left_out: dict[str, dict[str, None]] = defaultdict(dict)
     for site in {id(site.labels): site for site in sites}.values():
@@ -114,7 +120,8 @@ def _column_notes(sites: Sequence[Site], roles: TablePlan, encoding: Encoding) -
                 left_out[reason][column.name] = None
                 continue
             spare.append(name := column.name)
-            text = f"cells of {quoted(name)} are left out of the federated model: {reason}; "
+            text = f"cells of {quoted(name)} are left out of the federated model: {reason}"
+            text += f"{why}; " if column.kind == "text" else "; "
             text += "bootstrap change adds it once most sites have it; " * (len(sites) == 1)
             text += "if the others call it differently, add "
             text += mending_option("rename", (name, "NEW"), site=at)

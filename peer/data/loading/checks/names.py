@@ -61,8 +61,9 @@ def unknown_notes(
     *,
     least: float,
     model: str,
+    why: str = "",
 ) -> list[Note]:
-    """Return a note of the categories of some rows [m] that are not `listed`.
+    """Return a note of the categories of some rows [m] that are not `listed`, maybe with `why`.
 
     [choice] Rare ones are expected. So there is a note only if one has `least` rows or is spelled
     nearly as a listed one, or if all together fill a fifth of many rows.
@@ -83,7 +84,7 @@ def unknown_notes(
     else:
         examples = shown([f"{own} ({unknown[own]:,})" for own in names], 4)
         option = recoding(name, told or names, [*known, *unknown], listed, site)
-        text = f"hold categories that {model} does not know: {examples}; it knows "
+        text = f"hold categories that {model} does not know{why}: {examples}; it knows "
         text += f"{shown(listed, 6)}; for another spelling, add {option}"
     text = f"cells of {quoted(name)} {text}"
     return [Note("unknown categories", where, name, unknown.total(), len(rows), text)]

@@ -183,7 +183,7 @@ def test_a_site_in_another_unit_is_warned(caplog):
 
 
 def test_under_privacy_only_the_plan_gives_the_encoding():
-    private = Plan(n=2, data="own", privacy={"noise": 1.0})
+    private = Plan(n=2, data="own", privacy={"noise": 1.0}, class_names=sorted({*clinic(0).state}))
     data = local(clinic(0), plan=private)
     assert data.summary() is None
     with pytest.raises(UserError) as caught:

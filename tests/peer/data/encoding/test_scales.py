@@ -32,7 +32,7 @@ def test_scales_of_any_magnitude_are_those_of_the_mixture(seed):
 
 def test_a_site_in_another_unit_spoils_no_scale_and_gaps_are_marked():
     (column,) = encoding_of(
-        summaries((5, 1), (5, 1), (5, 1), (5e3, 1e3), missing=[1]), PLAN
+        summaries((5, 1), (5, 1), (5, 1), (5e3, 1e3), missing=[0, 1, 3]), PLAN
     ).columns
     assert (column.centre, column.scale, column.indicator) == (5, 1, True)
 

@@ -218,7 +218,11 @@ def test_regression_and_privacy_work_on_features(base, tmp_path):
     frame.assign(price=100 + 50 * (frame.pop("topic") == "tool")).to_csv("a.csv", index=False)
     plan = base_plan(task={"kind": "regression"}, rounds=10)
     assert trained(plan, "a.csv#label=price", base("bert"))[1].metrics["r2"] > 0.7
-    plan = base_plan(privacy={"noise": 1.0, "repeatable": True, "epsilon": 50}, rounds=10)
+    plan = base_plan(
+        privacy={"noise": 1.0, "repeatable": True, "epsilon": 50},
+        rounds=10,
+        class_names=["100", "150"],
+    )
     assert trained(plan, "a.csv#label=price", base("bert"))[1].accuracy > 0.85
 
 
