@@ -618,6 +618,7 @@ class Worker(Gauges):
             class_names=schema.class_names,
             target=job.target,
             pretrained=job.card.base is not None,
+            encoding=job.card.encoding,
             coded=job.card.is_coded,
             in_time=bool(arrays["in_time"][job.first + i]),
             own=job.own.get(job.first + i),

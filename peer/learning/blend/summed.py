@@ -16,7 +16,7 @@ from peer.learning.blend.estimators import Boosted, Estimator, Linear, row_weigh
 from peer.learning.sums.common import Common, common_models
 from peer.learning.sums.personal import linear_forms, tree_forms
 from peer.learning.sums.private import private_models
-from peer.learning.sums.rows import FOLDS, Program, Rows, Site
+from peer.learning.sums.rows import FOLDS, Meeting, Program, Rows, Site
 from peer.learning.sums.trees import DEPTH, LEAVES, Trees
 from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each
@@ -39,7 +39,7 @@ def site_of(plan: Plan, index: int, data: PeerData) -> Site:
     fold, weight = fold_of_each(plan, index, data, FOLDS)[kept], weight[kept].clip(max=_HEAVIEST)
     # A hash of the rows is unknown to others, and yet the same live and in the laboratory.
     secret = int.from_bytes(sha256(x.tobytes() + y.tobytes()).digest()[:8], signed=True)
-    return Site(index, x, y, fold, weight, classes, data.pretrained, secret)
+    return Site(index, x, y, fold, weight, classes, data.pretrained, secret, data.encoding)
 
 
 def private_site_of(index: int, data: PeerData) -> Site:
@@ -61,11 +61,14 @@ def common_program(
     budgets: Mapping[int, SharedBudget],
     members: tuple[int, ...],
     serial: int,
+    *,
+    meeting: Meeting | None = None,
 ) -> Program[Common | None]:
     """Fit the plan's common models: see `common_models`, or `private_models` under `epsilon`."""
     if plan.epsilon:
-        return private_models(plan, sites, budgets, members, serial)
-    return common_models(sites, plan.seed, members, serial)
+        return private_models(plan, sites, budgets, members, serial, meeting=meeting)
+    counts_inputs = meeting is None or meeting.counts_inputs
+    return common_models(sites, plan.seed, members, serial, counts_inputs=counts_inputs)
 
 
 def _classes_of(data: PeerData) -> int:

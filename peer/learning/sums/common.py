@@ -9,7 +9,8 @@ from typing import Self
 import numpy as np
 
 from peer.learning.sums.linear import linear_model
-from peer.learning.sums.rows import FOLDS, Numbers, Program, Rows, Site, outputs_of
+from peer.learning.sums.rare import Hidden, rare_at_site, rare_inputs
+from peer.learning.sums.rows import FOLDS, Numbers, Program, Regrouped, Rows, Site, outputs_of
 from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
 from peer.plan.tables.common import LEAST_MEMBERS
 
@@ -70,11 +71,46 @@ def can_fit(inputs: int, classes: int) -> bool:
 
 
 def common_models(
-    sites: list[Site], seed: int, members: tuple[int, ...], serial: int
+    sites: list[Site],
+    seed: int,
+    members: tuple[int, ...],
+    serial: int,
+    *,
+    counts_inputs: bool = True,
 ) -> Program[Common]:
-    """Fit the common models of the `members`, of whose `sites` this program has the rows."""
-    rows = Rows(sites, members, seed, serial)
-    linear, trees = (yield from linear_model(rows)), None
-    if rows.classes <= MOST_CLASSES and not sites[0].pretrained:
+    """Fit the common models of the `members`, of whose `sites` this program has the rows.
+
+    Rare inputs stay out: see `peer.learning.sums.rare`, and `Meeting.counts_inputs`. After a
+    dropout they are counted again, and if more have become rare, the fit begins anew.
+    """
+    if sites[0].pretrained:  # every row has all features
+        return (yield from _fitted(Rows(sites, members, seed, serial)))
+    if not counts_inputs:
+        sites = [rare_at_site(site).applied_to(site) for site in sites]
+        return (yield from _fitted(Rows(sites, members, seed, serial)))
+    fit: Program[Common] | None = None
+    hidden = Hidden()
+    while True:
+        while isinstance(rare := (yield from rare_inputs(sites, members)), Regrouped):
+            members = rare.members
+        try:
+            if fit is not None and hidden.covers(rare):
+                question = fit.send(Regrouped(members))
+            else:
+                hidden = rare
+                fit = _fitted(Rows([*map(hidden.applied_to, sites)], members, seed, serial))
+                question = next(fit)
+            while not isinstance(answer := (yield question), Regrouped):
+                question = fit.send(answer)
+        except StopIteration as end:
+            common: Common = end.value
+            return common
+        members = answer.members
+
+
+def _fitted(rows: Rows) -> Program[Common]:
+    linear = yield from linear_model(rows)
+    trees = None
+    if rows.classes <= MOST_CLASSES and not rows.sites[0].pretrained:
         trees = yield from boosted_trees(rows, linear)
-    return Common(serial, rows.members, linear, trees)
+    return Common(rows.serial, rows.members, linear, trees)

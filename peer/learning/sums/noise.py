@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.sums.rows import LARGEST_GROUP, Numbers, Program, Regrouped, Rows, Sum
+from peer.learning.sums.rows import LARGEST_GROUP, Meeting, Numbers, Program, Regrouped, Rows, Sum
 from peer.learning.training.budget import SharedBudget
 from peer.plan.tables.common import LEAST_MEMBERS
 
@@ -32,18 +32,32 @@ def colluders(group: int) -> int:
     return max(1, group // 4)
 
 
-def share_of_noise(members: int) -> float:
+def share_of_noise(members: int, trusted: int | None = None) -> float:
     """Return the standard deviation that one of so many members adds, for 1 in the sum. It holds
-    for the smallest group, because each group's sum is opened by itself."""
+    for the smallest group, because each group's sum is opened by itself.
+
+    A member may rely on only so many `trusted` ones of its group, itself included. It cannot know
+    whom those rely on, so it counts on their usual shares, and adds all the rest itself.
+    """
     group = members // -(-members // LARGEST_GROUP)
-    return 1 / math.sqrt(group - colluders(group))
+    usual = 1 / math.sqrt(group - colluders(group))
+    if trusted is None or trusted >= group:
+        return usual
+    honest_others = max(0, trusted - 1 - colluders(trusted))
+    return math.sqrt(1 - honest_others * usual**2)
 
 
 class NoisySums:
-    """The sums of some `rows`, whose sites pay for them from their `budgets`, by member."""
+    """The sums of some `rows`, whose sites pay for them from their `budgets`, by member. A live
+    member has the `meeting` in which it gives them."""
 
-    def __init__(self, rows: Rows, budgets: Mapping[int, SharedBudget]) -> None:
-        self._rows, self._budgets, self._level = rows, budgets, 1.0
+    def __init__(
+        self, rows: Rows, budgets: Mapping[int, SharedBudget], meeting: Meeting | None = None
+    ) -> None:
+        self._rows = rows
+        self._budgets = budgets
+        self._meeting = meeting or Meeting()
+        self._level = 1.0  # the part of the whole budget that this fit spends
 
     def agree(self) -> Program[bool]:
         """Settle how much of the whole budget this fit spends; return False if too few have any.
@@ -69,11 +83,12 @@ class NoisySums:
 
         One row or subject must move them by a Euclidean length of at most `sensitivity`. The sum
         costs this `part` of the fit's budget. It is None if the step is lost: a collector may have
-        seen it all the same, so it is paid for, and not asked again.
+        seen it all the same, so it is paid for, and not asked again. Only the very same groups
+        repeat a step, with the same noise, which opens the same totals.
         """
         rows = self._rows
         sigma = next(iter(self._budgets.values())).sigma(part * self._level)
-        deviation = sigma * sensitivity * share_of_noise(len(rows.members))
+        deviation = sigma * sensitivity * share_of_noise(len(rows.members), self._meeting.trusted)
         total = np.zeros((), np.int64)
         for site, start, size in zip(rows.sites, rows.starts, rows.sizes, strict=True):
             if site.member in rows.members:
@@ -84,4 +99,6 @@ class NoisySums:
         if isinstance(answer, Regrouped):
             rows.members = answer.members
             return None
-        return Noisy(answer.large.astype(np.float64), deviation * math.sqrt(len(rows.members)))
+        # All members must go on alike, so they leave out what some have added for strangers.
+        usual = sigma * sensitivity * share_of_noise(len(rows.members))
+        return Noisy(answer.large.astype(np.float64), usual * math.sqrt(len(rows.members)))

@@ -20,7 +20,7 @@ import numpy as np
 from peer.data.encoding.inputs import Layout
 from peer.learning.sums.common import MOST_CLASSES, Common
 from peer.learning.sums.noise import Noisy, NoisySums
-from peer.learning.sums.rows import FOLDS, LARGEST_W, X_UNIT, Numbers, Program, Rows, Site
+from peer.learning.sums.rows import FOLDS, LARGEST_W, X_UNIT, Meeting, Numbers, Program, Rows, Site
 from peer.learning.sums.trees import DEPTH, LEAVES, NEVER, TREES, Trees
 from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
@@ -76,11 +76,14 @@ def private_models(
     budgets: Mapping[int, SharedBudget],
     members: tuple[int, ...],
     serial: int,
+    *,
+    meeting: Meeting | None = None,
 ) -> Program[Common | None]:
     """Fit the common models of the `members`, of whose `sites` this program has the rows and the
     `budgets`. Return None if too few of them have any budget left."""
     rows = Rows(sites, members, plan.seed, serial)
-    sums, inputs = NoisySums(rows, budgets), Inputs.of(plan.encoding, rows.x.shape[1])
+    sums = NoisySums(rows, budgets, meeting)
+    inputs = Inputs.of(plan.encoding, rows.x.shape[1])
     if not (yield from sums.agree()):
         return None
     has_trees = rows.classes <= MOST_CLASSES and not sites[0].pretrained

@@ -8,6 +8,7 @@ programs have one site each.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from hashlib import sha256
 from typing import Any, NamedTuple, TypeVar
@@ -16,6 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.rng import Purpose, generator
+from peer.plan.tables.data import Encoding
 
 Numbers = npt.NDArray[Any]
 Result = TypeVar("Result")
@@ -37,7 +39,7 @@ class Site(NamedTuple):
     """The training rows of a `member`: inputs `x` [m, inputs], labels `y` [m] (classes or
     standardised numbers), and each row's `fold` [m] and class `weight` [m]. `classes` is 1 for
     numbers. `pretrained`: the inputs are the features of a pretrained model. The `secret` decides
-    which rows a sum is of, so that nobody else knows it."""
+    which rows a sum is of, so that nobody else knows it. The `encoding` has made the inputs."""
 
     member: int
     x: Numbers
@@ -47,6 +49,7 @@ class Site(NamedTuple):
     classes: int
     pretrained: bool = False
     secret: int = 0
+    encoding: Encoding | None = None
 
 
 class Sum(NamedTuple):
@@ -61,6 +64,16 @@ class Regrouped(NamedTuple):
     """The step is lost, and these `members` go on."""
 
     members: tuple[int, ...]
+
+
+@dataclass
+class Meeting:
+    """What a member knows of the others in its sums. A live member renews it at each meeting."""
+
+    counts_inputs: bool = True
+    """Whether all members begin a fit by counting rare inputs. Those of release 0.4.0 do not."""
+    trusted: int | None = None
+    """How many members of its group the owner's floor lists, itself included; None without one."""
 
 
 Program = Generator[Sum, Sum | Regrouped, Result]
@@ -93,7 +106,10 @@ class Rows:
     def __init__(
         self, sites: Sequence[Site], members: Sequence[int], seed: int, serial: int
     ) -> None:
-        self.members, self.sites, self._seed, self._serial = tuple(members), sites, seed, serial
+        self.members = tuple(members)
+        self.sites = sites
+        self.serial = serial
+        self._seed = seed
         self.x = np.concatenate([site.x for site in sites])
         self.sizes = np.array([len(site.y) for site in sites])
         self.starts = self.sizes.cumsum() - self.sizes
@@ -123,7 +139,7 @@ class Rows:
         Another list of members, or another fit, gives other numbers. Otherwise two totals could
         differ by exactly the answer of the one member that has gone, or has new rows.
         """
-        keys = (self._key(step, self._serial, own.member, own.secret) for own in self.sites)
+        keys = (self._key(step, self.serial, own.member, own.secret) for own in self.sites)
         draws = [generator(self._seed, Purpose.SUMS, t=key) for key in keys]
         sizes = zip(draws, self.sizes, strict=True)
         return np.hstack([rng.random((FOLDS, size), np.float32) for rng, size in sizes])

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.membership_file import Credentials
 from peer.network.security.offences import Offence
 from peer.plan import Plan
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
 from peer.rounds.live.context import PeerContext
 from peer.rounds.program import resume
 from peer.rounds.sums.roster import Offer
-from peer.rounds.sums.session import Post, Read, Steps
+from peer.rounds.sums.session import Post, Read, Session, Steps
 
 Item = TypeVar("Item")
 
@@ -42,6 +44,23 @@ def are_genuine(
     return len(signers) == len(offers) and all(map(keys.is_member, signers))
 
 
+def is_listed(offer: Offer, keys: Credentials | None, plan: Plan, members: Collection[str]) -> bool:
+    """Tell whether an offer is signed by this peer, or by one of the `members` of its floor."""
+    if keys is None:
+        return False
+    signer = keys.signer(SignedPurpose.OFFER, offer.statement(plan.digest), offer.proof)
+    return signer == keys.key.peer or signer in members
+
+
+def lacks_listed(context: PeerContext) -> bool:
+    """Tell whether too few of the members that a peer's floor lists are present for a sum."""
+    if not context.members:
+        return False
+    present = map(context.swarm.member, context.swarm.trusted(context.plan.horizon))
+    listed = [own for own in present if own is not None and own.record.peer in context.members]
+    return len(listed) + 1 < LEAST_MEMBERS
+
+
 class LiveCompany:
     """The `Company` of a session. That runs in a thread, and the swarm belongs to the event loop.
     If `among` is given, no other members count as present."""
@@ -49,7 +68,15 @@ class LiveCompany:
     def __init__(self, context: PeerContext, among: Collection[int] | None = None) -> None:
         self._swarm, self._keys, self._plan = context.swarm, context.credentials, context.plan
         self._among, self._loop = among, asyncio.get_running_loop()
+        self._members = context.members
         self.look()
+
+    def session(self, member: int, serial: int, *, counts_inputs: bool = False) -> Session:
+        """Return this peer's `Session`, in which only the members of its floor count."""
+        is_trusted = None
+        if self._members:
+            is_trusted = partial(is_listed, keys=self._keys, plan=self._plan, members=self._members)
+        return Session(member, self, serial, is_trusted=is_trusted, counts_inputs=counts_inputs)
 
     def look(self) -> None:
         """Note what the swarm believes now. It is called on the loop."""

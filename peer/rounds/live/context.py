@@ -29,6 +29,7 @@ class PeerContext:
     `in_worker` runs a function with its arguments off the event loop, and is awaited; `budget` is
     what may be spent of the samples' privacy; `credentials` are None without keys. `newer_learner`
     returns a learner of the peer's data if they have changed, in the state of the given one.
+    `members` are the ids that the owner's floor lists; without any, all members count.
     """
 
     plan: Plan
@@ -42,6 +43,7 @@ class PeerContext:
     budget: Budget | SharedBudget | None
     credentials: Credentials | None = None
     newer_learner: Callable[[Learner], Learner | None] | None = None
+    members: tuple[str, ...] = ()
 
 
 class LiveRounds:

@@ -7,6 +7,7 @@ come to that number, as in any round in lockstep. Those that have come are the s
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Sequence
 
 import numpy as np
@@ -17,11 +18,13 @@ from peer.network.wire.messages import Collect, Reason, Response
 from peer.network.wire.vectors import is_sound
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
-from peer.rounds.live.company import LiveCompany, answered
+from peer.rounds.live.company import LiveCompany, answered, lacks_listed
 from peer.rounds.live.context import PeerContext
 from peer.rounds.program import AddUp
 from peer.rounds.sums.means import Mean, Of, Part, mean_of
-from peer.rounds.sums.session import LIST, OFFER, Post, Read, Session
+from peer.rounds.sums.session import LIST, OFFER, Post, Read
+
+log = logging.getLogger(__name__)
 
 READY, MEAN = "ready", "mean"
 
@@ -33,6 +36,7 @@ class LiveMeans:
         self._context, self._on_asked = context, on_asked
         self._board = Board(context.plan, context.swarm, self._lookup)
         self._is_adding = False
+        self._is_apart = False  # too few of the members that its floor lists are present
         self._overdue: set[int] = set()
         self._network = b""
 
@@ -48,11 +52,18 @@ class LiveMeans:
     async def add_up(self, request: AddUp, part: Part) -> Mean | None:
         """Return the mean that this peer takes with the others, or None."""
         index, mean = self._context.index, None
+        was_apart = self._is_apart
+        self._is_apart = lacks_listed(self._context)
+        if self._is_apart and not was_apart:
+            log.warning("this device gives to no sum until two of its --members are present")
+        if self._is_apart:  # it says so at once, or the others would lose their mean
+            self._stand_at(request.number, is_adding=False)
+            return None
         self._stand_at(request.number, is_adding=True)
         try:
             if len(ready := await self._ready(request.t)) + 1 >= LEAST_MEMBERS:
                 company = LiveCompany(self._context, among=ready)
-                session = Session(index, company, request.number % (2**31 - 1) + 1)
+                session = company.session(index, request.number % (2**31 - 1) + 1)
                 steps = session.run(lambda members, _: mean_of({index: part}, members))
                 mean = await answered(steps, self._board, company)
         finally:

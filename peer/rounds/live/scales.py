@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from hashlib import sha256
 from typing import Annotated
 
@@ -17,6 +17,7 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from peer.base.logs import warn_once
 from peer.data.encoding import scales
 from peer.data.encoding.summary import Summary
 from peer.errors import ProtocolError, RefusedError, UnreachableError
@@ -28,13 +29,21 @@ from peer.network.wire.counters import Fault
 from peer.network.wire.messages import Collect, Posted, Reason, Response, Share, shared, split
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding
-from peer.rounds.live.company import are_genuine, signed
+from peer.rounds.live.company import are_genuine, is_listed, signed
 from peer.rounds.sums.masks import Masks, opened, size_of, words_of
 from peer.rounds.sums.roster import Offer, Roster, is_enough
 
 log = logging.getLogger(__name__)
 
+_ABSTAINS = "too few of the members that count for this device"
 _Total = Annotated[int, Field(ge=-(2**51), le=2**51)]
+
+
+class _AbstainedError(Exception):
+    """The member of this `index` gives to no sum among these others."""
+
+    def __init__(self, index: int) -> None:
+        self.index = index
 
 
 class Question(BaseModel):
@@ -48,10 +57,11 @@ class Question(BaseModel):
 
 
 class MaskedAgreement(Agreement):
-    """One peer's part in that agreement."""
+    """One peer's part in that agreement. If its floor lists `members`, it needs two of them."""
 
-    def __init__(self, contacts: Contacts) -> None:
+    def __init__(self, contacts: Contacts, members: Collection[str] = ()) -> None:
         super().__init__(contacts)
+        self._members = members
         self._secret, self._keys = X25519PrivateKey.generate(), contacts.transport.credentials
         self._private, self._question = Summary(), b""
         key, nothing = self._secret.public_key().public_bytes_raw().hex(), bytes(32).hex()
@@ -86,17 +96,22 @@ class MaskedAgreement(Agreement):
             raise RefusedError(Reason.BAD_REQUEST, str(error)) from None
 
     def _masked(self, content: bytes) -> bytes:
-        """Return this peer's masked answer to a question. Raises ProtocolError."""
+        """Return this peer's masked answer to a question. Raises ProtocolError, or RefusedError if
+        too few of the others count for this peer."""
         try:
             question = Question.model_validate_json(content)
         except ValidationError:
             raise ProtocolError("not a question for the scales") from None
         offers = Roster.read(question.offers.encode()).offers
-        is_listed = offers.get(self._own.index) == self._offer
-        if not (is_listed and are_genuine([*offers.values()], self._keys, self._plan)):
+        has_own = offers.get(self._own.index) == self._offer
+        if not (has_own and are_genuine([*offers.values()], self._keys, self._plan)):
             raise ProtocolError("a list for the scales with a forged offer")
         if not is_enough(len(offers), self._plan.quorum):
             raise ProtocolError("a list for the scales with too few members")
+        listed = (is_listed(own, self._keys, self._plan, self._members) for own in offers.values())
+        if self._members and sum(listed) < LEAST_MEMBERS:
+            warn_once("this device gives to no scale until two of its --members are present")
+            raise RefusedError(Reason.GONE, _ABSTAINS)
         totals = [np.array(own, np.int64) for own in question.totals]
         if any(len(own) != scales.size_of(question.names, at) for at, own in enumerate(totals)):
             raise ProtocolError("totals of other columns")
@@ -106,17 +121,30 @@ class MaskedAgreement(Agreement):
 
     async def _merge(self, summaries: Mapping[int, Summary], peers: dict[int, Contact]) -> Encoding:
         """Return the merged names with their scales. Raises UnreachableError if a sum is lost."""
-        names = await super()._merge(summaries, peers)
+        names = await asyncio.to_thread(scales.merged_names, summaries, self._plan)
         offers = {i: own.offer for i, own in summaries.items() if self._is_offer(i, own.offer)}
         if len(offers) < LEAST_MEMBERS:
             log.warning("the columns get no common scale: sums need three sites")
             return names
+        while is_enough(len(offers), self._plan.quorum):
+            try:
+                return await self._scaled(names, offers, peers)
+            except _AbstainedError as error:  # no total has opened, so the others can go on
+                del offers[error.index]
+        warn_once("waiting for the start: a device's floor lists members that are not here yet")
+        await asyncio.sleep(1)
+        raise UnreachableError("too few give to the sums for the scales")
+
+    async def _scaled(
+        self, names: Encoding, offers: Mapping[int, str], peers: dict[int, Contact]
+    ) -> Encoding:
+        """Return the `names` with the scales of the sites that have made the `offers`."""
         question, totals = Question(names=names, offers="\n".join(offers.values())), []
         for step in range(scales.STEPS):
             self._question = question.model_dump_json(exclude_defaults=True).encode()
             form = Sum(large=np.zeros(scales.size_of(names, step), np.int64))
             try:
-                total = await self._total([peers[i] for i in offers if i != self._own.index], form)
+                total = await self._total(offers, peers, form)
             except (ProtocolError, RefusedError, UnreachableError) as error:
                 self.contacts.transport.blame(Fault.CONTENT, "scales", f"the scales: {error}")
                 await asyncio.sleep(1)
@@ -135,15 +163,28 @@ class MaskedAgreement(Agreement):
         is_its = offer.member == index and offer.content.decode() == text
         return is_its and are_genuine([offer], self._keys, self._plan)
 
-    async def _total(self, others: list[Contact], form: Sum) -> Sum:
+    async def _total(self, asked: Collection[int], peers: dict[int, Contact], form: Sum) -> Sum:
         """Return the sum of all answers to the question. Raises as `Transport.request`."""
-        size, request = size_of(form), Collect(topic=f"scales {digest_of(self._question)}", wait=0)
-        total = np.frombuffer(self._masked(self._question), "<u4").copy()
-        for contact in others:
-            _, chunks = await self.contacts.transport.request(
-                contact.address, request, timeout=TRANSFER_TIMEOUT / 4, max_payload=size
-            )
-            if len(part := b"".join(chunks)) != size:
+        size = size_of(form)
+        request = Collect(topic=f"scales {digest_of(self._question)}", wait=0)
+        total = np.zeros(size // 4, "<u4")
+        for index in asked:
+            try:
+                if index == self._own.index:
+                    part = self._masked(self._question)
+                else:
+                    _, chunks = await self.contacts.transport.request(
+                        peers[index].address,
+                        request,
+                        timeout=TRANSFER_TIMEOUT / 4,
+                        max_payload=size,
+                    )
+                    part = b"".join(chunks)
+            except RefusedError as refusal:
+                if refusal.detail == _ABSTAINS:
+                    raise _AbstainedError(index) from None
+                raise
+            if len(part) != size:
                 raise ProtocolError(f"a sum of {len(part)} bytes, not {size}")
             total += np.frombuffer(part, "<u4")
         if (found := opened(total.tobytes(), form)) is None:

@@ -29,10 +29,10 @@ from peer.network.security.offences import Offence
 from peer.network.wire.messages import Collect, Reason, Response
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
-from peer.rounds.live.company import LiveCompany, answered
+from peer.rounds.live.company import LiveCompany, answered, lacks_listed
 from peer.rounds.live.context import PeerContext
 from peer.rounds.live.means import LiveMeans
-from peer.rounds.sums.session import LIST, OFFER, Post, Read, Session
+from peer.rounds.sums.session import LIST, OFFER, Post, Read
 
 log = logging.getLogger(__name__)
 
@@ -207,9 +207,14 @@ class LiveSums:
         if own is None or (site := await asyncio.to_thread(own.site)) is None:
             return
         await self._hear_of_quorum()
+        if lacks_listed(self._context):
+            log.warning("no fit with this device: fewer than two of its --members are present")
+            return
         last = 0 if self._common is None else self._common.serial
         company = LiveCompany(self._context)
-        session = Session(site.member, company, last % (2**31 - 1) + 1)
+        session = company.session(
+            site.member, last % (2**31 - 1) + 1, counts_inputs=not self._plan.epsilon
+        )
         # Only a first fit is repeatable. If a later one drew the same rows, the difference of two
         # totals would be exactly the new rows of another member.
         is_first = not (last or self._has_fitted) and self._plan.generation == 1
@@ -217,7 +222,9 @@ class LiveSums:
         drawn = site if is_first else site._replace(secret=secrets.randbits(63))
         budget = self._context.budget
         budgets = {site.member: budget} if isinstance(budget, SharedBudget) else {}
-        steps = session.run(partial(common_program, self._plan, [drawn], budgets))
+        steps = session.run(
+            partial(common_program, self._plan, [drawn], budgets, meeting=session.meeting)
+        )
         sent, told = self._board.sent, loop.time()
         log.info("meeting the other members to fit the common models (trees and a linear model)")
 
@@ -240,5 +247,10 @@ class LiveSums:
             "fitted the common models among %d members, in %d masked sums; %s sent",
             len(common.members), session.steps, human_bytes(self._board.sent - sent),
         )  # fmt: skip
+        if not (session.meeting.counts_inputs or budgets or site.pretrained):
+            log.warning(
+                "a member runs release 0.4.0, so this fit could not hide the categories and gaps "
+                "that only one or two sites have; upgrade all devices"
+            )
         for paid in budgets.values():
             log.info("%.2f of epsilon = %g is spent", paid.epsilon, self._plan.epsilon)

@@ -20,9 +20,11 @@ import numpy as np
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from peer.errors import ProtocolError
-from peer.learning.sums.rows import LARGEST_GROUP, Program, Regrouped, Sum
+from peer.learning.sums.rows import LARGEST_GROUP, Meeting, Program, Regrouped, Sum
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.sums.masks import Masks, opened, size_of, words_of
 from peer.rounds.sums.roster import (
+    COUNTS_INPUTS,
     LIST_BYTES,
     OFFER_BYTES,
     Offer,
@@ -59,6 +61,14 @@ class Read(NamedTuple):
 Steps = Generator[Post | Read, Any, Item]
 
 
+class _Met(NamedTuple):
+    """The list of a meeting, this member's masks in its group, and `Meeting.trusted`."""
+
+    roster: Roster
+    masks: Masks
+    trusted: int | None
+
+
 class Company(Protocol):
     """What a member knows of its federation."""
 
@@ -80,12 +90,31 @@ class Company(Protocol):
 
 
 class Session:
-    """A fit as `member` takes part in it. `serial` is above that of every fit that it knows of."""
+    """A fit as `member` takes part in it. `serial` is above that of every fit that it knows of.
 
-    def __init__(self, member: int, company: Company, serial: int) -> None:
-        self._member, self._company, self.serial = member, company, serial
-        self.steps, self._total = 0, b""
-        self._history, self._before = sha256(b"panmesh").digest(), bytes(32)
+    `is_trusted` tells whether the owner's floor lists the maker of an offer. With it, the member
+    gives only to groups with three such members. A member that `counts_inputs` says so to the
+    others, and `meeting` tells its program whether all do.
+    """
+
+    def __init__(
+        self,
+        member: int,
+        company: Company,
+        serial: int,
+        *,
+        is_trusted: Callable[[Offer], bool] | None = None,
+        counts_inputs: bool = False,
+    ) -> None:
+        self._member = member
+        self._company = company
+        self._is_trusted = is_trusted
+        self.serial = serial
+        self.meeting = Meeting()
+        self.steps = 0  # totals so far
+        self._total = b""  # the last of them
+        self._history = sha256(b"panmesh").digest()
+        self._before = COUNTS_INPUTS if counts_inputs else bytes(32)
         self._missed: set[int] = set()
         self._key = ""
 
@@ -93,21 +122,32 @@ class Session:
         """Return the result of the program that `begin(members, serial)` makes. Return None if too
         few take part, if the others go on without this member, or if no total opens."""
         program: Program[Item] | None = None
-        asked_of: tuple[int, ...] = ()
-        question, fruitless = Sum(), 0
+        asked_of: set[frozenset[int]] = set()  # the groups that `question` was made for
+        question = Sum()
+        fruitless = 0  # meetings since the last total
         while fruitless < MEETINGS and (met := (yield from self._meet())) is not None:
-            (roster, masks), fruitless = met, fruitless + 1
+            roster, masks, trusted = met
+            fruitless += 1
             members = tuple(roster.offers)
-            if program is None:
-                self.serial = median_high(offer.serial for offer in roster.offers.values())
-                program, asked_of = begin(members, self.serial), members
-                question = next(program)
             ahead = max(roster.offers.values(), key=lambda offer: offer.steps)
             groups = groups_of(members, roster.digest)
+            grouping = set(map(frozenset, groups))
+            if asked_of == grouping and (trusted or 0) < (self.meeting.trusted or 0):
+                return None  # a stranger has taken a member's place, and the noise is drawn already
+            self.meeting.trusted = trusted
+            is_other_fit = not ahead.steps and roster.counts_inputs != self.meeting.counts_inputs
+            if program is None or is_other_fit:
+                self.serial = median_high(offer.serial for offer in roster.offers.values())
+                self.meeting.counts_inputs = roster.counts_inputs
+                program = begin(members, self.serial)
+                asked_of = grouping
+                question = next(program)
             while True:
                 answer: Sum | Regrouped | None
-                if self.steps >= ahead.steps and asked_of != members:
-                    answer, asked_of = Regrouped(members), members
+                if self.steps >= ahead.steps and asked_of != grouping:
+                    # Other groups of the same members would open further sums of the same values.
+                    answer = Regrouped(members)
+                    asked_of = grouping
                 else:
                     if self.steps < ahead.steps:
                         total = yield from self._catch_up(ahead, question)
@@ -127,7 +167,7 @@ class Session:
     def _after(self, total: bytes) -> bytes:
         return sha256(self._history + total).digest()
 
-    def _meet(self) -> Steps[tuple[Roster, Masks] | None]:
+    def _meet(self) -> Steps[_Met | None]:
         """Offer a fresh key, and return the list that has it, with this member's masks."""
         secret = X25519PrivateKey.generate()  # it is never stored, so no restart can use it again
         self._key = key = secret.public_key().public_bytes_raw().hex()
@@ -190,16 +230,21 @@ class Session:
         known = {self._member, *self._company.present()}
         return is_enough(len(known.intersection(roster.offers)), len(known))
 
-    def _joined(self, roster: Roster, secret: X25519PrivateKey) -> tuple[Roster, Masks] | None:
-        """Return the list and this member's masks, unless its group is mostly unknown to it.
-        Raises ProtocolError for a key that makes no secret."""
+    def _joined(self, roster: Roster, secret: X25519PrivateKey) -> _Met | None:
+        """Return the list and this member's masks, unless its group is mostly unknown to it, or
+        has too few that it trusts. Raises ProtocolError for a key that makes no secret."""
         groups = groups_of([*roster.offers], roster.digest)
         group = next(own for own in groups if self._member in own)
         known = {self._member, *self._company.present()}.intersection(group)
         if not is_enough(len(known), len(group)):
             return None
+        trusted = None
+        if self._is_trusted is not None:
+            trusted = sum(self._is_trusted(roster.offers[member]) for member in known)
+            if trusted < LEAST_MEMBERS:
+                return None
         keys = {member: bytes.fromhex(roster.offers[member].key) for member in group}
-        return roster, Masks(secret, keys, roster.digest)
+        return _Met(roster, Masks(secret, keys, roster.digest), trusted)
 
     def _catch_up(self, ahead: Offer, question: Sum) -> Steps[bytes | None]:
         """Return the total that a collector gave only to some before it failed."""

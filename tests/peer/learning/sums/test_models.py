@@ -92,22 +92,29 @@ def test_a_fold_has_not_seen_its_rows():
     assert np.mean(squares, where=held) > least > np.mean(squares, where=~held)
 
 
+def after_counts(program, answer=None):
+    """Return a site's next question after the count of its inputs, which three sites have."""
+    return program.send(Sum(3 * program.send(answer).small))
+
+
 @pytest.mark.parametrize("step", [0, 1, 25])
 def test_no_question_is_put_again_to_a_list_that_differs_by_one(step):
     """Otherwise a member's answers before and after the dropout would be the same."""
     program = common_models([site(0, 200)], 0, (0, 1, 2, 3), 1)
-    first = next(program)
+    first = after_counts(program)
     for _ in range(step):
         first = program.send(first)
-    second = program.send(Regrouped((0, 1, 2)))
+    second = after_counts(program, Regrouped((0, 1, 2)))
     before, after = (np.concatenate(own) for own in (first, second))
     assert (before != after)[before != 0].mean() > 0.8
 
 
 def test_another_fit_or_another_secret_draws_other_rows():
-    usual, other = (next(program_of([site(0)._replace(secret=own)])).large for own in (1, 2))
+    usual, other = (
+        after_counts(program_of([site(0)._replace(secret=own)])).large for own in (1, 2)
+    )
     assert (usual != other).mean() > 0.8
-    first, second = (next(program_of([site(0)], serial)).large for serial in (1, 2))
+    first, second = (after_counts(program_of([site(0)], serial)).large for serial in (1, 2))
     assert (first != second).mean() > 0.8
 
 
