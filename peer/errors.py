@@ -89,6 +89,10 @@ class ForgedError(ProtocolError):
     """What a peer sent contradicts what it sent before."""
 
 
+class ConsentError(UserError):
+    """A plan asks a device with a floor for a use of its table that its owner has not agreed to."""
+
+
 class RefusedError(PanmeshError):
     """Another node answered a request with a refusal; `reason` is its machine-readable word."""
 

@@ -7,6 +7,7 @@ capitals), else the file given by `--config`, else its default here.
 from __future__ import annotations
 
 import difflib
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
@@ -48,12 +49,15 @@ from peer.network.wire.address import (
     without_password,
 )
 from peer.plan.mistakes import describe
-from peer.plan.tables.common import MAX_PEERS
+from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 from peer.storage.run_directory import ADMISSION, REPLICA
 from peer.storage.run_directory import replica_states as replica_states  # noqa: PLC0414 - f270cb2
 
 if TYPE_CHECKING:
     from peer.network.mqtt.client import Login
+
+ANY_MEMBER = "any"
+"""The value of `members` that lifts that floor."""
 
 
 class PeerSettings(BaseSettings):
@@ -120,6 +124,11 @@ class PeerSettings(BaseSettings):
         default=None,
         gt=0,
         description="refuse a plan with less privacy than this; the state remembers it; inf: any",
+    )
+    members: Annotated[list[str], NoDecode] = Field(
+        default=[],
+        description="fingerprints of the other members that count for a sum, separated by commas; "
+        "the state remembers them; any: all members",
     )
     dealt: bool = Field(
         default=False,
@@ -205,7 +214,7 @@ class PeerSettings(BaseSettings):
                 found["bootstrap"].append(value)
         return given | found
 
-    @field_validator("bootstrap", "peer", "imports", "track", mode="before")
+    @field_validator("bootstrap", "peer", "imports", "track", "members", mode="before")
     @classmethod
     def _split(cls, value: Any) -> Any:
         """Take values apart at commas: a repeated flag may also hold several."""
@@ -214,6 +223,20 @@ class PeerSettings(BaseSettings):
         if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
             return value
         return [part.strip() for item in value for part in item.split(",") if part.strip()]
+
+    @field_validator("members")
+    @classmethod
+    def _fingerprints(cls, given: list[str]) -> list[str]:
+        members = sorted({own.lower() for text in given for own in text.split()})
+        if members in ([], [ANY_MEMBER]):
+            return members
+        if not all(re.fullmatch("[0-9a-f]{32}", own) for own in members):
+            raise ValueError(
+                "give fingerprints of 32 characters, as peer doctor shows them, or any"
+            )
+        if len(members) < LEAST_MEMBERS - 1:
+            raise ValueError("a sum needs three sites, so list at least two others")
+        return members
 
     @model_validator(mode="after")
     def _deals_something(self) -> Self:

@@ -78,6 +78,14 @@ def _no_waiting_for_the_disk() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _no_state_in_the_home(tmp_path_factory) -> Iterator[None]:
+    """Devices keep a spare copy of their floors and budgets there."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state-home")))
+        yield
+
+
 @pytest.fixture(autouse=True)
 def _no_warning_was_given():
     warn_once.cache_clear()

@@ -106,6 +106,11 @@ def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[st
         )
     elif plan.has_noise:
         yield "Epsilon does not cover what left the devices before this change."
+    if plan.by_sums or plan.has_noise:
+        yield (
+            "A device with a floor waits for its owner's consent to another label or subject, "
+            "and to any further column. Tell the sites: peer agree shows them what is asked."
+        )
     yield (
         "The bootstrap node and running devices follow by themselves; start the others again. Each "
         f"keeps predicting with its last model until the new one has had {plan.rounds} rounds. "

@@ -239,6 +239,7 @@ class Admissions(Entrance):
         log.info("%s checks its data against the federation, from %s", name, visit.host)
         preview, invitation = await self.preview(), self.saved.named(name)
         preview.index = None if invitation is None else invitation.index
+        preview.members = self.overlay.credentials.members.present()
         if Plan.from_toml(preview.plan).start is not None:
             with (
                 suppress(OSError, SafetensorError),

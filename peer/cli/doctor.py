@@ -8,22 +8,26 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import textwrap
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
 from peer.base.logs import collected_warnings
+from peer.cli import what_leaves
 from peer.cli.process import harmless
 from peer.data.dataset.dataset import Dataset
-from peer.errors import StateError, UserError
+from peer.data.loading.local_data import LocalData
+from peer.errors import ConsentError, StateError, UserError
+from peer.joining.leaving import joins_again
 from peer.joining.preview import Preview
 from peer.metrics.formatting import human_bytes
-from peer.network.wire.contents import contents_of
-from peer.plan import Plan
+from peer.network.security.identity import KEY_FILE, IdentityKey
+from peer.plan.catalog import OWN
+from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
 from peer.runtime.last_data import with_last_data
+from peer.runtime.owner.guard import Guard
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
 
@@ -35,44 +39,65 @@ def doctor(settings: PeerSettings) -> bool:
     """Print a line per check, and a hint for each that needs one; return whether none failed."""
     network, preview = asyncio.run(check_network(settings))
     settings = with_last_data(settings, None)
-    findings = [*check_data(settings, preview), *network, *_disk(settings)]
-    findings += _floors(settings, preview)
+    guard = Guard(settings, is_trial=True)
+    findings = check_data(settings, preview, guard)
+    has_data = guard.data is not None and findings[0].level is not Level.FAILED
+    findings += [*network, *_disk(settings), *_floors(settings, preview, has_data=has_data)]
     for check, level, text, hint in findings:
         print(harmless(f"{level:<8}{check + ':':<14}{text}"))
         if hint:
             print(harmless(f"{'':<22}hint: {hint}"))
     with suppress(UserError, StateError):  # the findings have said why
-        if (plan := known_plan(settings, preview)) is not None:
-            print("", *_what_leaves(plan), sep="\n")
+        _print_what_leaves(settings, preview, guard.data)
     return all(finding.level is not Level.FAILED for finding in findings)
 
 
-def _floors(settings: PeerSettings, preview: Preview) -> Iterator[Finding]:
+def _floors(settings: PeerSettings, preview: Preview, *, has_data: bool) -> Iterator[Finding]:
     try:
         if (floors := Floors.of(settings)) != Floors():
             if (plan := known_plan(settings, preview)) is None:
                 yield Finding("floors", Level.SKIPPED, f"{floors}; the plan is not known")
                 return
-            floors.check(plan)
-            yield Finding("floors", Level.OK, f"{floors}; the plan keeps to that")
+            is_unknown = settings.data is None and plan.data == OWN
+            floors.check(plan, None if is_unknown else settings)
+            if has_data:
+                yield Finding("floors", Level.OK, f"{floors}; the plan keeps to that")
+            else:
+                text = (
+                    f"{floors}; the plan has that level, but the data have not passed their check"
+                )
+                yield Finding("floors", Level.SKIPPED, text)
+            joined = (preview.members.keys() & floors.members) - {_fingerprint(settings)}
+            if floors.members and len(joined) + 1 < LEAST_MEMBERS:
+                text = "fewer than two other listed members are known to have joined"
+                hint = "until they have, this device gives to no sum; compare the fingerprints"
+                yield Finding("floors", Level.WARNING, text, hint)
     except (UserError, StateError) as error:
         yield Finding.of("floors", error)
 
 
-def _what_leaves(plan: Plan) -> Iterator[str]:
-    """Yield in plain words what a plan will send, and to whom."""
-    yield "This plan sends from this device:"
-    for kind, (what, to) in contents_of(plan).items():
-        text = f"{kind + ':':<12}{what[0].upper()}{what[1:]}. To {to}."
-        yield textwrap.fill(text, 100, initial_indent="  ", subsequent_indent=" " * 14)
-    if plan.by_sums:
-        yield "No row leaves, nor a model or score of this site alone. The plan finds no clusters."
-    else:
-        yield "No row leaves, but a network can reveal rows that it was trained on."
-    yield "Once the device has joined, peer audit shows what has left it."
+def _fingerprint(settings: PeerSettings) -> str:
+    """Return this device's id; nothing if it has no key yet, or is about to get another."""
+    file = settings.state / KEY_FILE
+    has_key = file.exists() and not joins_again(settings.state, settings.given_ticket())
+    return IdentityKey.load(file).peer if has_key else ""
 
 
-def check_data(settings: PeerSettings, preview: Preview) -> list[Finding]:
+def _print_what_leaves(settings: PeerSettings, preview: Preview, data: LocalData | None) -> None:
+    """Raises UserError or StateError."""
+    floors = Floors.of(settings)
+    parts = [[*what_leaves.member_lines(preview.members, _fingerprint(settings), floors)]]
+    if (plan := known_plan(settings, preview)) is not None:
+        parts.append([*what_leaves.content_lines(plan)])
+        parts.append([*what_leaves.name_lines(data)])
+        parts.append(what_leaves.promise_lines(plan, floors))
+    for lines in filter(None, parts):
+        print("", *map(harmless, lines), sep="\n")
+
+
+def check_data(
+    settings: PeerSettings, preview: Preview, guard: Guard | None = None
+) -> list[Finding]:
     """Rehearse the peer's start, by what is known of the federation; each note is a warning."""
     from peer.runtime.rehearsal import rehearse
 
@@ -83,9 +108,10 @@ def check_data(settings: PeerSettings, preview: Preview) -> list[Finding]:
             if (plan := known_plan(settings, preview)) is None:
                 found = _without_plan(settings.data, is_invited=settings.is_invited)
             else:
-                found = _rehearsed(*rehearse(settings, plan, preview))
+                guard = guard or Guard(settings, is_trial=True)
+                found = _rehearsed(*rehearse(settings, plan, preview, guard))
         except (UserError, StateError) as error:
-            found = Finding.of("data", error)
+            found = Finding.of("consent" if isinstance(error, ConsentError) else "data", error)
     return [found, *map(_noted, notes)]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from peer.cli.commands.agree import agree
 from peer.cli.commands.audit import audit
 from peer.cli.commands.cache import cache
 from peer.cli.commands.checks import doctor, health, inspect, show_config
@@ -28,7 +29,7 @@ _OTHER = "Other commands"
 for _panel, _commands in {
     "Commands before you join": (inspect, doctor),
     "Commands for the model": (report, predict, export, serve),
-    "Commands for a member": (status, watch, audit, health, leave),
+    "Commands for a member": (status, watch, audit, health, agree, leave),
     _OTHER: (cache,),
 }.items():
     for _command in _commands:

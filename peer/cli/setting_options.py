@@ -20,11 +20,13 @@ _HELP = {
         "--state DIR": "Directory for this device's key, models and audit; peer-state if not "
         "given.",
     },
-    "What may leave this device; its state remembers both": {
+    "Floors: what may leave this device; its state remembers them": {
         "--share models|sums": "With sums, refuse a plan that sends this site's model in a "
         "readable form.",
         "--epsilon E": "Refuse a plan whose differential privacy is weaker than E; inf accepts "
         "any.",
+        "--members FINGERPRINTS": "Give only to sums with two of these members, and rely only on "
+        "their noise; separated by commas. peer doctor shows fingerprints; any lifts this.",
     },
     "Network; with a ticket, the defaults usually work": {
         "--listen HOST:PORT": "Address to listen on. Fix the port to open it in a firewall.",

@@ -16,7 +16,7 @@ from peer.base.tasks import Start, background
 from peer.errors import DeniedError, OtherNodeError, PlanChanged, UnreachableError, UserError
 from peer.joining.enrolment import enrol
 from peer.joining.joining import Joining
-from peer.joining.leaving import check_not_left, end_on_leaving
+from peer.joining.leaving import check_not_left, end_on_leaving, joins_again, prepare_to_join_again
 from peer.network.reach import calls
 from peer.network.reach.board import News
 from peer.network.reach.calls import Denial, Verb
@@ -32,7 +32,7 @@ from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, par
 from peer.plan import Plan
 from peer.plan.history import continued
 from peer.settings import PeerSettings
-from peer.storage.admission import Admission
+from peer.storage.admission import Admission, key_in
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.run_directory import holds_rows
 
@@ -116,8 +116,11 @@ async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admissi
 
     Waits for a silent bootstrap node. Raises UserError when the ticket is refused.
     """
+    ticket = settings.given_ticket()
+    if ticket is not None and await _is_back(ticket, settings):
+        prepare_to_join_again(state)
     check_not_left(state.path)
-    admission, ticket = Admission.of(state.path), settings.given_ticket()
+    admission = Admission.of(state.path)
     check_state(state.path, admission, ticket)
     if ticket is not None and (
         admission is None or admission.ticket != ticket_key(ticket.secret).peer
@@ -132,6 +135,34 @@ async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admissi
     addresses = node_addresses(settings, [*map(parse_address, admission.addresses)])
     update = {"addresses": tuple(map(str, addresses))}
     return admission.model_copy(update=update)
+
+
+async def _is_back(ticket: Ticket, settings: PeerSettings) -> bool:
+    """Tell whether a former member has a new ticket. Raises UserError if the node refuses that, so
+    that a bad ticket changes nothing in the state."""
+    state, signer = settings.state, ticket_key(ticket.secret)
+    admission = Admission.of(state)
+    addresses = node_addresses(settings, ticket.addresses)
+    is_back = joins_again(state, ticket)
+    if not is_back and admission and admission.ticket != signer.peer:
+        # A device that was off does not know of its revocation.
+        denied = await _denial_of(key_in(state), admission.node.peer, addresses)
+        is_back = denied is not None and denied.denial == Denial.REVOKED
+    if is_back and (denied := await _denial_of(signer, ticket.node, addresses)) is not None:
+        raise refusal_of(denied, state)
+    return is_back
+
+
+async def _denial_of(
+    key: IdentityKey, node: str, addresses: Sequence[HostPort]
+) -> DeniedError | None:
+    """Return why the node refuses a member's or a ticket's key; None if it does not, or is away."""
+    try:
+        await calls.ask(key, node, addresses, Verb.CHECK)
+    except UnreachableError as error:
+        if isinstance(error, DeniedError) and error.denial != Denial.BUSY:
+            return error
+    return None
 
 
 async def _redeemed(

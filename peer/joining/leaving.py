@@ -1,4 +1,4 @@
-"""Leaving a federation with tickets for good.
+"""Leaving a federation with tickets, and joining again.
 
 The device first marks its own state, which no peer then starts from, and then asks the bootstrap
 node to take it off the member list. So its owner can leave even while the node is down.
@@ -7,6 +7,7 @@ node to take it off the member list. So its owner can leave even while the node 
 from __future__ import annotations
 
 import asyncio
+import logging
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
@@ -15,9 +16,15 @@ from peer.base.files.atomic import write_atomically
 from peer.errors import StateError, UserError
 from peer.network.reach import calls
 from peer.network.reach.calls import Verb
+from peer.network.security.member_list import JOIN_AGAIN, ticket_key
+from peer.network.security.ticket import Ticket
 from peer.network.wire.address import parse_address
 from peer.storage.admission import Admission, key_in
+from peer.storage.generations import end_membership
 from peer.storage.run_directory import LEFT
+from peer.storage.state import StateDirectory
+
+log = logging.getLogger(__name__)
 
 LOOK: Final = 1.0
 """Seconds between two looks of a running peer whether its owner has left."""
@@ -44,10 +51,25 @@ async def tell_node(state: Path, admission: Admission) -> None:
 def check_not_left(state: Path) -> None:
     """Raise UserError for the state of a device that has left."""
     if (state / LEFT).exists():
-        raise UserError(
-            f"the device of {state} has left its federation, by peer leave",
-            "its model stays usable; to join again, get a new ticket and give another --state",
-        )
+        raise UserError(f"the device of {state} has left its federation, by peer leave", JOIN_AGAIN)
+
+
+def joins_again(state: Path, ticket: Ticket | None) -> bool:
+    """Tell whether a device that has left, or was revoked, has a new ticket. Raises StateError."""
+    admission = Admission.of(state)
+    if ticket is None or (admission and admission.ticket == ticket_key(ticket.secret).peer):
+        return False
+    return (state / LEFT).exists() or bool(admission and admission.is_revoked)
+
+
+def prepare_to_join_again(state: StateDirectory) -> None:
+    """Drop the key and the admission of a former member. What belongs to its rows stays: the spent
+    epsilon, the floors, the consent and the audit. Raises StateError."""
+    if (admission := Admission.of(state.path)) is not None:
+        mark_left(state.path)
+        end_membership(state, admission.ticket[:8])
+    (state.path / LEFT).unlink()
+    log.info("joining again with a new key; the floors and any spent epsilon still count")
 
 
 async def end_on_leaving(state: Path) -> NoReturn:

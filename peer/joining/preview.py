@@ -15,7 +15,7 @@ from peer.base.tasks import background
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.joining.agreement.requests import FEW, encoding_at
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
-from peer.network.wire.messages import MAX_DESCRIPTION, Describe, Index, Stage
+from peer.network.wire.messages import MAX_DESCRIPTION, Describe, Index, PeerId, Stage
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -28,7 +28,8 @@ PATIENCE: Final = 1.5
 
 class Preview(BaseModel):
     """Texts are empty where they are not known: the `plan` as TOML, and as JSON the `card` of the
-    model to start from, the `encoding`, and the `description` of the members' schema."""
+    model to start from, the `encoding`, and the `description` of the members' schema.
+    `members` are the devices' names by their ids."""
 
     plan: str = ""
     index: Index | None = None
@@ -36,6 +37,7 @@ class Preview(BaseModel):
     stage: Stage = Stage.NO_TABLE
     encoding: str = ""
     description: str = ""
+    members: dict[PeerId, str] = {}
 
 
 async def ask_around(

@@ -19,7 +19,7 @@ from peer.metrics.verdict_figures import (
     verdict_in,
     with_partners,
 )
-from peer.network.wire.devices import DeviceReport
+from peer.network.wire.devices import AWAITS_CONSENT, DeviceReport
 from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text
 from peer.plan import Plan
 
@@ -211,9 +211,11 @@ class FederationLog:
             seen.verdict, seen.verdict_round = told, t
             self.version += 1
 
-    def see_stuck(self, index: int, *, is_stuck: bool) -> None:
-        """Take in whether a device says that it cannot follow the plan."""
-        self._seen.setdefault(index, Sighting()).is_stuck = is_stuck
+    def see_stuck(self, index: int, *, is_stuck: bool, detail: str = "") -> None:
+        """Take in whether a device says that it cannot follow the plan, and in which words."""
+        seen = self._seen.setdefault(index, Sighting())
+        seen.is_stuck = is_stuck
+        seen.awaits_consent = is_stuck and detail == AWAITS_CONSENT
 
     def see_left_out(self, index: int, left_out: Iterable[int]) -> None:
         """Take in whom a peer leaves out of exchanges, because of offences."""
@@ -395,6 +397,7 @@ class FederationLog:
             case Presence.LEFT | Presence.REVOKED | Presence.WITHDRAWN:
                 return ""
         stuck = "cannot follow the changed plan; its own log has the reason" * seen.is_stuck
+        stuck = AWAITS_CONSENT if seen.awaits_consent else stuck
         return stuck or ("its training diverged" if row is not None and row.diverged else "")
 
     def _has(self, indices: set[int]) -> bool:

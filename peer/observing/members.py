@@ -357,7 +357,7 @@ class FederationObserver:
             return
         except RefusedError as refusal:
             follows = refusal.reason == Reason.PLAN_MISMATCH and self.log.plan.generation > 1
-            self.log.see_stuck(index, is_stuck=refusal.reason == Reason.GONE)
+            self.log.see_stuck(index, is_stuck=refusal.reason == Reason.GONE, detail=refusal.detail)
             if refusal.reason not in (Reason.NOT_YET, Reason.GONE) and not follows:
                 self._note(index, contact, str(refusal))
         except (ProtocolError, ValueError) as error:

@@ -53,7 +53,8 @@ class Sighting:
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
     `round`: its last finished one, with its `score`. `path`: see
     `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
-    model alone, by the round of a verdict. `is_stuck`: it cannot follow the changed plan.
+    model alone, by the round of a verdict. `is_stuck`: it cannot follow the changed plan,
+    maybe because it `awaits_consent` of its owner.
     """
 
     presence: Presence = Presence.WAITED
@@ -65,6 +66,7 @@ class Sighting:
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()
     is_stuck: bool = False
+    awaits_consent: bool = False
     renewals: dict[int, tuple[float, float]] = field(default_factory=dict)
 
 

@@ -8,11 +8,13 @@ from pathlib import Path
 
 from peer.base.names import name_key, shown
 from peer.data.dataset.card import ModelCard
-from peer.errors import PlanChanged, RefusedError, UserError
+from peer.errors import ConsentError, PlanChanged, RefusedError, UserError
 from peer.network.transport.router import Router, refuse_for_now
+from peer.network.wire.devices import AWAITS_CONSENT
 from peer.network.wire.messages import Reason, Reply
 from peer.plan import Plan
 from peer.runtime.data_source import DataWatch
+from peer.runtime.floors import Floors
 from peer.storage.generations import earlier_models, retire_model, stored_plan
 from peer.storage.state import StateDirectory, stored_card
 
@@ -30,50 +32,63 @@ class Refusals:
     """Keeps a device running when it cannot follow a plan that changed while it was learning.
 
     Otherwise one mistyped label would end every device, and each would need a person to start it.
+    A device of the `state` that only lacks its owner's consent also waits if it was just started.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, state: Path) -> None:
+        self._state = state
         self.has_learned = False
         """Whether this process has taken part in rounds, by any plan."""
-        self._tried: str | None = None
+        self._has_waited = False
+        self._tried: str | None = None  # the digest of the plan whose start is under way
         self._refused: str | None = None
+        self._reason = ""  # as the others are told it
         self._watch: DataWatch | None = None
 
     async def wait_for_remedy(self, plan: Plan, data: str | None, router: Router) -> None:
-        """Return at once, unless this plan was just refused: then wait until the data change.
-
-        Another plan ends the wait from outside, by `PlanChanged`.
-        """
+        """Return at once, unless this plan was just refused: then wait until the data change, or
+        until the owner agrees. Another plan ends the wait from outside, by `PlanChanged`."""
         if plan.digest == self._refused:
-            router.otherwise = _stay_away
+            router.otherwise = self._stay_away
             while self._watch is None or not self._watch.has_changed():  # noqa: ASYNC110
                 await asyncio.sleep(LOOK)
             router.otherwise = refuse_for_now
-            log.info("the data have changed; trying the federation's plan again")
-        if self.has_learned:
-            self._watch = None if data is None else DataWatch(data)
-            self._tried, self._refused = plan.digest, None
+            log.info("the data or the consent have changed; trying the federation's plan again")
+        if data is not None and (self.has_learned or Floors.stored(self._state) != Floors()):
+            self._watch = DataWatch(data)
+        self._tried = plan.digest
+        self._refused = None
 
     def begin_rounds(self) -> None:
         """Note that the plan could be followed; an error from now on ends the peer."""
-        self.has_learned, self._tried = True, None
+        self.has_learned = True
+        self._tried = None
 
     def outlives(self, error: UserError) -> bool:
         """Tell whether the peer goes on after an error of its start, and log that error if so."""
-        self._refused, self._tried = self._tried, None
-        if self._refused is not None:
-            log.error("this device cannot follow the changed plan: %s", error.message)
-            if error.hint:
-                log.error("hint: %s", error.hint)
-            log.warning(
-                "its last model stays in use; it tries again when its data or the plan change"
-            )
-        return self._refused is not None
+        lacks_consent = isinstance(error, ConsentError)
+        self._has_waited |= lacks_consent
+        self._refused = self._tried if self.has_learned or self._has_waited else None
+        self._tried = None
+        if self._refused is None:
+            return False
+        if lacks_consent and self._watch is not None:
+            self._reason = AWAITS_CONSENT
+            self._watch.await_consent(self._state)
+            log.warning("%s", error.message)
+            log.warning("it waits and sends nothing of its table; any last model stays in use")
+            log.warning("%s", error.hint)
+            return True
+        self._reason = "this device cannot follow the plan"
+        log.error("this device cannot follow the changed plan: %s", error.message)
+        if error.hint:
+            log.error("hint: %s", error.hint)
+        log.warning("its last model stays in use; it tries again when its data or the plan change")
+        return True
 
-
-def _stay_away(_: object) -> Reply:
-    # The others wait for a peer that says "not yet", and take "bad request" for an old release.
-    raise RefusedError(Reason.GONE, "this device cannot follow the plan")
+    def _stay_away(self, _: object) -> Reply:
+        # The others wait for a peer that says "not yet", and take "bad request" for an old release.
+        raise RefusedError(Reason.GONE, self._reason)
 
 
 def begin_generation(state: StateDirectory, plan: Plan) -> None:

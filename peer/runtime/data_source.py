@@ -19,7 +19,7 @@ from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
 from peer.data.sources.spec import split_spec
-from peer.errors import StateError, UserError
+from peer.errors import ConsentError, StateError, UserError
 from peer.learning.learner import Learner, LocalState, local_state, restore
 from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
@@ -27,10 +27,12 @@ from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
+from peer.storage.owner.consent import Consent
 from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 
 if TYPE_CHECKING:
     from peer.data.loading.local_data import LocalData
+    from peer.runtime.owner.guard import Guard
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +52,8 @@ def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
 class DataSource:
     """Call `read`, then `encode` if there is a summary, then `take`. All raise UserError.
 
-    `start` is the card of the model that the federation starts from.
+    `start` is the card of the model that the federation starts from. The `guard` sees each reading
+    of the device's own data, before the caller gets anything of it; by default it is the device's.
     """
 
     def __init__(
@@ -59,7 +62,9 @@ class DataSource:
         settings: PeerSettings,
         state: StateDirectory,
         start: ModelCard | None = None,
+        guard: Guard | None = None,
     ) -> None:
+        self._guard = guard
         self._start = start
         self.is_own = settings.data is not None and not settings.dealt
         self.dataset: Dataset | None = None
@@ -67,6 +72,7 @@ class DataSource:
         self._local: LocalData | None = None
         self._encoded_by: Encoding | None = None
         self._sides: Sides | None = None
+        self._splits_by_row = False
 
     def read(self, index: int, checkpoint: Checkpoint | None) -> Summary | None:
         """Read the data, and return their summary if the peers must agree on an encoding.
@@ -106,7 +112,9 @@ class DataSource:
             card=card,
             model=settings.model,
             device=settings.device,
+            is_new=checkpoint is None,
         )
+        self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
         if (summary := local.summary()) is None:
             self.dataset = local.dataset()
             if card is not None and checkpoint is not None and checkpoint.is_version_1:
@@ -122,7 +130,15 @@ class DataSource:
                 f"nor {CARD_COPY} can be read",
                 f"restore {MODEL_CARD}, or copy it from another peer of this federation",
             )
+        self._check(local, self.dataset)
         return summary
+
+    def _check(self, local: LocalData, dataset: Dataset | None) -> None:
+        from peer.runtime.owner.guard import Guard
+
+        if self.is_own:
+            self._guard = self._guard or Guard(self._settings)
+            self._guard.check(local, dataset)
 
     def read_again(self, index: int, card: ModelCard) -> tuple[Dataset, Sides | None]:
         """Return what `take` does, of the peer's own data as they are now and a model's card.
@@ -135,7 +151,7 @@ class DataSource:
         plan, settings = self._plan, self._settings
         assert settings.data is not None
         targets = task_for(plan, settings.task).targets
-        dataset = read_data(
+        local = read_data(
             settings.data,
             plan,
             targets,
@@ -143,7 +159,9 @@ class DataSource:
             card=card,
             model=settings.model,
             device=settings.device,
-        ).dataset(quiet=True)
+        )
+        dataset = local.dataset(quiet=True)
+        self._check(local, dataset)
         check_schema(card.schema, dataset.schema, self._state.path)
         return keep_sides(dataset, self._state.sides())
 
@@ -154,6 +172,7 @@ class DataSource:
             self.dataset = self._local.dataset_as_before()
         elif encoding != self._encoded_by:
             self.dataset = self._local.dataset(encoding)
+        self._check(self._local, self.dataset)
         self._encoded_by = encoding
 
     def take(self) -> tuple[Dataset | None, Sides | None]:
@@ -162,6 +181,14 @@ class DataSource:
         if dataset is None or not self.is_own:
             return dataset, None
         return keep_sides(dataset, self._sides)
+
+    def store_sides(self, sides: Sides) -> None:
+        """Write the sides to the state. Raises StateError.
+
+        A split by row needs no memory, and must have none: an earlier row would decide the side of
+        its later copies. Only the split of a model from release 0.4.0 or before is then kept.
+        """
+        self._state.keep_sides(sides, is_binding=self._sides is not None or not self._splits_by_row)
 
     def _card_of_version_1(self) -> ModelCard | None:
         """Return a card that release f270cb2 left in round 1: others may have finished it."""
@@ -192,9 +219,17 @@ class DataWatch:
         self._parts = parse_spec(spec, ClassPlan())[1].parts
         self._read = self._seen = self._stamps()
         self._seen_at = time.monotonic()
+        self._asking: Path | None = None
+
+    def await_consent(self, state: Path) -> None:
+        """Count it as a change, too, when the owner of a state agrees to what is asked."""
+        self._asking = state
 
     def has_changed(self) -> bool:
         """Tell, once for each change, that the files differ and have `SETTLED`."""
+        if self._asking is not None and Consent.stored(self._asking).asked is None:
+            self._asking = None
+            return True
         stamps, now = self._stamps(), time.monotonic()
         if stamps != self._seen:
             self._seen, self._seen_at = stamps, now
@@ -247,9 +282,12 @@ class NewData:
                 raise UserError("they would change the model's layout")
         except (UserError, StateError) as error:
             log.warning("the changed data cannot be used, so the rows of before stay: %s", error)
+            if isinstance(error, ConsentError):
+                log.warning("hint: %s", error.hint)
+                self.watch.await_consent(self.state.path)
             return None
         restore(newer, local_state(learner) | prior_of(newer))
         if sides is not None:
-            self.state.keep_sides(sides)
+            self.source.store_sides(sides)
         log.info("learning from %d training samples now", newer.samples)
         return newer

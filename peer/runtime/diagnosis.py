@@ -22,7 +22,7 @@ from peer.errors import (
 )
 from peer.joining.by_ticket import check_state, listen_address, node_addresses, refusal_of
 from peer.joining.enrolment import why_silent
-from peer.joining.leaving import check_not_left
+from peer.joining.leaving import check_not_left, joins_again
 from peer.joining.preview import Preview, ask_around, look_at_broker
 from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
@@ -95,9 +95,10 @@ def known_plan(settings: PeerSettings, preview: Preview) -> Plan | None:
 
 
 async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview]:
-    check_not_left(settings.state)
     ticket, admission, preview = settings.given_ticket(), Admission.of(settings.state), Preview()
-    check_state(settings.state, admission, ticket)
+    if not joins_again(settings.state, ticket):
+        check_not_left(settings.state)
+        check_state(settings.state, admission, ticket)
     if ticket is not None and (not admission or admission.ticket != ticket_key(ticket.secret).peer):
         key, node, known = ticket_key(ticket.secret), ticket.node, [*ticket.addresses]
         keys = "the ticket for {} is valid and unused"
@@ -108,6 +109,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         board = admission.overlay(key, None).board
         known += board.addresses_of(node)
         preview.plan = board.credentials.members.plan
+        preview.members = board.credentials.members.present()
     addresses = node_addresses(settings, known)
     try:
         name, version, *_ = *await calls.ask(key, node, addresses, Verb.CHECK), "", ""
@@ -124,7 +126,9 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         unknown = Finding(KEYS, Level.SKIPPED, "whole, but only the node can confirm them")
         return [unknown, _NO_VERSION, lost], preview
     with suppress(UnreachableError, ValidationError):  # earlier releases show none
+        stored = preview.members
         preview = Preview.model_validate_json(await ask_sealed(key, node, addresses, Verb.CHECK))
+        preview.members = preview.members or stored
     same = Finding(VERSION, Level.OK, f"{_OWN_VERSION}, as the bootstrap node")
     if version != panmesh_version():
         told = f"{_OWN_VERSION} here, {version[:20]} at the bootstrap node"
@@ -175,6 +179,9 @@ async def _check_by_hand(settings: PeerSettings) -> tuple[list[Finding], Preview
         credentials = Credentials(key, settings.federation)
         keys = Finding(KEYS, Level.OK, f"{settings.federation} admits this peer")
     preview, version = Preview(), _NO_VERSION
+    if credentials is not None:
+        cards = credentials.federation.member
+        preview.members = {own.peer: own.name for own in cards if credentials.is_member(own.peer)}
     reach = _NO_REACH._replace(hint="" if settings.peer else "give --bootstrap TICKET")
     nodes = [
         dial_address(named) if credentials is None else credentials.federation.at(named)

@@ -8,9 +8,13 @@ from pathlib import Path
 from typing import Literal
 
 from peer.base.files.checksummed import Checksummed
-from peer.errors import StateError, UserError
+from peer.errors import UserError
 from peer.plan import Plan
-from peer.settings import PeerSettings
+from peer.plan.safety import check_classified, check_rows
+from peer.runtime.last_data import has_own_rows, spare_of
+from peer.settings import ANY_MEMBER, PeerSettings
+from peer.storage.owner.consent import Consent
+from peer.storage.owner.spare import read_record, write_record
 
 log = logging.getLogger(__name__)
 
@@ -20,44 +24,72 @@ DELTA = 1e-5
 
 
 class Floors(Checksummed):
-    """The last --share and --epsilon that a device was started with."""
+    """The last --share, --epsilon and --members that a device was started with."""
 
     share: Literal["models", "sums"] = "models"
     epsilon: float | None = None
+    members: tuple[str, ...] = ()
 
     @classmethod
-    def stored(cls, state: Path) -> Floors:
-        """Return the floors that a state remembers. Raises StateError if they cannot be read."""
-        try:
-            return cls.load(state / FLOORS)
-        except FileNotFoundError:
-            return cls()
+    def stored(cls, state: Path, spare: Path | None = None) -> Floors:
+        """Return the floors that a state remembers, else its `spare` copy. Raises StateError."""
+        return read_record(cls, FLOORS, state, spare) or cls()
 
     @classmethod
     def of(cls, settings: PeerSettings) -> Floors:
-        """Return the stored floors, with those that the settings replace. Raises StateError."""
-        stored = cls.stored(settings.state)
+        """Return the stored floors, with those that the settings replace.
+
+        Raises UserError or StateError.
+        """
+        stored = cls.stored(settings.state, spare_of(settings))
         epsilon = settings.epsilon or stored.epsilon
+        members = tuple(settings.members) or stored.members
         return cls(
-            share=settings.share or stored.share, epsilon=None if epsilon == math.inf else epsilon
+            share=settings.share or stored.share,
+            epsilon=None if epsilon == math.inf else epsilon,
+            members=() if members == (ANY_MEMBER,) else members,
         )
 
-    def keep(self, state: Path) -> None:
-        """Store them if they have changed. Raises StateError."""
-        if self != (before := self.stored(state)):
-            try:
-                self.write(state / FLOORS)
-            except OSError as error:
-                raise StateError(f"cannot write {state / FLOORS}: {error.strerror}") from None
+    def keep(self, state: Path, spare: Path | None = None) -> None:
+        """Store them, unless the device has never had any. Raises StateError."""
+        before = self.stored(state)
+        if self == Floors() == self.stored(state, spare):
+            return
+        if self == Floors():  # a later floor starts from the use of the table at that time
+            Consent().keep(state, spare)
+        write_record(self, FLOORS, state, spare)
+        if self != before:
             level = logging.INFO if before == Floors() else logging.WARNING
             log.log(level, "this device's floors are now: %s; it remembers them", self)
 
-    def check(self, plan: Plan) -> None:
-        """Raise UserError when a plan asks for more than these floors let leave."""
-        if self.share == "sums" and not plan.by_sums:
+    def check(self, plan: Plan, settings: PeerSettings | None = None) -> None:
+        """Raise UserError unless a plan is known to keep to these floors, at a device with these
+        `settings`; by default, at one with its own table. `Guard` checks the rest."""
+        if self == Floors():
+            return
+        self._check_level(plan)
+        check_classified(plan)
+        if settings is None or (has_own_rows(settings) and not settings.dealt):
+            check_rows(plan)
+        elif has_own_rows(settings) and self.epsilon is not None:
+            raise UserError(
+                "with --dealt every peer has these rows, so no epsilon can protect them",
+                "give this device its own table, or lift the floor: --epsilon inf",
+            )
+        if self.members and settings and not (settings.is_invited or settings.federation):
+            raise UserError(
+                "--members lists keys, and this federation has none",
+                "join by a ticket or with --federation, or lift the floor: --members any",
+            )
+
+    def _check_level(self, plan: Plan) -> None:
+        if (self.share == "sums" or self.members) and not plan.by_sums:
+            lifted = " --share models" * (self.share == "sums") + " --members any" * bool(
+                self.members
+            )
             raise UserError(
                 "the plan sends this site's models, and this device shares only sums",
-                'ask the operator for share = "sums" in the plan, or allow it: --share models',
+                f'ask the operator for share = "sums" in the plan, or allow it:{lifted}',
             )
         if self.epsilon is not None and (asked := _beyond(plan, self.epsilon)):
             raise UserError(
@@ -67,7 +99,9 @@ class Floors(Checksummed):
 
     def __str__(self) -> str:
         epsilon = "" if self.epsilon is None else f"epsilon {self.epsilon:g} at most"
-        return ", ".join(filter(None, ["only sums" * (self.share == "sums"), epsilon])) or "none"
+        sums = "only sums" * (self.share == "sums")
+        members = f"only {len(self.members)} listed members count" * bool(self.members)
+        return ", ".join(filter(None, [sums, epsilon, members])) or "none"
 
 
 def _beyond(plan: Plan, most: float) -> str:

@@ -6,11 +6,12 @@ import logging
 from pathlib import Path
 
 from peer.data.dataset.classes import ClassPlan
-from peer.data.sources.spec import encoded
+from peer.data.sources.spec import encoded, split_spec
 from peer.plan import Plan
-from peer.plan.catalog import OWN
+from peer.plan.catalog import DATA_SETS, OWN
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.owner.spare import spare_folder
 from peer.storage.remembered import Remembered
 
 log = logging.getLogger(__name__)
@@ -36,6 +37,31 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     else:
         Remembered(data=used.data and _absolute(used.data), dealt=used.dealt).keep(used.state)
     return used
+
+
+def spare_of(settings: PeerSettings) -> Path | None:
+    """Return the `spare_folder` of an invited device's own data; None for any other peer.
+
+    Raises UserError or StateError.
+    """
+    if not settings.is_invited:
+        return None
+    from peer.data.sources.registry import parse_spec
+    from peer.storage.admission import Admission
+
+    settings = with_last_data(settings, None)
+    if settings.data is None or settings.dealt or not has_own_rows(settings):
+        return None
+    files = parse_spec(settings.data, ClassPlan())[1].parts
+    if (admission := Admission.of(settings.state)) is not None:
+        return spare_folder(admission.node.peer, files)
+    ticket = settings.given_ticket()
+    return spare_folder(ticket.node, files) if ticket else None
+
+
+def has_own_rows(settings: PeerSettings) -> bool:
+    """Tell whether the settings name other data than a built-in set, which is public."""
+    return settings.data is not None and split_spec(settings.data)[1] not in DATA_SETS
 
 
 def _absolute(spec: str) -> str:

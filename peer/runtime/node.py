@@ -59,7 +59,7 @@ from peer.runtime.changes import ModelRetired, Refusals, begin_generation, tell_
 from peer.runtime.data_source import prior_of
 from peer.runtime.floors import Floors
 from peer.runtime.health import Health, report_health, stored_status
-from peer.runtime.last_data import remember_data
+from peer.runtime.last_data import remember_data, spare_of
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
@@ -145,7 +145,7 @@ class Peer:
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
             finish_retiring(state)
-            self._refusals = Refusals()
+            self._refusals = Refusals(state.path)
             while True:
                 try:
                     return await self._run(state)
@@ -164,7 +164,9 @@ class Peer:
         """Listen, get the plan and an index, and take part."""
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
-        (floors := Floors.of(self._settings)).keep(state.path)
+        state.spare = await self._in_worker(spare_of, self._settings)
+        floors = Floors.of(self._settings)
+        floors.keep(state.path, state.spare)
         names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()
         before_start = stored_status(state, checkpoint)
@@ -181,7 +183,7 @@ class Peer:
             if self._make_learner is None:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
-            floors.check(plan)
+            floors.check(plan, joining.settings)
             if self._settings.is_invited and is_behind(state.path, plan):
                 begin_generation(state, plan)
                 raise ModelRetired
@@ -274,6 +276,7 @@ class Peer:
         return PeerContext(
             plan, index, learner, state, swarm, transport, recorder, self._in_worker,
             preparation.budget, transport.credentials, preparation.newer_learner,
+            preparation.members,
         )  # fmt: skip
 
     def _make_rounds(

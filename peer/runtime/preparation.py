@@ -15,7 +15,7 @@ from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.joining.errands import fetch_start
 from peer.joining.joining import Joining
-from peer.joining.task_guess import awaits_task, guess_task, tell_guess
+from peer.joining.task_guess import awaits_task, decided_task, guess_task, tell_guess, with_task
 from peer.learning.blend.access import Proxy
 from peer.learning.learner import Learner
 from peer.learning.personal import with_personal
@@ -26,6 +26,7 @@ from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.rounds.live.scales import MaskedAgreement
 from peer.runtime.data_source import DataSource, DataWatch, NewData
+from peer.runtime.floors import Floors
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
 from peer.settings import PeerSettings
@@ -45,6 +46,7 @@ class Preparation:
 
     Attributes:
         budget: what may be spent of the samples' privacy; None without noise.
+        members: the ids of the members that count, if the owner's floor lists any.
         is_answering: whether the others can ask this peer about the encoding yet.
         newer_learner: see `PeerContext`; set by `run` where the plan takes up changed data.
     """
@@ -76,6 +78,7 @@ class Preparation:
             bootstrap=self._settings.bootstrap,
             peers=self._settings.peer,
         )
+        self.members = Floors.stored(state.path).members
         self.is_answering = False
         self.newer_learner: Callable[[Learner], Learner | None] | None = None
 
@@ -103,7 +106,7 @@ class Preparation:
         summary, watch = None, await self._in_worker(self._watch)
         if self._make_learner is None:
             summary = await self._in_worker(source.read, index, checkpoint)
-        agreement = (MaskedAgreement if plan.by_sums else Agreement)(contacts)
+        agreement = MaskedAgreement(contacts, self.members) if plan.by_sums else Agreement(contacts)
         if summary is not None:
             agreement.offer(summary)
         elif source.dataset is not None and checkpoint is not None:
@@ -125,7 +128,7 @@ class Preparation:
         if card is not None:
             state.keep_card(card)
         if sides is not None:
-            state.keep_sides(sides)
+            source.store_sides(sides)
         if contacts.standing.stage is Stage.NO_TABLE:
             if card is not None and card.encoding is not None:
                 agreement.fix(card.encoding)
@@ -144,6 +147,10 @@ class Preparation:
         if settings.data is None and self._make_learner is None:
             return  # `prepare` says what is missing
         guess = await self._in_worker(guess_task, settings.data, plan)
+        if self._make_learner is None and Floors.stored(self._state.path) != Floors():
+            # Even the guess tells something of the label, so the owner's consent comes first.
+            source = DataSource(with_task(plan, decided_task([guess])), settings, self._state)
+            await self._in_worker(source.read, self._index, None)
         transport.plan = plan.digest
         await tell_guess(transport, settings.bootstrap[0], guess, plan.quorum)
 

@@ -11,6 +11,7 @@ from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import difference
 from peer.data.encoding.summary import merge
 from peer.errors import ProtocolError, UserError
+from peer.joining.leaving import joins_again
 from peer.joining.preview import Preview
 from peer.joining.task_guess import awaits_task, decided_task, guess_task, with_task
 from peer.learning.training.budget import Budget, SharedBudget
@@ -20,6 +21,7 @@ from peer.plan import Plan
 from peer.plan.history import continued
 from peer.plan.tables.data import Encoding
 from peer.runtime.data_source import DataSource
+from peer.runtime.owner.guard import Guard
 from peer.runtime.plan_check import check_plan
 from peer.runtime.preparation import build_learner, fit_to_checkpoint
 from peer.runtime.start_checks import check_start, in_common
@@ -40,12 +42,15 @@ class _Unheld(StateDirectory):
         self.path, self._identity = path, None
 
 
-def rehearse(settings: PeerSettings, plan: Plan, preview: Preview) -> tuple[Dataset | None, str]:
+def rehearse(
+    settings: PeerSettings, plan: Plan, preview: Preview, guard: Guard
+) -> tuple[Dataset | None, str]:
     """Return the peer's own data set, if it can be made, and in words what is still unchecked.
 
-    Raises the UserError or StateError that would end the peer.
+    The `guard` is one for a trial. Raises the UserError or StateError that would end the peer.
     """
     is_anew = settings.is_invited and is_behind(settings.state, plan)
+    is_anew = is_anew or joins_again(settings.state, settings.given_ticket())
     checkpoint, unchecked = None if is_anew else newest_checkpoint(settings.state), ""
     index = preview.index or settings.index or 0
     if checkpoint is not None:
@@ -66,7 +71,7 @@ def rehearse(settings: PeerSettings, plan: Plan, preview: Preview) -> tuple[Data
     except (ValidationError, ProtocolError):
         raise UserError("the federation's encoding cannot be read", "upgrade panmesh") from None
 
-    source = DataSource(plan, settings, _Unheld(settings.state), first)
+    source = DataSource(plan, settings, _Unheld(settings.state), first, guard)
     if (summary := source.read(index, checkpoint)) is not None:
         if agreed is None and preview.stage is not Stage.AS_BEFORE:
             agreed, unchecked = merge({index: summary}, plan), unchecked or _NOT_SHOWN

@@ -8,6 +8,7 @@ to the device, and stay where they are.
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 from peer.base.files.atomic import sync_directory
@@ -18,8 +19,19 @@ from peer.storage import run_directory as run
 from peer.storage.checkpoint import CHECKPOINTS, USABLE, usable_checkpoint
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
-from peer.storage.state import CARD_COPY, LEDGER, MODEL_CARD, NOTES, SIDES, StateDirectory
+from peer.storage.state import (
+    CARD_COPY,
+    IDENTITY,
+    LEDGER,
+    MODEL_CARD,
+    NOTES,
+    PEERS,
+    SIDES,
+    StateDirectory,
+)
 
+FORMER = "former"
+"""The folder with the models of a device's earlier memberships."""
 _OF_MODEL = (
     CHECKPOINTS, USABLE, MODEL_CARD, CARD_COPY, SIDES, NOTES, run.START, f"{run.MODELS}/*",
     run.METRICS, run.TOPOLOGY, run.SUMMARY, run.TRAFFIC, run.PLAN,
@@ -78,8 +90,7 @@ def retire_model(state: StateDirectory) -> None:
     """
     path, plan = state.path, stored_plan(state.path)
     assert plan is not None
-    # Once the checkpoints are gone, only the ledger itself shows that it was not lost.
-    state.keep_spent(state.spent() if plan.has_noise or (path / LEDGER).exists() else [])
+    _keep_ledger(state, plan)
     try:
         if model_directory(path) == path and usable_checkpoint(path) is not None:
             (path / run.EARLIER).mkdir(0o700, exist_ok=True)
@@ -96,6 +107,46 @@ def retire_model(state: StateDirectory) -> None:
         raise StateError(
             f"cannot move the last model to {path / run.EARLIER}: {error.strerror}",
             "no model is lost; free as much space as the state takes, and start the peer again",
+        ) from None
+
+
+def _keep_ledger(state: StateDirectory, plan: Plan | None) -> None:
+    """Once the checkpoints are gone, only the ledger itself shows that it was not lost."""
+    has_spent = (plan is not None and plan.has_noise) or (state.path / LEDGER).exists()
+    state.keep_spent(state.spent() if has_spent else [])
+
+
+def end_membership(state: StateDirectory, name: str) -> None:
+    """Make a state that has left its federation ready to join again. Raises StateError.
+
+    All its models go to `former/NAME`. The one in use also becomes `earlier/0`, which is before any
+    generation, so it predicts until there is a new one. After a crash, a second call finishes this.
+    """
+    from peer.network.security.identity import KEY_FILE
+
+    path = state.path
+    former = path / FORMER / name
+    try:
+        if not former.exists():
+            if (path / IDENTITY).exists():
+                state.identity()  # which knows whether a ledger must be there
+            _keep_ledger(state, stored_plan(path))
+            former.parent.mkdir(0o700, exist_ok=True)
+            copy_whole(path, (*_OF_MODEL, REMEMBERED, LEDGER, f"{run.EARLIER}/**/*"), former)
+        if (path / run.EARLIER).exists():
+            shutil.rmtree(path / run.EARLIER)
+        if usable_checkpoint(in_use := model_directory(former)) is not None:
+            (path / run.EARLIER).mkdir(0o700)
+            copy_whole(in_use, (*_OF_MODEL, REMEMBERED), path / run.EARLIER / "0")
+        # The admission goes last, because it tells a restart that this is still to do.
+        for pattern in (*_OF_MODEL, PEERS, IDENTITY, KEY_FILE, run.ADMISSION):
+            sync_directory(path)
+            for file in list(path.glob(pattern)):
+                file.unlink()
+    except OSError as error:
+        raise StateError(
+            f"cannot move the last models to {former}: {error.strerror}",
+            "no model is lost; free twice as much space as the state takes, and start it again",
         ) from None
 
 

@@ -14,6 +14,7 @@ import json
 import logging
 import secrets
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -28,6 +29,7 @@ from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
 from peer.base.files.secrets import close_to_group
 from peer.base.files.tensor_file import tensor_file
+from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard, card_fields, read_card
 from peer.data.dataset.splits import Sides
 from peer.errors import NewerReleaseError, StateError
@@ -43,6 +45,7 @@ from peer.storage.checkpoint import (
     newest_checkpoint,
 )
 from peer.storage.originals import keep_original
+from peer.storage.owner.spare import read_record, write_record
 from peer.storage.run_directory import EARLIER, MODELS, holds_rows
 
 if TYPE_CHECKING:
@@ -81,6 +84,10 @@ class _Ledger(Checksummed):
     spent: tuple[Spent, ...]
 
 
+def _steps_by_kind(spent: Iterable[Spent]) -> Counter[tuple[float, float]]:
+    return sum((Counter({(own.noise, own.rate): own.steps}) for own in spent), Counter())
+
+
 class _CardCopy(Checksummed):
     card: ModelCard
 
@@ -91,6 +98,9 @@ class StateDirectory:
     Raises StateError, from the constructor or any method, when the directory is in use by another
     process, cannot be written, or holds what cannot be trusted.
     """
+
+    spare: Path | None = None
+    """Where the ledger has a second copy: see `peer.storage.owner.spare`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -195,24 +205,34 @@ class StateDirectory:
 
     def keep_spent(self, spent: Sequence[Spent]) -> None:
         """Write what was spent of epsilon: before anything leaves the peer that it was spent on."""
-        try:
-            _Ledger(spent=tuple(spent)).write(self.path / LEDGER)
-        except OSError as error:
-            raise StateError(f"cannot write {self.path / LEDGER}: {error.strerror}") from None
+        write_record(_Ledger(spent=tuple(spent)), LEDGER, self.path, None)
+        if spent:
+            write_record(_Ledger(spent=tuple(self._with_spare(spent))), LEDGER, None, self.spare)
 
     def spent(self) -> list[Spent]:
-        """Return the last of `keep_spent`: none only where nothing was ever learned here."""
-        try:
-            return list(_Ledger.load(self.path / LEDGER).spent)
-        except FileNotFoundError:
-            has_learned = self._identity is not None and self._identity.learned
-            if has_learned or (self.path / EARLIER).exists():
-                raise StateError(
-                    f"{self.path} holds a run but no {LEDGER}: what it has spent of epsilon is "
-                    "not known",
-                    RESTORE_OR_LEAVE,
-                ) from None
-            return []
+        """Return the last of `keep_spent`, and what else its `spare` copy knows: none only where
+        nothing was ever learned of these rows."""
+        ledger = read_record(_Ledger, LEDGER, self.path, None)
+        has_learned = self._identity is not None and self._identity.learned
+        if ledger is None and (has_learned or (self.path / EARLIER).exists()):
+            raise StateError(
+                f"{self.path} holds a run but no {LEDGER}: what it has spent of epsilon is not "
+                "known",
+                RESTORE_OR_LEAVE,
+            )
+        known = ledger.spent if ledger else ()
+        if len(spent := self._with_spare(known)) > len(known):
+            warn_once(
+                f"these data have spent more epsilon than {self.path} knows of, as {self.spare} "
+                "shows; that counts, too"
+            )
+        return spent
+
+    def _with_spare(self, spent: Sequence[Spent]) -> list[Spent]:
+        """Return what is `spent`, and the further steps that the spare copy has."""
+        spare = read_record(_Ledger, LEDGER, None, self.spare)
+        further = _steps_by_kind(spare.spent if spare else ()) - _steps_by_kind(spent)
+        return [*spent, *(Spent(*kind, steps) for kind, steps in further.items())]
 
     def keep_card(self, card: ModelCard) -> None:
         """Write the model's card, and a copy of one that says more than the data do."""
@@ -230,13 +250,15 @@ class StateDirectory:
         """Return the last of `keep_card`; None where neither file is whole."""
         return stored_card(self.path)
 
-    def keep_sides(self, sides: Sides) -> None:
-        """Write which rows are for training and which for testing."""
+    def keep_sides(self, sides: Sides, *, is_binding: bool = True) -> None:
+        """Write which rows are for training and which for testing, and whether later splits must
+        keep to that."""
         tensors = sides._asdict()
-        self._write(SIDES, tensor_file(tensors, STATE.metadata | {"sha256": checksum("", tensors)}))
+        metadata = {"sha256": checksum("", tensors), "binding": "yes" if is_binding else "no"}
+        self._write(SIDES, tensor_file(tensors, STATE.metadata | metadata))
 
     def sides(self) -> Sides | None:
-        """Return the last of `keep_sides`; None without it, or when it is damaged."""
+        """Return the last of `keep_sides` if it is binding and whole, and else None."""
         path = self.path / SIDES
         if not path.exists():
             return None
@@ -248,7 +270,7 @@ class StateDirectory:
             STATE.check(metadata, path)
             tensors = {name: file.get_tensor(name) for name in Sides._fields}
             if metadata.get("sha256") == checksum("", tensors):
-                return Sides(**tensors)
+                return None if metadata.get("binding") == "no" else Sides(**tensors)
         log.warning("%s is damaged; if the data have changed, rows may change sides", path)
         return None
 

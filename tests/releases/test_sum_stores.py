@@ -1,18 +1,23 @@
 """The stores of e5623d9 open whole: sums, floors, a spent budget, audits and a changed plan."""
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from panmesh import Plan, held_out
+from peer.errors import ConsentError
 from peer.runtime.floors import Floors
+from peer.storage.generations import retire_model, stored_plan
 from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
+from tests.privacy.devices import read
+from tests.privacy.drawn import with_keys
 from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.test_ticket_stores import assert_same_answers
 from tests.releases.write_sums import FLOORS, MEMBERS, ROUNDS, audit_of, peer
-from tests.releases.write_tickets import serving, take_part, write_keys
+from tests.releases.write_tickets import bootstrap, serving, take_part, write_keys
 
 
 @pytest.fixture(autouse=True)
@@ -61,3 +66,26 @@ async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, m
     with serving(folder, address):
         await take_part(folder, {member: [address] for member in members}, have_renewed)
     assert kept() == before
+
+
+@pytest.mark.parametrize("omit", [["state"], []])
+def test_a_stored_floor_remembers_the_columns_of_its_model(omit):
+    with StateDirectory(Path("changed/north")) as state:
+        plan = with_keys(stored_plan(state.path), {"generation": 3, "table.omit": omit})
+        retire_model(state)
+    with nullcontext() if omit else pytest.raises(ConsentError, match=r"category names of state$"):
+        assert read(plan, "0.csv", "changed/north")[0] is not None
+
+
+@pytest.mark.system
+async def test_the_device_that_has_left_joins_again_with_its_spent_budget():
+    folder = Path("noisy")
+    write_keys(folder)
+    address = f"127.0.0.1:{free_port()}"
+    ledger = json.loads((folder / "west/privacy.json").read_bytes())["spent"]
+    with serving(folder, address):
+        ticket = bootstrap("invite", "west", "--state", folder / "node").strip()
+        contacts = {member: [address] for member in MEMBERS} | {"west": [ticket, address]}
+        rows = await take_part(folder, contacts, lambda rows: rows["west"])
+    assert rows["west"][0].epsilon == pytest.approx(4, abs=0.01)
+    assert json.loads((folder / "west/privacy.json").read_bytes())["spent"] == ledger

@@ -53,7 +53,7 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 9)
+STATE = Format("state", 10)
 AUDIT = Format("audit", 1)
 CARD = Format("model card", 5)
 RUN = Format("run directory", 3)

@@ -20,7 +20,6 @@ from peer.errors import UserError
 from peer.metrics.formatting import clock_time, human_bytes
 from peer.network.wire.contents import MASKED, contents_of
 from peer.plan import Plan
-from peer.runtime.floors import Floors
 from peer.storage.run_directory import PLAN, replica_states
 from peer.views import terminal
 
@@ -57,7 +56,9 @@ def audit(
         typer.echo(f"warning: {damaged} damaged lines of {path / FILE} are left out", err=True)
     plan = Plan.load(path / PLAN) if (path / PLAN).exists() else None
     if not (as_csv or as_json):
-        _print(entries, plan, Floors.stored(path))
+        from peer.runtime.floors import Floors
+
+        _print(entries, plan, str(Floors.stored(path)))
         return
     rows = [*map(_row, entries)]
     text = csv_text([_COLUMNS, *(row.values() for row in rows)])
@@ -82,7 +83,7 @@ def _spent(entries: list[Entry]) -> float | None:
     return max((own.epsilon for own in entries if own.epsilon is not None), default=None)
 
 
-def _print(entries: list[Entry], plan: Plan | None, floors: Floors) -> None:
+def _print(entries: list[Entry], plan: Plan | None, floors: str) -> None:
     """Print the totals by kind and recipient, and what the kinds hold."""
     from rich.console import Console
 
@@ -120,6 +121,6 @@ def _print(entries: list[Entry], plan: Plan | None, floors: Floors) -> None:
         budget = f" of {plan.budget:g}" if plan and plan.has_noise else ""
         print(f"Epsilon spent: {spent:.2f}{budget}.")
     print(
-        f"This device's floors (its limits by --share and --epsilon): {floors}.\n--csv and --json "
-        f"list every entry."
+        f"This device's floors (its limits by --share, --epsilon and --members): {floors}.\n"
+        "--csv and --json list every entry."
     )

@@ -20,7 +20,7 @@ HEALTHY_AGE = 15.0
 """Seconds after which a health file is too old: the event loop is stuck, or the process is gone."""
 
 _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
-_OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon")
+_OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon", "members")
 _OF_JOINING = ("bootstrap", "state", "listen", "federation", "plan", "index", "peer")
 _OF_BROKER = ("mqtt", "mqtt_ca", "mqtt_password_file")
 DoctorFlags = Annotated[Flags, setting_flags(*_OF_DATA, *_OF_JOINING, *_OF_BROKER, "secret_file")]

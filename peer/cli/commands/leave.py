@@ -20,9 +20,9 @@ def leave(
     state: State = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """End this device's membership for good, and say what the others keep.
+    """End this device's membership, and say what the others keep.
 
-    A running peer stops. The model, its exports and the audit stay on the device.
+    A running peer stops. The model, the audit, the floors and the spent epsilon stay on the device.
     """
     from peer.joining.leaving import mark_left, tell_node
     from peer.storage.admission import Admission
@@ -40,8 +40,12 @@ def leave(
     print(f"When {name} leaves, this stays with the others:")
     for line in _kept_by_others(plans):
         print(textwrap.fill(line, 100, initial_indent="  - ", subsequent_indent="    "))
+    print(
+        "The floors and any spent epsilon belong to the rows. To join again, keep this state, and\n"
+        "start the peer with it and a new ticket."
+    )
     try:
-        if not (yes or typer.confirm("Joining again takes a new ticket. Leave for good?")):
+        if not (yes or typer.confirm("Leave the federation?")):
             print(f"{name} is still a member")
             return
     except typer.Abort:

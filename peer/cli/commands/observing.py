@@ -85,8 +85,22 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
     devices = [own for own in paths if (own / ADMISSION).exists()]
     if not as_json and len(paths) == len(devices) == 1 and not (paths[0] / INVITATIONS).exists():
         print(f"\nThis is one device's own record. For all: peer --state {paths[0]} status")
+    for state in paths if is_named else [settings.state]:
+        is_healthy &= not _waits_for_consent(state, says_so=not as_json)
     if not is_healthy:
         raise typer.Exit(1)
+
+
+def _waits_for_consent(state: Path, *, says_so: bool) -> bool:
+    from peer.cli.process import harmless
+    from peer.storage.owner.consent import Consent
+
+    consent = Consent.stored(state) if state.is_dir() else Consent()
+    if consent.asked is not None and says_so:
+        print()
+        print(harmless(f"This device waits for your consent to {'; '.join(consent.question())}."))
+        print(harmless(f"To agree, run: {consent.command(state)}"))
+    return consent.asked is not None
 
 
 def _settings(context: typer.Context, source: Flags) -> PeerSettings:

@@ -15,6 +15,11 @@ from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.security.membership_file import Card, Credentials, MembershipFile
 from peer.network.wire.messages import MAX_PLAN, Index, Proof
 
+JOIN_AGAIN = (
+    "any model of it stays usable; to join again, give a new ticket and the same --state, which "
+    "keeps its floors and its spent epsilon"
+)
+
 
 class Statement(BaseModel):
     """A JSON text, and the public key and signature of its signer in hexadecimal digits."""
@@ -58,6 +63,10 @@ class MemberList(BaseModel):
     plan: Annotated[str, Field(max_length=MAX_PLAN)] = ""
     devices: tuple[Device, ...] = ()
 
+    def present(self) -> dict[str, str]:
+        """Return the names of the devices that are not revoked, by their ids."""
+        return {own.card.peer: own.card.name for own in self.devices if not own.revoked}
+
     def names(self) -> tuple[str, ...]:
         """Return the devices' names by index, "" where nobody has one."""
         named = {device.index: device.card.name for device in self.devices}
@@ -73,7 +82,7 @@ def revoked_error(name: str) -> UserError:
     """Return the last line of a revoked device."""
     return UserError(
         f"{name or 'this device'} was revoked: it is no longer a member of the federation",
-        "any model of it stays usable; to join again, get a new ticket and give another --state",
+        JOIN_AGAIN,
     )
 
 

@@ -14,6 +14,8 @@ from peer.network.wire.messages import Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
 """The `SavedDevices` in a bootstrap node's state."""
+AWAITS_CONSENT: Final = "waits for its owner to agree to the plan's label and columns"
+"""The detail of the refusal by which a device says so."""
 
 
 class DeviceState(StrEnum):

@@ -1,0 +1,58 @@
+"""`peer agree`: the owner's consent to another label, subject or further columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated
+
+import typer
+
+from peer.cli.process import harmless
+from peer.cli.setting_options import State, settings_of
+from peer.errors import UserError
+from peer.plan.tables.data import MAX_COLUMNS
+
+
+def agree(
+    context: typer.Context,
+    code: Annotated[
+        str | None, typer.Argument(help="The code of the request, as the device has shown it.")
+    ] = None,
+    state: State = None,
+) -> None:
+    """Let a device with a floor use another label or further columns.
+
+    Without CODE, show what is agreed and what is asked. A running peer goes on by itself.
+    """
+    from peer.storage.owner.consent import Consent, Use
+
+    path = settings_of(context, state=state).state
+    consent = Consent.stored(path)
+    if consent.agreed is None:
+        raise UserError(
+            f"no device with a floor has read a table with the state {path}",
+            "give its --state DIR; a device without a floor follows every plan without asking",
+        )
+    if code is None or consent.asked is None:
+        _print_list("You have agreed to:", consent.agreed.beyond(Use(), MAX_COLUMNS))
+    if consent.asked is None:
+        print("The device waits for no consent.")
+    elif code is None:
+        _print_list("The device waits for your consent to:", consent.question(MAX_COLUMNS))
+        print("peer doctor lists the names that would leave. To refuse, do nothing.")
+        print(harmless(f"To agree, run: {consent.command(path)}"))
+    elif code.lower() == consent.asked.code:
+        Consent(agreed=consent.asked.added_to(consent.agreed)).keep(path)
+        _print_list("You have now also agreed to:", consent.question(MAX_COLUMNS))
+        print("A running peer goes on by itself; else start it again.")
+    else:
+        raise UserError(
+            "that is not the code of the present request, so nothing was agreed",
+            "the plan may have changed again; peer agree without a code shows what is asked now",
+        )
+
+
+def _print_list(title: str, items: Iterable[str]) -> None:
+    print(title)
+    for item in items:
+        print(harmless(f"  - {item}"))

@@ -1,0 +1,101 @@
+"""The end of `peer doctor`: what a plan sends, which names leave, and who must be trusted."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator, Mapping
+
+from peer.base.names import printable, shown
+from peer.data.loading.array_data import ArrayData
+from peer.data.loading.local_data import LocalData
+from peer.data.loading.table_data import TableData
+from peer.network.wire.contents import contents_of
+from peer.plan import Plan
+from peer.runtime.floors import Floors
+
+WIDTH = 100
+MOST_NAMES = 200
+"""Names that one list shows. A column sends at most 100 categories, so all of those are shown."""
+
+
+def _item(text: str, indent: int = 4) -> list[str]:
+    return textwrap.wrap(text, WIDTH, initial_indent="  ", subsequent_indent=" " * indent)
+
+
+def content_lines(plan: Plan) -> Iterator[str]:
+    """Yield in plain words what a plan will send, and to whom."""
+    yield "This plan sends from this device:"
+    for kind, (what, to) in contents_of(plan).items():
+        yield from _item(f"{kind + ':':<12}{what[0].upper()}{what[1:]}. To {to}.", 14)
+    yield "Once the device has joined, peer audit shows what has left it."
+
+
+def name_lines(data: LocalData | None) -> Iterator[str]:
+    """Yield the words of a site's data that would leave in readable form."""
+    if isinstance(data, ArrayData) and data.class_names and data.plan.class_names is None:
+        yield "These names leave in readable form:"
+        yield from _item(f"classes: {shown(data.class_names, MOST_NAMES)}")
+    if not isinstance(data, TableData) or not data.summaries:
+        return
+    plan = data.plan
+    if plan.has_noise or plan.encoding.columns or plan.start:
+        yield "No category or class name leaves this table: the plan has them all."
+        return
+    summary = data.summaries[0]
+    when = " after a change of the plan" * data.reading.request.resumed
+    yield f"These names leave in readable form when the members agree on their columns{when}:"
+    lists = {"columns": tuple(column.name for column in summary.columns)}
+    lists[f"classes of {shown(data.roles.labels)}"] = summary.classes
+    for column in summary.columns:
+        lists[f"categories of {printable(column.name)}"] = tuple(sorted(column.categories))
+    for title, names in lists.items():
+        if names:
+            yield from _item(f"{title}: {shown(names, MOST_NAMES)}")
+    yield "To keep a column out, add #omit=COLUMN to --data."
+
+
+def member_lines(members: Mapping[str, str], own: str, floors: Floors) -> Iterator[str]:
+    """Yield the fingerprints of the `members`, whose names are by id, and this device's `own`."""
+    if own:
+        yield f"This device's fingerprint: {own}"
+    others = {peer: name for peer, name in members.items() if peer != own}
+    if others:
+        yield "The other members, as the operator names them. Ask each site for its fingerprint:"
+    for peer, name in others.items():
+        standing = " (counts)" if peer in floors.members else " (does not count)"
+        yield f"  {printable(peer)}  {printable(name)}{standing * bool(floors.members)}"
+
+
+def promise_lines(plan: Plan, floors: Floors) -> list[str]:
+    """Return what a plan guarantees, and how far that rests on the operator."""
+    if plan.has_noise and plan.privacy.repeatable:
+        said = ["The noise comes from a seed that everybody knows, so it protects nobody."]
+    elif plan.has_noise:
+        said = ["The noise limits what anybody learns of one row, but hides no fact about many."]
+        if plan.epsilon and plan.table.subject:
+            said = ["The noise limits what anybody learns of one subject, but not of many."]
+        if plan.privacy.enabled:
+            said.append("It does not hide the number of rows.")
+    elif plan.by_sums:
+        said = [
+            "No model or score of this site alone leaves, and the plan finds no clusters. But "
+            "there is no guarantee for one person: a total can show an unusual person's whole "
+            "record, and their site."
+        ]
+    else:
+        said = ["There is no guarantee for one person: a network or a total can reveal rows."]
+    if plan.by_sums and floors.members:
+        said.append(
+            "Only this device and its --members count for a sum's three sites and its noise."
+        )
+    elif plan.by_sums:
+        said.append(
+            "You must trust the operator, who could admit devices of its own and so take off the "
+            f"masks{' and part of the noise' * bool(plan.epsilon)}; --members prevents that."
+        )
+    if floors == Floors():
+        said.append(
+            "This device has no floor, so the operator can change what it sends, and use any "
+            "column that you do not omit."
+        )
+    return textwrap.wrap(" ".join(said), WIDTH, break_on_hyphens=False)

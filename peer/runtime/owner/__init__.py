@@ -1,0 +1,1 @@
+"""How a device keeps to what its owner has agreed to."""

@@ -1,0 +1,117 @@
+"""The checks of a floor that need the device's data. They run before anything of those leaves."""
+
+from __future__ import annotations
+
+import logging
+
+from peer.base.names import printable
+from peer.data.dataset.dataset import Dataset
+from peer.data.loading.array_data import ArrayData
+from peer.data.loading.by_row.classes import no_classes
+from peer.data.loading.local_data import LocalData
+from peer.data.loading.table_data import TableData
+from peer.errors import ConsentError, UserError
+from peer.plan.safety import dependent_draw
+from peer.plan.tables.data import TablePlan
+from peer.runtime.floors import Floors
+from peer.runtime.last_data import spare_of
+from peer.runtime.owner.use import use_by_model, use_of
+from peer.settings import PeerSettings
+from peer.storage.generations import model_directory
+from peer.storage.owner.consent import Consent, Use
+
+log = logging.getLogger(__name__)
+
+
+class Guard:
+    """Holds the data of some settings against their floors, and against the owner's consent.
+
+    The first use of a table counts as agreed, because its owner has just started the device for it.
+    A guard that `is_trial` stores nothing.
+    """
+
+    def __init__(self, settings: PeerSettings, *, is_trial: bool = False) -> None:
+        self._settings = settings
+        self._state = settings.state
+        self._is_trial = is_trial
+        self._agreed: Use | None = None  # in a trial, what would have been stored
+        self.data: LocalData | None = None
+        """In a trial, the data that it has last seen."""
+
+    def check(self, data: LocalData, dataset: Dataset | None) -> None:
+        """Raise UserError if the floors refuse this reading of the device's own data, and
+        ConsentError if its owner has yet to agree. `dataset` is None until they are encoded."""
+        self.data = data if self._is_trial else None
+        if (floors := Floors.of(self._settings)) == Floors():
+            return
+        _check_rows(data, floors)
+        if isinstance(data, TableData):
+            self._check_use(data, use_of(data, dataset))
+
+    def _check_use(self, data: TableData, use: Use) -> None:
+        spare = spare_of(self._settings)
+        stored = Consent.stored(self._state, spare)
+        self._agreed = agreed = stored.agreed or self._agreed or self._first_use(data, use)
+        consent = Consent(agreed=agreed, asked=use if any(use.beyond(agreed)) else None)
+        if not self._is_trial:
+            consent.keep(self._state, spare)
+            if stored.agreed is None:
+                log.info(
+                    "this device's floor remembers its use of the table, and asks you before any "
+                    "other: %s", "; ".join(agreed.beyond(Use())),
+                )  # fmt: skip
+        if consent.asked is None:
+            return
+        hint = f"to agree, run: {consent.command(self._state)}"
+        if self._is_trial and stored.asked != use:
+            hint = "start the peer: it sends nothing of that, and shows the command to agree by"
+        asked = "; ".join(consent.question())
+        raise ConsentError(f"this device's owner has not agreed to {asked}", hint)
+
+    def _first_use(self, data: TableData, use: Use) -> Use:
+        request = data.reading.request
+        if request.resumed:
+            return use.added_to(use_by_model(self._state, request) or use)
+        return use_by_model(model_directory(self._state), request) or use
+
+
+def _check_rows(data: LocalData, floors: Floors) -> None:
+    """Raise UserError if the owner's options, or what the plan makes of these very data, undo what
+    `Floors.check` has found of the plan alone."""
+    reading, plan = data.reading, data.plan
+    request = reading.request
+    roles = data.roles if isinstance(data, TableData) else TablePlan()
+    if reading.card is not None and reading.card.data_version and not request.resumed:
+        raise UserError(
+            "the model to start from reads data by older rules, so this device's floor refuses it",
+            "ask the operator for a plan without start",
+        )
+    is_strict = floors.epsilon is not None and reading.is_private
+    if (
+        isinstance(data, TableData)
+        and data.picks_by_group
+        and (is_strict or "group" not in request.options)
+    ):
+        raise UserError(
+            f"the column {printable(roles.group or '')!r} of the sites picks some of these rows, "
+            "so this device's floor refuses it",
+            "give a table of this site's rows alone, or ask the operator to leave out table.group",
+        )
+    if not is_strict:
+        return
+    if (error := dependent_draw(plan, roles)) is not None:
+        raise error
+    if isinstance(data, ArrayData) and data.counts_classes:
+        raise no_classes()
+    if "shard" in request.options or not (reading.splits_by_row or request.resumed):
+        raise UserError(
+            "with #shard or #version, one row decides which others are trained on, and this "
+            "device's epsilon does not hold",
+            "give a file of this site's rows, without that option",
+        )
+    if plan.privacy.enabled and roles.subject:
+        raise UserError(
+            "the plan protects one row by [privacy], not one subject, and this device names a "
+            "subject",
+            "ask the operator for a plan with epsilon in place of [privacy]",
+        )

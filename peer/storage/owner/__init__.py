@@ -1,0 +1,1 @@
+"""What belongs to a site's rows, and so outlasts every model and membership."""

@@ -1,0 +1,120 @@
+"""Which use of its table the owner of a device with a floor has agreed to, and which is asked."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from enum import IntEnum
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel, ConfigDict
+
+from peer.base.files.checksummed import Checksummed
+from peer.base.names import MAX_SHOWN, name_key, shown
+from peer.storage.owner.spare import read_record, write_record
+
+CONSENT: Final = "consent.json"
+
+
+class Extent(IntEnum):
+    """How much of a column leaves the device. Each includes the ones before it."""
+
+    HEADING = 1
+    VALUES = 2
+    """Its cells enter the sums or the network."""
+    CATEGORIES = 3
+    """Its frequent cells leave as readable names."""
+
+
+_WORDS: Final = {
+    Extent.CATEGORIES: "the values and the readable category names of {}",
+    Extent.VALUES: "the values of {}",
+    Extent.HEADING: "the heading, but no cell, of {}",
+}
+
+
+class Use(BaseModel):
+    """What a plan makes of a table: its `labels`, whether it `names_classes` by their cells, the
+    `subject` that epsilon protects, the columns of the `split`, and the other `columns`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    labels: tuple[str, ...] = ()
+    names_classes: bool = False
+    subject: tuple[str, ...] = ()
+    split: tuple[str, ...] = ()
+    columns: dict[str, Extent] = {}
+
+    @property
+    def code(self) -> str:
+        """What the owner agrees by, so that a later change of the plan gets no consent by it."""
+        return sha256(self.model_dump_json().encode()).hexdigest()[:16]
+
+    def beyond(self, agreed: Use, most: int = MAX_SHOWN) -> Iterator[str]:
+        """Yield in words what this use asks for that is not `agreed`, with `most` names a list."""
+        is_other_label = _keys(self.labels) != _keys(agreed.labels)
+        if is_other_label:
+            yield _replacing("label", self.labels, agreed.labels)
+        if self.names_classes and (is_other_label or not agreed.names_classes):
+            yield f"the cells of {shown(self.labels)} as readable class names"
+        if _keys(self.subject) != _keys(agreed.subject):
+            yield _replacing("subject", self.subject, agreed.subject)
+        if _keys(self.split) - _keys(agreed.split):
+            yield f"a split of the rows by {shown(self.split)}"
+        further = self._further(agreed)
+        for extent, words in _WORDS.items():
+            if names := [name for name, own in further.items() if own is extent]:
+                yield words.format(shown(names, most))
+
+    def added_to(self, agreed: Use) -> Use:
+        """Return what is agreed once this use is, too. There is only one label and one subject."""
+        is_same_label = _keys(self.labels) == _keys(agreed.labels)
+        update = {
+            "names_classes": self.names_classes or (is_same_label and agreed.names_classes),
+            "columns": agreed.columns | self._further(agreed),
+        }
+        return self.model_copy(update=update)
+
+    def _further(self, agreed: Use) -> dict[str, Extent]:
+        # A column that is listed in two spellings has its larger extent, which comes last.
+        rising = sorted(agreed.columns.items(), key=lambda item: item[1])
+        allowed = {name_key(name): extent for name, extent in rising}
+        return {
+            name: own for name, own in self.columns.items() if own > allowed.get(name_key(name), 0)
+        }
+
+
+def _keys(names: tuple[str, ...]) -> set[str]:
+    return set(map(name_key, names))
+
+
+def _replacing(role: str, new: tuple[str, ...], old: tuple[str, ...]) -> str:
+    asked = f"the {role} {shown(new)}" if new else f"no {role}"
+    return f"{asked} in place of {shown(old)}" if old else asked
+
+
+class Consent(Checksummed):
+    """The use that is `agreed`, if there is one yet, and the one that the device waits for."""
+
+    agreed: Use | None = None
+    asked: Use | None = None
+
+    @classmethod
+    def stored(cls, state: Path, spare: Path | None = None) -> Consent:
+        """Return the consent of a state, else of its spare copy. Raises StateError."""
+        return read_record(cls, CONSENT, state, spare) or cls()
+
+    def keep(self, state: Path, spare: Path | None = None) -> None:
+        """Store it. Raises StateError."""
+        write_record(self, CONSENT, state, spare)
+
+    def question(self, most: int = MAX_SHOWN) -> list[str]:
+        """Return in words what the owner is asked for; nothing if the device does not wait."""
+        return [*self.asked.beyond(self.agreed or Use(), most)] if self.asked else []
+
+    def command(self, state: Path) -> str:
+        """Return the command by which the owner agrees to what is asked."""
+        assert self.asked is not None
+        return f"peer agree {self.asked.code} --state {shlex.quote(str(state.absolute()))}"

@@ -1,0 +1,158 @@
+"""Under a plan that a floor accepts, two files that differ by one person give the same classes and
+inputs, and sums that differ by no more than the noise is made for."""
+
+import random
+from collections import Counter
+from itertools import count
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from peer.errors import UserError
+from peer.learning.blend.summed import private_site_of
+from tests.peer.learning.sums.test_private import questions
+from tests.privacy.devices import read
+from tests.privacy.drawn import drawn_change, first_plan, patients, seeds
+
+ROWS = 100
+OPTIONS = ["", "", "#omit=name", "#subject=name", "#test=0.5", "#train_rows=40", "#shard=0/2"]
+OPTIONS += ["#split_by_time=year", "#version=2&subject=name", "#decimal=point&dates=dmy"]
+
+
+def _set(column, cells):
+    def trouble(table):
+        table[column] = [*cells, *table[column][len(cells) :]]
+
+    return trouble
+
+
+def _copies(table):
+    table[:30] = table.iloc[[0] * 30].assign(name=table.name[:30].to_numpy()).to_numpy()
+
+
+TROUBLES = {
+    "a tenth of the labels are none": _set("diagnosis", ["none"] * 10),
+    "a class of one row": _set("diagnosis", ["rabies"]),
+    "a label in capitals": _set("diagnosis", ["ILL"]),
+    "a number among the labels": _set("diagnosis", ["1"]),
+    "one word too many for numbers": _set("weight", ["?!"] * 6 + ["70 kg", "80,5"] * 47),
+    "one word too many for dates": _set("seen", ["later"] * 21),
+    "one more makes the words slips": _set("smoker", ["1"] * 95 + ["yes"] * 5),
+    "one row proves the decimal mark": _set("weight", ["70,5"] + ["1.234"] * 99),
+    "one row proves the order of dates": _set("seen", ["01.13.2022"] + ["02.03.2022"] * 99),
+    "one date among numbers": _set("seen", ["2022-01-05"] + ["20220301"] * 99),
+    "a huge number": _set("age", [1e30]),
+    "a gap": _set("weight", [""]),
+    "another site": _set("country", ["there"]),
+    "copies": _copies,
+}
+"""What can make one row, the first, decide how the others are read."""
+
+
+def shift(plan, table, options, monkeypatch, *, state="state", first=0):
+    """Return how far the person of the row `first` moves a site's sums, in units of their
+    sensitivity; under DP-SGD, how many training rows differ. Raises UserError for a refusal."""
+    subject = "name" if "subject=" in options else plan.table.subject
+    person = table[subject.lower().replace("_", " ")] if subject else table.index
+    found = []
+    for rows in (table, table[person != person[first]]):
+        rows.reset_index(drop=True).to_csv("site.csv")  # with row numbers, as pandas writes them
+        found.append(read(plan, f"site.csv{options}", state, epsilon=8)[1])
+    assert len({(own.shape, own.classes, own.class_names) for own in found}) == 1
+    if not plan.epsilon:
+        one, other = (Counter(zip(map(bytes, d.train_x), d.train_y, strict=True)) for d in found)
+        return (one - other).total() + (other - one).total()
+    one, other = (questions(private_site_of(0, own), plan, monkeypatch) for own in found)
+    pairs = zip(one, other, strict=True)
+    return max(np.linalg.norm(a - b) / sensitivity for (a, sensitivity), (b, _) in pairs)
+
+
+@pytest.mark.parametrize("seed", seeds(60))
+def test_one_person_moves_no_sum_beyond_its_sensitivity(seed, monkeypatch):
+    rng = random.Random(seed)
+    for attempt in count():
+        assert attempt < 50, "nearly all plans are refused"
+        keys, plan = drawn_change(rng, first_plan(3))
+        table = patients(seed, ROWS).astype(object)
+        for name in (troubles := rng.sample([*TROUBLES], 2)):
+            TROUBLES[name](table)
+        options, first = rng.choice(OPTIONS), rng.choice([0, 0, 0, rng.randrange(ROWS)])
+        try:
+            moved = shift(plan, table, options, monkeypatch, state=f"{attempt}", first=first)
+        except UserError:
+            continue
+        assert moved <= 1, (keys, troubles, options, first)
+        return
+
+
+@pytest.mark.parametrize("trouble", TROUBLES)
+def test_no_row_changes_how_another_is_read(trouble, monkeypatch):
+    table = patients(0, ROWS).astype(object).assign(part=["train"] * 80 + ["test"] * 20)
+    TROUBLES[trouble](table)
+    plan = first_plan(3, **{"table.split_column": "part"})
+    options = ""
+    if "proves" in trouble:
+        options = "#dates=mdy" if "dates" in trouble else "#decimal=comma"
+        with pytest.raises(UserError, match="can be read in two ways") as refusal:
+            shift(plan, table, "", monkeypatch)
+        assert options in refusal.value.hint
+    moved = shift(plan, table, options, monkeypatch)
+    assert moved <= 1
+    assert moved > 0 or "class of one" in trouble or "number among the labels" in trouble
+
+
+def test_the_numbers_of_the_rows_do_not_decide_the_split(monkeypatch):
+    moves = [shift(first_plan(3), patients(0), "", monkeypatch, first=row) for row in range(3)]
+    assert 0 < max(moves) <= 1
+
+
+@pytest.mark.parametrize("floors", [{}, {"epsilon": 4}])
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"partition.kind": "natural", "table.group": "country", "n": 3},
+        {"table.train_rows": 50},
+        {"table.split_by_time": "year"},
+    ],
+    ids=lambda keys: next(iter(keys)),
+)
+def test_a_draw_in_which_rows_compete_is_refused(keys, floors):
+    patients(0).to_csv("site.csv", index=False)
+    with pytest.raises(UserError, match=next(iter(keys)).removeprefix("table.")):
+        read(first_plan(3, **keys), "site.csv", **floors)
+
+
+@pytest.mark.parametrize("level", [1, 3])
+@pytest.mark.parametrize(
+    ("columns", "start"), [("seen", "2022-10-01"), (["in year", "month"], [2022, 10])]
+)
+def test_the_test_rows_begin_where_the_plan_says(columns, start, level):
+    table = patients(0)
+    seen = pd.to_datetime(table.seen).dt
+    table.assign(month=seen.month_name(), **{"in year": seen.year}).to_csv("site.csv", index=False)
+    plan = first_plan(level, **{"table.split_by_time": columns, "table.test_from": start})
+    later = table[table.seen >= "2022-10-01"]
+    test_y = read(plan, "site.csv")[1].test_y
+    assert (len(test_y), test_y.sum()) == (len(later), (later.diagnosis == "ill").sum())
+
+
+def test_a_table_with_commas_and_dotted_dates_is_read_as_a_clean_one():
+    table = patients(0)
+    table.to_csv("clean.csv", index=False)
+    table["seen"] = pd.to_datetime(table.seen).dt.strftime("%d.%m.%Y")
+    table[table.columns[::-1]].to_csv("saved.csv", sep=";", decimal=",")
+    clean, saved = (read(first_plan(3), file)[1] for file in ("clean.csv", "saved.csv"))
+    assert np.array_equal(clean.train_x, saved.train_x)
+
+
+def test_one_sample_of_an_array_changes_no_other_one():
+    x = np.random.default_rng(0).integers(0, 3, (200, 3)).astype(float)
+    plan = first_plan(3, encoding={}, classes=2)
+    found = []
+    for first in (0, 1):
+        np.savez("site.npz", x=x[first:], y=(np.arange(200) % 2)[first:])
+        data = read(plan, "site.npz", epsilon=4)[1]
+        found.append(Counter(zip(map(bytes, data.train_x), data.train_y, strict=True)))
+    assert (found[1] - found[0]).total() == 0
+    assert (found[0] - found[1]).total() <= 1
