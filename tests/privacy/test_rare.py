@@ -87,8 +87,9 @@ def test_no_input_marks_a_site(cells, level, summed_inputs):
 
 
 def test_the_network_lacks_the_rare_inputs_and_the_own_models_have_them():
-    frames = tables()
-    frames[0].loc[:30, "ward"] = "burns"
+    frames = [table.assign(hiv="no", flag=0) for table in tables()]
+    frames[0].loc[:30, ["ward", "hiv"]] = "burns", "yes"
+    frames[0].loc[0, "flag"] = 1
     for table in frames:
         table.loc[0, "age"] = None
         table.loc[:9, "weight"] = None
@@ -96,6 +97,8 @@ def test_the_network_lacks_the_rare_inputs_and_the_own_models_have_them():
     for encoding, is_own in ((dataset.encoding, False), (dataset.own_of(0).own, True)):
         gaps = {encoding.columns[at].name for at in Layout.of(encoding).indicators}
         assert gaps == ({"age", "weight"} if is_own else {"weight"})
+        names = {column.name for column in encoding.columns}
+        assert ("smoker" in names, "hiv" in names, "flag" in names) == (True, is_own, is_own)
         assert any("burns" in column.categories for column in encoding.columns) == is_own
 
 

@@ -17,8 +17,10 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key
+from peer.data.encoding.columns import is_yes_no, truth_of
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, category_key, merge
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, Scale
 
@@ -59,7 +61,13 @@ def merged_names(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
         }
     )
 
+    columns = merge(summaries, plan).columns if _may_drop_columns(plan) else ()
+    droppable = {name_key(column.name) for column in columns if column.kind == "yes-no"}
+
     def usual(column: ColumnSummary) -> ColumnSummary:
+        answers = (sites[name_key(column.name), truth] for truth in "01")
+        if name_key(column.name) in droppable and min(answers) < LEAST_MEMBERS:
+            return ColumnSummary(column.name, "empty")
         kept = (own for own in column.categories if sites[_category(column, own)] >= LEAST_MEMBERS)
         return column._replace(categories=tuple(kept))
 
@@ -71,7 +79,12 @@ def merged_names(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
 
 
 def _category(column: ColumnSummary, name: str) -> tuple[str, str]:
-    return name_key(column.name), category_key(name)
+    return name_key(column.name), truth_of(name) if is_yes_no([name]) else category_key(name)
+
+
+def _may_drop_columns(plan: Plan) -> bool:
+    """Arrays have no columns to drop, and a user's model may be written for all of a table's."""
+    return bool(plan.table.labels) and plan.model != CUSTOM
 
 
 def size_of(names: Encoding, step: int) -> int:
@@ -121,13 +134,20 @@ def _givers(counts: Whole) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.bool
     return magnitude, counted, (sites * counted).sum(axis=1)
 
 
-def with_scales(names: Encoding, totals: Sequence[Whole]) -> Encoding:
-    """Return the encoding `names` with the scales and gaps that the `STEPS` totals tell."""
+def with_scales(names: Encoding, totals: Sequence[Whole], plan: Plan) -> Encoding:
+    """Return the encoding `names` with the scales and gaps that the `STEPS` totals tell.
+
+    A column that seems constant is left out: a summary hides the few rows that differ from the
+    rest, and an input would mark just those.
+    """
     magnitude, _, givers = _givers(totals[0])
     means, reaches = (own / _UNIT * magnitude / givers.clip(1) for own in totals[1:])
+    varies = reaches > 4 * magnitude / _UNIT
     scales = []
-    for mean, reach, count, usual in zip(means, reaches, givers, magnitude, strict=True):
-        if reach > 4 * usual / _UNIT:
+    for mean, reach, count, usual, is_spread in zip(
+        means, reaches, givers, magnitude, varies, strict=True
+    ):
+        if is_spread:
             digits = 2 - math.floor(math.log10(reach))
             scales.append(
                 Scale(centre=round(float(mean), digits), scale=round(float(reach), digits))
@@ -141,6 +161,9 @@ def with_scales(names: Encoding, totals: Sequence[Whole]) -> Encoding:
             is_raw = names.clip is None and "date" not in column.kind
             keys |= {"fill": scale.centre} if is_raw else dict(scale)
         columns.append(column.model_copy(update=keys))
+    if _may_drop_columns(plan):
+        pairs = zip(columns, varies | (givers == 0), strict=False)
+        columns = [own for own, stays in pairs if stays or not own.is_plain] or columns
     target = None if names.target is None else scales[-1]
     return names.model_copy(update={"columns": tuple(columns), "target": target})
 
@@ -153,4 +176,4 @@ def encoding_of(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     totals: list[Whole] = []
     while len(totals) < STEPS:
         totals.append(np.sum([site_values(s, names, totals) for s in summaries.values()], axis=0))
-    return with_scales(names, totals) if len(summaries) >= LEAST_MEMBERS else names
+    return with_scales(names, totals, plan) if len(summaries) >= LEAST_MEMBERS else names

@@ -153,7 +153,7 @@ class MaskedAgreement(Agreement):
             question = question.model_copy(
                 update={"totals": tuple(tuple(t.tolist()) for t in totals)}
             )
-        return scales.with_scales(names, totals)
+        return scales.with_scales(names, totals, self._plan)
 
     def _is_offer(self, index: int, text: str) -> bool:
         try:

@@ -27,7 +27,7 @@ from peer.data.tables.table import Column, Dialect, Table
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
 
-_THREE_SITES = " (sums take only categories that three sites have, and own models take all)"
+_THREE_SITES = " (values that few rows or sites have stay out of sums, but not of own models)"
 _FEDERATED = "the federated model"
 _TELLING = 10
 """Rows from which a site is compared with the federation's scale."""
@@ -120,8 +120,7 @@ def _column_notes(
                 left_out[reason][column.name] = None
                 continue
             spare.append(name := column.name)
-            text = f"cells of {quoted(name)} are left out of the federated model: {reason}"
-            text += f"{why}; " if column.kind == "text" else "; "
+            text = f"cells of {quoted(name)} are left out of the federated model: {reason}{why}; "
             text += "bootstrap change adds it once most sites have it; " * (len(sites) == 1)
             text += "if the others call it differently, add "
             text += mending_option("rename", (name, "NEW"), site=at)
