@@ -9,16 +9,22 @@ from typing import Literal
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import UserError
+from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
 from peer.plan.safety import check_classified, check_rows
 from peer.runtime.last_data import has_own_rows, spare_of
 from peer.settings import ANY_MEMBER, PeerSettings
+from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.generations import stored_plan
 from peer.storage.owner.consent import Consent
 from peer.storage.owner.spare import read_record, write_record
+from peer.storage.state import stored_spent
 
 log = logging.getLogger(__name__)
 
 FLOORS = "floors.json"
+_TRIFLE = 1e-4
+"""A part of a budget that pays for no sum."""
 DELTA = 1e-5
 """The largest delta that goes with a device's epsilon."""
 
@@ -32,8 +38,16 @@ class Floors(Checksummed):
 
     @classmethod
     def stored(cls, state: Path, spare: Path | None = None) -> Floors:
-        """Return the floors that a state remembers, else its `spare` copy. Raises StateError."""
-        return read_record(cls, FLOORS, state, spare) or cls()
+        """Return the floors that a state remembers, or those of its `spare` copy where these are
+        stricter: the state may be an old backup. Raises StateError."""
+        own = read_record(cls, FLOORS, state, None) or cls()
+        copy = read_record(cls, FLOORS, None, spare) or cls()
+        in_both = tuple(member for member in own.members if member in copy.members)
+        return cls(
+            share="sums" if "sums" in (own.share, copy.share) else "models",
+            epsilon=min(filter(None, (own.epsilon, copy.epsilon)), default=None),
+            members=in_both or copy.members or own.members,
+        )
 
     @classmethod
     def of(cls, settings: PeerSettings) -> Floors:
@@ -70,7 +84,8 @@ class Floors(Checksummed):
         self._check_level(plan)
         check_classified(plan)
         if settings is None or (has_own_rows(settings) and not settings.dealt):
-            check_rows(plan)
+            if settings is None or not self.keeps_rows(plan, settings.state):
+                check_rows(plan)
         elif has_own_rows(settings) and self.epsilon is not None:
             raise UserError(
                 "with --dealt every peer has these rows, so no epsilon can protect them",
@@ -81,6 +96,16 @@ class Floors(Checksummed):
                 "--members lists keys, and this federation has none",
                 "join by a ticket or with --federation, or lift the floor: --members any",
             )
+
+    def keeps_rows(self, plan: Plan, state: Path) -> bool:
+        """Tell whether a state's model may go on with its choice of rows, as one of release 0.4.0
+        has made it. Under a floor of epsilon it may only if nothing is left to spend."""
+        stored = stored_plan(state) if any(state.glob(CHECKPOINTS)) else None
+        if stored is None or stored.digest != plan.digest:
+            return False
+        if self.epsilon is None:
+            return True
+        return bool(plan.epsilon) and SharedBudget(plan, 0, stored_spent(state)).left < _TRIFLE
 
     def _check_level(self, plan: Plan) -> None:
         if (self.share == "sums" or self.members) and not plan.by_sums:

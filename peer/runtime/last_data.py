@@ -52,11 +52,12 @@ def spare_of(settings: PeerSettings) -> Path | None:
     settings = with_last_data(settings, None)
     if settings.data is None or settings.dealt or not has_own_rows(settings):
         return None
-    files = parse_spec(settings.data, ClassPlan())[1].parts
+    request = parse_spec(settings.data, ClassPlan())[1]
+    part = " ".join(request.options.get(key, "") for key in ("sheet", "shard"))
     if (admission := Admission.of(settings.state)) is not None:
-        return spare_folder(admission.node.peer, files)
+        return spare_folder(admission.node.peer, request.parts, part)
     ticket = settings.given_ticket()
-    return spare_folder(ticket.node, files) if ticket else None
+    return spare_folder(ticket.node, request.parts, part) if ticket else None
 
 
 def has_own_rows(settings: PeerSettings) -> bool:

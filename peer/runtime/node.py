@@ -183,7 +183,7 @@ class Peer:
             if self._make_learner is None:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
-            floors.check(plan, joining.settings)
+            await self._in_worker(floors.check, plan, joining.settings)
             if self._settings.is_invited and is_behind(state.path, plan):
                 begin_generation(state, plan)
                 raise ModelRetired

@@ -305,6 +305,12 @@ class StateDirectory:
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
 
 
+def stored_spent(state: Path) -> tuple[Spent, ...]:
+    """Return the ledger of a state, which need not be held. Raises StateError if it is damaged."""
+    ledger = read_record(_Ledger, LEDGER, state, None)
+    return ledger.spent if ledger else ()
+
+
 def stored_card(state: Path) -> ModelCard | None:
     """Return the model card in a state directory, which need not be held; None without one."""
     try:

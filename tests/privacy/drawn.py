@@ -90,6 +90,7 @@ _SHARP = {
             {"name": "age"},
         ],
         [{"name": "zip", "scale": 1e-9}, {"name": "weight"}],
+        [{"name": "seen"}, {"name": "smoker", "kind": "date"}, {"name": "age", "scale": 50}],
     ],
     "share": ["models", "sums"],
     "epsilon": [None, 2, 8],
@@ -104,7 +105,7 @@ _VALUES = _SHARP | {
     "pretrained.revision": ["main"], "lora.targets": [["query"]], "training.personal": ["head"],
     "partition.names": [["here", "medical", "c"]], "partition.sizes": [[3]], "rolling": [True],
     "network.request_timeout": [40], "network.round_timeout": [50], "network.suspicion": [30],
-    "network.probe_timeout": [5],
+    "network.probe_timeout": [5], "network.probe_interval": [2],
 }  # fmt: skip
 _TOGETHER = [
     {

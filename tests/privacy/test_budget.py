@@ -16,9 +16,10 @@ from peer.cli.doctor import doctor
 from peer.errors import UserError
 from peer.joining import leaving
 from peer.runtime.floors import Floors
+from peer.storage.generations import stored_plan
 from peer.storage.state import StateDirectory
 from tests.privacy.devices import learned, serve_next, start
-from tests.privacy.drawn import first_plan
+from tests.privacy.drawn import first_plan, with_keys
 from tests.privacy.test_columns import peer
 from tests.releases.archives import files_in, unpack
 from tests.support.invited import federation
@@ -67,6 +68,25 @@ async def test_the_same_rows_are_not_fitted_twice(tmp_path):
             assert made.rows[name][0].epsilon == pytest.approx(4, abs=0.01)
             assert (ledger(name), Floors.stored(Path(name))) == (spent, Floors(epsilon=4))
         assert "keep this state" in said[0]
+
+
+def test_an_old_backup_lifts_no_floor(tmp_path):
+    strict = Floors(share="sums", epsilon=2, members=("a", "b"))
+    strict.keep(tmp_path, tmp_path / "spare")
+    Floors(epsilon=8, members=("a", "b", "c")).keep(tmp_path)
+    assert Floors.stored(tmp_path, tmp_path / "spare") == strict
+
+
+def test_a_model_keeps_an_unsafe_split_only_once_its_budget_is_spent(tmp_path):
+    state = unpack("e5623d9", tmp_path) / "noisy/north"
+    plan = with_keys(stored_plan(state), {"table.split_by_time": "age"})
+    (state / "plan.toml").write_text(plan.to_toml())
+    settings = PeerSettings(state=state, data="0.csv")
+    Floors.stored(state).check(plan, settings)
+    with StateDirectory(state) as held:
+        held.keep_spent([])
+    with pytest.raises(UserError, match="split_by_time alone"):
+        Floors.stored(state).check(plan, settings)
 
 
 class Killed(BaseException):

@@ -132,6 +132,27 @@ def test_a_floor_asks_before_another_use_of_the_table(level, keys, asked):
     read(plan, "site.csv")
 
 
+def test_a_column_of_nearly_the_same_name_is_another_column():
+    table = patients(0)
+    table.assign(Diagnosis=table.name, Name=table.name).to_csv("site.csv", index=False)
+    spec = "site.csv#omit=NAME&subject=name"
+    summary, _ = read(first_plan(2, **{"table.omit": "Diagnosis"}), spec, share="sums")
+    assert "canary-name" not in summary.model_dump_json()
+    with pytest.raises(UserError, match="the label Diagnosis in place of diagnosis"):
+        read(first_plan(2, **{"table.label": "Diagnosis", "table.omit": "diagnosis"}), spec)
+
+
+def test_the_plans_subject_stays_out_where_the_owner_names_another():
+    summary, _ = read(first_plan(2, **{"table.subject": "name"}), "site.csv#subject=ssn id")
+    assert "canary-name" not in summary.model_dump_json()
+
+
+def test_a_floor_refuses_a_date_that_leaves_few_rows_for_the_sums():
+    plan = first_plan(2, **{"table.split_by_time": "seen", "table.test_from": "2021-03-01"})
+    with pytest.raises(UserError, match="under half of this site's rows"):
+        read(plan, "site.csv", share="sums")
+
+
 def test_consent_is_for_one_request_only():
     read(first_plan(2), "site.csv", share="sums")
     hints = []

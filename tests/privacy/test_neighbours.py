@@ -3,14 +3,17 @@ inputs, and sums that differ by no more than the noise is made for."""
 
 import random
 from collections import Counter
-from itertools import count
+from contextlib import suppress
+from itertools import count, product
 
 import numpy as np
 import pandas as pd
 import pytest
 
+from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.learning.blend.summed import private_site_of
+from peer.learning.build import card_of
 from tests.peer.learning.sums.test_private import questions
 from tests.privacy.devices import read
 from tests.privacy.drawn import drawn_change, first_plan, patients, seeds
@@ -156,3 +159,38 @@ def test_one_sample_of_an_array_changes_no_other_one():
         found.append(Counter(zip(map(bytes, data.train_x), data.train_y, strict=True)))
     assert (found[1] - found[0]).total() == 0
     assert (found[0] - found[1]).total() <= 1
+
+
+@pytest.mark.parametrize("kind", ["number", "yes-no", "date", "category"])
+@pytest.mark.parametrize("column", ["seen", "smoker", "month", "age"])
+def test_one_cell_of_the_plans_kind_gives_no_column_that_kind(column, kind, monkeypatch):
+    table = patients(0).astype(object).assign(month=["March", "July"] * 60)
+    listed = {"name": column, "kind": kind, "categories": ["3"] * (kind == "category")}
+    columns = {"encoding.columns": [listed, {"name": "weight", "centre": 75, "scale": 10}]}
+    splits = [{}, {"table.split_by_time": column, "table.test_from": 6}]
+    for attempt, (cell, split) in enumerate(product(["3", "2022-01-05", "yes"], splits)):
+        table.loc[0, column] = cell
+        with suppress(UserError):
+            plan = first_plan(3, **columns, **split)
+            assert shift(plan, table, "", monkeypatch, state=f"{attempt}") <= 1, (cell, split)
+
+
+def test_no_plan_uses_the_numbers_of_the_rows(monkeypatch):
+    plan = first_plan(3, **{"encoding.columns": [{"name": "Unnamed: 0"}]})
+    with pytest.raises(UserError, match="numbers the rows"):
+        shift(plan, patients(0), "", monkeypatch)
+
+
+def test_a_category_with_a_separator_of_thousands_is_the_listed_one():
+    patients(0).assign(dose=["1,000", "1,000,000"] * 60).to_csv("site.csv", index=False)
+    dose = {"name": "dose", "kind": "category", "categories": ["1000", "1000000"]}
+    data = read(first_plan(3, **{"encoding.columns": [dose]}), "site.csv")[1]
+    assert np.concatenate([data.train_x, data.test_x]).sum(axis=0).tolist() == [60, 60]
+
+
+def test_a_stored_model_keeps_its_order_of_dates():
+    table, plan = patients(0), first_plan(3)
+    table.assign(seen=pd.to_datetime(table.seen).dt.strftime("%m/%d/%Y")).to_csv("site.csv")
+    before = read_data("site.csv#dates=mdy", plan).dataset()
+    now = read_data("site.csv", plan, card=card_of(plan, before, None, None)).dataset()
+    assert np.array_equal(now.train_x, before.train_x)

@@ -58,7 +58,7 @@ def can_be_read(x, site, rows=slice(None)):
 
 
 @pytest.mark.parametrize("level", [1, 2])
-@pytest.mark.parametrize("seed", seeds(12))
+@pytest.mark.parametrize("seed", seeds(21))
 def test_a_few_odd_cells_mark_nobody(seed, level, summed_inputs):
     rng = np.random.default_rng(seed)
     odd = [
@@ -68,9 +68,10 @@ def test_a_few_odd_cells_mark_nobody(seed, level, summed_inputs):
         ("hiv", "yes"),
         ("flag", 1),
         ("on", 0),
+        ("coded", 1),
     ]
     column, cell = odd[seed % len(odd)]
-    frames = [table.assign(hiv="no", flag=0, on=1) for table in tables()]
+    frames = [table.assign(hiv="no", flag=0, on=1, coded=2) for table in tables()]
     site, rows = rng.integers(4), rng.choice(100, rng.choice([1, 1, 2, 9]), replace=False)
     frames[site].loc[rows, column] = cell
     x = summed_inputs(program_of(dealt(frames, level)[1]))

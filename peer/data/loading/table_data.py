@@ -22,7 +22,7 @@ from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.advice import warn_of_lost_values
 from peer.data.loading.by_row.classes import planned_classes, planned_labels
-from peer.data.loading.by_row.split import input_keys
+from peer.data.loading.by_row.split import check_no_row_numbers, input_keys
 from peer.data.loading.checks.check import check_fit, check_tables
 from peer.data.loading.checks.numbers import is_dated
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
@@ -32,7 +32,7 @@ from peer.data.loading.sites import Site, file_names, groups_of
 from peer.data.loading.split_notes import warn_of_split
 from peer.data.loading.splitting import split_site
 from peer.data.sources.mending import of_site
-from peer.data.sources.roles import check_not_omitted, without_omitted
+from peer.data.sources.roles import SPLITTING, check_not_omitted, named_by, without_omitted
 from peer.data.sources.tables import Tables, column_of, joined
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
@@ -117,7 +117,8 @@ class TableData(LocalData):
         used = _names(table, (*roles.labels, *others, *roles.omit))
         keep = _names(table, (*roles.keep, *roles.categorical))
         used |= table.index - keep
-        features = tuple(column for column in table.columns if column.name not in used)
+        visible = without_omitted(table, self.reading.request).columns
+        features = tuple(column for column in visible if column.name not in used)
         if not features:
             what = "label" if roles.group is None else "two"
             raise UserError(f"{table.source} has no column beside the {what}")
@@ -329,6 +330,8 @@ class TableData(LocalData):
         }
         groups = tuple(site.name for site in self.sites) if self._apart else tuple(self._groups)
         first, features = self.sites[0].table, tuple(column.name for column in encoding.columns)
+        if self.reading.is_private and not self.reading.request.resumed:
+            check_no_row_numbers(first, (*features, *named_by(self.roles, "label", *SPLITTING)))
         labels = tuple(column_of(first, name).name for name in self.roles.labels)
         used, tied = _names(first, features), any(site.unit is not None for site in self.sites)
         others = (*labels, *self.roles.omit, *(name for name in first.header if name not in used))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from typing import Literal
 
 import numpy as np
 
@@ -37,6 +38,7 @@ class CellReader:
         # Without an encoding every feature must be a number. With one, the others are not sent.
         self._usual_kind = None if columns or request.pretrained else "number"
         self._source = request.text.removeprefix("table:")
+        self._stored = (request.stored if request.resumed else None) or Dialect()
         kinds = {}
         for name, start in zip(roles.split_by_time, roles.test_from, strict=False):
             kinds[name] = "calendar" if is_numeric(start) else "date"
@@ -65,19 +67,45 @@ class CellReader:
             return inferred
         if kind == "text":
             return clean_text(raw)
+        dialect = Dialect(
+            decimal=dialect.decimal or self._stored.decimal,
+            dates=dialect.dates or self._stored.dates,
+        )
         if kind == "category":
             return _categories(raw, listed, dialect)
-        is_date = kind in ("date", "date-time")
-        values = _dates(raw.levels, dialect) if is_date else _numbers(raw.levels, dialect)
-        if inferred.kind == ("date" if is_date else "number"):
+        if kind in ("date", "date-time"):
+            return self._as_dates(raw, inferred, dialect)
+        return self._as_numbers(raw, inferred, dialect, has_months=kind == "calendar")
+
+    def _as_numbers(
+        self, raw: Column, inferred: Column, dialect: Dialect, *, has_months: bool
+    ) -> Column:
+        values = _numbers(raw.levels, dialect)
+        is_words = inferred.kind == "text" and np.isnan(values).all()
+        if is_words and not has_months and np.isnan(_months(raw)).all():
+            return inferred  # the encoding reads yes and no as below, and refuses other words
+        words = _months(raw) if has_months else _answers(raw)
+        return self._column(raw, inferred, "number", np.where(np.isnan(values), words, values))
+
+    def _as_dates(self, raw: Column, inferred: Column, dialect: Dialect) -> Column:
+        days = _dates(raw.levels, dialect)
+        numbers = _numbers(raw.levels, dialect)
+        if np.isnan(days).all() and inferred.kind != "date":
+            # A rule may still convert them, and then the encoding reads them as below.
+            return self._column(raw, inferred, "number", numbers)
+        return self._column(
+            raw, inferred, "date", np.where(np.isnan(days), dates_of(numbers), days)
+        )
+
+    def _column(
+        self, raw: Column, inferred: Column, kind: Literal["number", "date"], values: Floats
+    ) -> Column:
+        """Return the column whose levels have these `values` [levels]."""
+        if inferred.kind == kind:  # then the reader has told of the odd cells
             self._check_same(raw, values[raw.values], inferred)
-        if np.isnan(values).all():  # the encoding reads yes and no, and refuses other words
-            return inferred
-        if not is_date:
-            values = np.where(np.isnan(values), _words(raw, has_months=kind == "calendar"), values)
-        if inferred.kind == "text":  # of any other column, the reader has told the odd cells
+        else:
             self._warn_of_words(raw, values)
-        return Column(raw.name, "date" if is_date else "number", values[raw.values])
+        return Column(raw.name, kind, values[raw.values])
 
     def _check_same(self, raw: Column, values: Floats, inferred: Column) -> None:
         differs = (values != inferred.values) & ~np.isnan(inferred.values)
@@ -117,10 +145,13 @@ def _numbers(cells: Sequence[str], dialect: Dialect) -> Floats:
     return values
 
 
-def _words(raw: Column, *, has_months: bool) -> Floats:
-    """Return the number of each level [levels] that says yes or no, or else names a month."""
-    if has_months:
-        return np.array([spellings.month_number(clean(cell)) or math.nan for cell in raw.levels])
+def _months(raw: Column) -> Floats:
+    """Return the number of the month that each level [levels] names, or NaN."""
+    return np.array([spellings.month_number(clean(cell)) or math.nan for cell in raw.levels])
+
+
+def _answers(raw: Column) -> Floats:
+    """Return 1 or 0 for each level [levels] that says yes or no."""
     places = np.arange(len(raw.levels))
     return as_numbers(Column(raw.name, "text", places, tuple(map(clean, raw.levels))), places)[0]
 
@@ -128,19 +159,19 @@ def _words(raw: Column, *, has_months: bool) -> Floats:
 def _dates(cells: Sequence[str], dialect: Dialect) -> Floats:
     """Return the days since 1970 of each cell [cells]. [choice] In doubt the day comes first."""
     readings = np.array([*map(spellings.date, cells)]).reshape(len(cells), len(ORDERS))
-    days = np.where(np.isnan(readings[:, 0]), readings[:, 1], readings[:, 0])
     if dialect.dates:
-        days = readings[:, ORDERS.index(dialect.dates)]
-    return np.where(np.isnan(days), dates_of(_numbers(cells, dialect)), days)
+        return readings[:, ORDERS.index(dialect.dates)]
+    return np.where(np.isnan(readings[:, 0]), readings[:, 1], readings[:, 0])
 
 
 def _categories(raw: Column, listed: Sequence[str], dialect: Dialect) -> Column:
     """Return a column of text whose numbers are spelled as Python reads them, unless the plan has
-    `listed` them as they are."""
+    `listed` them as they are. Of two readings, one that is listed counts."""
     known = {category_key(canonical(name)) for name in listed}
     levels = []
     for cell in map(clean, raw.levels):
-        value = _number(cell, dialect)
+        readings = (_number(cell, dialect), *spellings.number(cell))
+        value = next((own for own in readings if canonical(repr(own)) in known), readings[0])
         is_kept = math.isnan(value) or category_key(canonical(cell)) in known
         is_kept = is_kept or (is_numeric(cell) and float(cell) == value)
         levels.append(cell if is_kept else repr(value).removesuffix(".0"))

@@ -53,16 +53,19 @@ def roles_in(request: Request) -> TablePlan:
         roles = TablePlan.model_validate(request.roles.model_dump() | given)
     except ValidationError as error:
         raise UserError(f"{request.text}: {describe(error)}") from None
-    if "omit" not in given:
-        return roles
     omit = dict.fromkeys((*roles.omit, *_omitted_by_plan(request, roles)))
     return roles.model_copy(update={"omit": tuple(omit)})
 
 
 def _omitted_by_plan(request: Request, roles: TablePlan) -> list[str]:
-    """Return the plan's omitted columns, but for the owner's label and a stored model's inputs."""
+    """Return the columns that the plan keeps from the models, but for the owner's label and a
+    stored model's inputs. The plan's subject is among them if the owner names another."""
+    omitted = [*request.roles.omit]
+    subject = request.roles.subject
+    if subject and name_key(subject) not in map(name_key, named_by(roles, "subject", "keep")):
+        omitted.append(subject)
     labels = set(map(name_key, roles.labels)) if "label" in request.options else set()
-    omitted = [name for name in request.roles.omit if name_key(name) not in labels]
+    omitted = [name for name in omitted if name_key(name) not in labels]
     # In release 0.4.0 the owner's list replaced the plan's, so its models may read such columns.
     columns = request.encoding.columns if request.resumed and request.encoding else ()
     inputs = {name_key(column.name) for column in columns}

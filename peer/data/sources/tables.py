@@ -161,14 +161,23 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         splitting = (roles.subject, roles.split_column, *roles.split_by_time)
         for name in filter(None, (*roles.labels, group, *splitting)):
             column_of(table, name)
+    _check_listed(tables, request, roles)
+    return tuple(tables)
+
+
+def _check_listed(tables: Sequence[Table], request: Request, roles: TablePlan) -> None:
+    """Raise UserError for an absent column that the owner lists, and warn of one of the plan."""
     for role in ("omit", "keep", "categorical"):
-        if names := getattr(roles, role):
+        given = getattr(roles, role) if role in request.options else ()
+        planned = () if given else getattr(roles, role)
+        if role == "omit":
+            given, planned = omitted_by_owner(request), request.roles.omit
+        if names := (*given, *planned):
             there = {name_key(name) for table in tables for name in table.header}
             for name in (name for name in names if name_key(name) not in there):
-                if name in omitted_by_owner(request) if role == "omit" else role in request.options:
+                if name in given:
                     column_of(tables[0], name)
                 warn_once(f"{tables[0].source} has no column {printable(name)!r} (table.{role})")
-    return tuple(tables)
 
 
 def column_of(table: Table, name: str) -> Column:

@@ -82,13 +82,16 @@ class _Inputs:
         """The inputs of each column of categories, with that of its gaps."""
 
     def marks(self, x: Numbers) -> Numbers:
-        """Return which rows [m, 2 inputs] have another value than 0, and which another than 1.
+        """Return which of a site's rows [m, 3 inputs] have another value than 0, which another
+        than 1, and which another than the site's median.
 
         An empty cell has no other value, unless it enters as a 0 or a 1 itself.
         """
         is_zero, is_one, is_empty = (np.isclose(x, own, 1e-6, 1e-6) for own in self._values)
         is_filled = is_zero | is_one | ~is_empty
-        return np.hstack([is_filled & ~is_zero, is_filled & ~is_one])
+        rising = np.sort(np.where(is_filled, x, np.inf), axis=0)
+        median = np.take_along_axis(rising, is_filled.sum(axis=0, keepdims=True) // 2, axis=0)
+        return np.hstack([is_filled & ~usual for usual in (is_zero, is_one, x == median)])
 
 
 def rare_inputs(sites: Sequence[Site], members: Sequence[int]) -> Program[Hidden | Regrouped]:
@@ -99,7 +102,10 @@ def rare_inputs(sites: Sequence[Site], members: Sequence[int]) -> Program[Hidden
     counts = yield from _counted(present, inputs.marks)
     if isinstance(counts, Regrouped):
         return counts
-    is_hidden = np.logical_or(*counts.is_rare.reshape(2, -1))
+    few_not_zero, few_not_one, few_unusual = counts.is_rare.reshape(3, -1)
+    # An input that is constant at each site, such as its region, has no unusual row at all.
+    has_unusual = counts.rows.reshape(3, -1)[-1] > 0
+    is_hidden = few_not_zero | few_not_one | (few_unusual & has_unusual)
     columns = _remaining(inputs, is_hidden, counts.rows)
     if not columns:
         return _hidden(is_hidden, [])
@@ -119,7 +125,7 @@ def rare_at_site(site: Site) -> Hidden:
 
     inputs = _Inputs(site)
     rows = inputs.marks(site.x).sum(axis=0)
-    is_hidden = np.logical_or(*is_few(rows).reshape(2, -1))
+    is_hidden = np.logical_or.reduce(is_few(rows).reshape(3, -1))
     columns = _remaining(inputs, is_hidden, rows)
     merged = [kept for kept in columns if is_few(_without_category(site.x, [kept]).sum())]
     return _hidden(is_hidden, merged)

@@ -11,7 +11,7 @@ from peer.data.loading.by_row.classes import no_classes
 from peer.data.loading.local_data import LocalData
 from peer.data.loading.table_data import TableData
 from peer.errors import ConsentError, UserError
-from peer.plan.safety import dependent_draw
+from peer.plan.safety import MOST_TESTED, dependent_draw
 from peer.plan.tables.data import TablePlan
 from peer.runtime.floors import Floors
 from peer.runtime.last_data import spare_of
@@ -44,7 +44,8 @@ class Guard:
         self.data = data if self._is_trial else None
         if (floors := Floors.of(self._settings)) == Floors():
             return
-        _check_rows(data, floors)
+        if not floors.keeps_rows(data.plan, self._state):
+            _check_rows(data, floors)
         if isinstance(data, TableData):
             self._check_use(data, use_of(data, dataset))
 
@@ -97,6 +98,14 @@ def _check_rows(data: LocalData, floors: Floors) -> None:
             "so this device's floor refuses it",
             "give a table of this site's rows alone, or ask the operator to leave out table.group",
         )
+    if isinstance(data, TableData) and plan.table.test_from and not plan.has_noise:
+        site = data.sites[0]
+        if len(site.test) > MOST_TESTED * (len(site.train) + len(site.test)):
+            raise UserError(
+                "test_from leaves under half of this site's rows in the sums, so this device's "
+                "floor refuses it",
+                "ask the operator for a later table.test_from, or give your own: #test_from=",
+            )
     if not is_strict:
         return
     if (error := dependent_draw(plan, roles)) is not None:

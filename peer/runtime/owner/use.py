@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -35,11 +36,18 @@ def use_of(data: TableData, dataset: Dataset | None) -> Use:
         inputs = dataset.features or tuple(column.name for column in site.features)
     for column in filter(None, map(table.find, inputs)):
         columns[column.name] = max(Extent.VALUES, columns.get(column.name, Extent.VALUES))
+    spellings = Counter(map(name_key, table.header))
+
+    def spelled(*roles: str) -> tuple[str, ...]:
+        found = map(site.table.find, named_by(data.roles, *roles))
+        return tuple(column.name for column in found if column is not None)
+
     return Use(
-        labels=data.roles.labels,
+        labels=spelled("label"),
         names_classes=bool(summary and summary.classes),
-        subject=named_by(data.roles, "subject"),
-        split=tuple(filter(site.table.find, named_by(data.roles, *_OF_SPLIT))),
+        subject=spelled("subject"),
+        split=spelled(*_OF_SPLIT),
+        twins=tuple(name for name in table.header if spellings[name_key(name)] > 1),
         columns=columns,
     )
 

@@ -37,7 +37,8 @@ _WORDS: Final = {
 
 class Use(BaseModel):
     """What a plan makes of a table: its `labels`, whether it `names_classes` by their cells, the
-    `subject` that epsilon protects, the columns of the `split`, and the other `columns`."""
+    `subject` that epsilon protects, the columns of the `split`, and the other `columns`.
+    `twins` are the table's columns that only their exact spelling tells from another."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -46,6 +47,7 @@ class Use(BaseModel):
     subject: tuple[str, ...] = ()
     split: tuple[str, ...] = ()
     columns: dict[str, Extent] = {}
+    twins: tuple[str, ...] = ()
 
     @property
     def code(self) -> str:
@@ -54,14 +56,14 @@ class Use(BaseModel):
 
     def beyond(self, agreed: Use, most: int = MAX_SHOWN) -> Iterator[str]:
         """Yield in words what this use asks for that is not `agreed`, with `most` names a list."""
-        is_other_label = _keys(self.labels) != _keys(agreed.labels)
+        is_other_label = self._keys(self.labels) != self._keys(agreed.labels)
         if is_other_label:
             yield _replacing("label", self.labels, agreed.labels)
         if self.names_classes and (is_other_label or not agreed.names_classes):
             yield f"the cells of {shown(self.labels)} as readable class names"
-        if _keys(self.subject) != _keys(agreed.subject):
+        if self._keys(self.subject) != self._keys(agreed.subject):
             yield _replacing("subject", self.subject, agreed.subject)
-        if _keys(self.split) - _keys(agreed.split):
+        if self._keys(self.split) - self._keys(agreed.split):
             yield f"a split of the rows by {shown(self.split)}"
         further = self._further(agreed)
         for extent, words in _WORDS.items():
@@ -70,7 +72,7 @@ class Use(BaseModel):
 
     def added_to(self, agreed: Use) -> Use:
         """Return what is agreed once this use is, too. There is only one label and one subject."""
-        is_same_label = _keys(self.labels) == _keys(agreed.labels)
+        is_same_label = self._keys(self.labels) == self._keys(agreed.labels)
         update = {
             "names_classes": self.names_classes or (is_same_label and agreed.names_classes),
             "columns": agreed.columns | self._further(agreed),
@@ -80,14 +82,16 @@ class Use(BaseModel):
     def _further(self, agreed: Use) -> dict[str, Extent]:
         # A column that is listed in two spellings has its larger extent, which comes last.
         rising = sorted(agreed.columns.items(), key=lambda item: item[1])
-        allowed = {name_key(name): extent for name, extent in rising}
+        allowed = {self._key(name): extent for name, extent in rising}
         return {
-            name: own for name, own in self.columns.items() if own > allowed.get(name_key(name), 0)
+            name: own for name, own in self.columns.items() if own > allowed.get(self._key(name), 0)
         }
 
+    def _key(self, name: str) -> str:
+        return name if name in self.twins else name_key(name)
 
-def _keys(names: tuple[str, ...]) -> set[str]:
-    return set(map(name_key, names))
+    def _keys(self, names: tuple[str, ...]) -> set[str]:
+        return set(map(self._key, names))
 
 
 def _replacing(role: str, new: tuple[str, ...], old: tuple[str, ...]) -> str:

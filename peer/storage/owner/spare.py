@@ -20,14 +20,14 @@ from peer.errors import StateError
 Record = TypeVar("Record", bound=Checksummed)
 
 
-def spare_folder(federation: str, files: Iterable[str]) -> Path | None:
-    """Return the folder for some data `files` in the federation of a node's id; None for a user
-    without a home. It need not exist."""
+def spare_folder(federation: str, files: Iterable[str], part: str = "") -> Path | None:
+    """Return the folder for a `part` of some data `files`, such as a sheet, in the federation of a
+    node's id; None for a user without a home. It need not exist."""
     try:
         home = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
     except RuntimeError:
         return None
-    named = "\0".join([federation, *sorted(map(os.path.realpath, files))])
+    named = "\0".join([federation, part, *sorted(map(os.path.realpath, files))])
     return home / "panmesh" / "rows" / sha256(os.fsencode(named)).hexdigest()[:32]
 
 

@@ -39,6 +39,17 @@ def check_draw(reading: Reading, roles: TablePlan) -> None:
         warn_once(f"{error.message}; a device refuses to learn a new model so; {error.hint}")
 
 
+def check_no_row_numbers(table: Table, names: Sequence[str]) -> None:
+    """Raise UserError if one of some columns is the file's own numbering of its rows."""
+    for column in filter(None, map(table.find, names)):
+        if column.name in table.index and column.kind == "number":
+            raise UserError(
+                f"the column {printable(column.name)!r} numbers the rows, so one row changes all "
+                "later ones, and epsilon does not hold",
+                "ask the operator for a plan that does not use it",
+            )
+
+
 def text_keys(texts: Sequence[str]) -> Keys:
     """Return a key [m] of each text, exactly as it is spelled."""
     return np.array([*map(text_key, texts)], np.uint64)
@@ -53,7 +64,8 @@ def input_keys(site: Site, rows: Rows, encoding: Encoding | None) -> Keys:
 
     Other columns must not count: a row's number, say, changes when an earlier row is removed.
     """
-    used: list[tuple[Column | None, str]] = [(column, column.kind) for column in site.features]
+    features = filter(None, (site.table.find(column.name) for column in site.features))
+    used: list[tuple[Column | None, str]] = [(column, column.kind) for column in features]
     if encoding is not None:
         used = [(site.table.find(wanted.name), wanted.kind) for wanted in encoding.columns]
     keys = np.zeros(len(rows), np.uint64)
