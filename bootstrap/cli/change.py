@@ -91,6 +91,8 @@ def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[st
         yield (
             "The devices read their tables again, and use every column that more than half of the "
             f"first {plan.quorum} or more present have. Each logs the columns that are new."
+            + " A category needs three sites."
+            * plan.by_sums
         )
     former = set(before.table.labels) - {*plan.table.labels, *plan.table.omit}
     if former and has_learned:  # else it may have been mistyped
@@ -106,6 +108,9 @@ def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[st
         )
     elif plan.has_noise:
         yield "Epsilon does not cover what left the devices before this change."
+    if before.by_sums > plan.by_sums or before.has_noise > plan.has_noise:
+        sent = "sums without noise" if plan.by_sums else "their whole networks"
+        yield f"This plan protects less: the devices now send {sent}, unless a floor refuses that."
     if plan.by_sums or plan.has_noise:
         yield (
             "A device with a floor waits for its owner's consent to another label or subject, "

@@ -17,7 +17,6 @@ from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
 from peer.base.files.atomic import OWNER_ONLY, make_private, sync_directory, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
-from peer.base.logs import warn_once
 from peer.errors import StateError, UserError
 from peer.network.security.identity import IdentityKey
 from peer.network.security.ticket import MAX_ADDRESSES, Ticket
@@ -26,7 +25,6 @@ from peer.network.wire.messages import plan_text
 from peer.plan import Plan
 from peer.plan.mistakes import describe
 from peer.plan.plan import ADJUSTABLE
-from peer.plan.safety import dependent_draw
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
 
@@ -220,8 +218,6 @@ class FederationDirectory:
 def checked(plan: Plan) -> Plan:
     """Return a plan that a node can serve. Raises UserError for any other."""
     check_plan(plan, central=True)
-    if (error := dependent_draw(plan, plan.table)) is not None:
-        warn_once(f"{error.message}, so new devices refuse this plan; {error.hint}")
     plan_text(plan)
     return plan
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import tomli_w
 
+from peer.base.logs import warn_once
 from peer.base.names import name_key, shown
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, task_kind
@@ -150,6 +151,13 @@ def example_of(
     if not has_columns:
         return Encoding(classes=encoding.classes, target=encoding.target), task
     data.dataset(encoding, quiet=True)  # it refuses what no device could use
+    if listed := [
+        f"{own.name} ({len(own.categories)})" for own in encoding.columns if own.categories
+    ]:
+        warn_once(
+            f"the plan shows every device the example's categories of {shown(listed)}; so the "
+            "example must be public or made up, and --omit leaves a column out"
+        )
     return encoding, task
 
 

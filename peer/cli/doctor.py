@@ -26,7 +26,7 @@ from peer.plan.catalog import OWN
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
-from peer.runtime.last_data import with_last_data
+from peer.runtime.last_data import warn_of_lost_omissions, with_last_data
 from peer.runtime.owner.guard import Guard
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
@@ -42,6 +42,7 @@ def doctor(settings: PeerSettings) -> bool:
     guard = Guard(settings, is_trial=True)
     findings = check_data(settings, preview, guard)
     has_data = guard.data is not None and findings[0].level is not Level.FAILED
+    findings[1:1] = map(_noted, what_leaves.personal_notes(guard.data))
     findings += [*network, *_disk(settings), *_floors(settings, preview, has_data=has_data)]
     for check, level, text, hint in findings:
         print(harmless(f"{level:<8}{check + ':':<14}{text}"))
@@ -71,6 +72,8 @@ def _floors(settings: PeerSettings, preview: Preview, *, has_data: bool) -> Iter
             if floors.members and len(joined) + 1 < LEAST_MEMBERS:
                 text = "fewer than two other listed members are known to have joined"
                 hint = "until they have, this device gives to no sum; compare the fingerprints"
+                if _fingerprint(settings) in floors.members:
+                    hint += ", of which one is this device's own"
                 yield Finding("floors", Level.WARNING, text, hint)
     except (UserError, StateError) as error:
         yield Finding.of("floors", error)
@@ -105,6 +108,7 @@ def check_data(
         return [Finding("data", Level.SKIPPED, "no data are given", "give --data FILE")]
     with collected_warnings() as notes:
         try:
+            warn_of_lost_omissions(settings)
             if (plan := known_plan(settings, preview)) is None:
                 found = _without_plan(settings.data, is_invited=settings.is_invited)
             else:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections.abc import Iterator, Mapping
 
 from peer.base.names import printable, shown
+from peer.data.dataset.units import words_of
 from peer.data.loading.array_data import ArrayData
 from peer.data.loading.local_data import LocalData
 from peer.data.loading.table_data import TableData
+from peer.data.sources.spec import encoded
 from peer.network.wire.contents import contents_of
 from peer.plan import Plan
 from peer.runtime.floors import Floors
 
+_PERSONAL = re.compile(r"name\b|\b(e ?mail|phone|address)\b|^(patient|doctor|nurse|customer)$")
 WIDTH = 100
 MOST_NAMES = 200
 """Names that one list shows. A column sends at most 100 categories, so all of those are shown."""
@@ -52,6 +56,18 @@ def name_lines(data: LocalData | None) -> Iterator[str]:
         if names:
             yield from _item(f"{title}: {shown(names, MOST_NAMES)}")
     yield "To keep a column out, add #omit=COLUMN to --data."
+
+
+def personal_notes(data: LocalData | None) -> Iterator[str]:
+    """Yield a warning of each column whose categories would leave, and may be people's names."""
+    summary = data.summary() if data else None
+    for column in summary.columns if summary else ():
+        if column.categories and _PERSONAL.search(words_of(column.name)):
+            yield (
+                f"cells of {printable(column.name)!r} would leave in readable form, such as "
+                f"{shown(column.categories, 2)}; if they name people, add "
+                f"#omit={encoded(printable(column.name))}"
+            )
 
 
 def member_lines(members: Mapping[str, str], own: str, floors: Floors) -> Iterator[str]:

@@ -131,7 +131,10 @@ def dependent_draw(plan: Plan, roles: TablePlan) -> UserError | None:
         hint = "leave it out, so that all training rows count"
     elif roles.split_by_time and not roles.test_from:
         key = "split_by_time alone"
-        hint = 'say when the test rows begin, as in test_from = "2025-01-01" under [table]'
+        hint = (
+            'say when the test rows begin: test_from = "2025-01-01" in the plan\'s [table], or '
+            "#test_from=2025-01-01 beside a device's own #split_by_time"
+        )
     else:
         return None
     return UserError(

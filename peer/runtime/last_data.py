@@ -5,8 +5,11 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
+from peer.base.logs import warn_once
+from peer.base.names import name_key, shown
 from peer.data.dataset.classes import ClassPlan
-from peer.data.sources.spec import encoded, split_spec
+from peer.data.sources.spec import encoded, split_list, split_spec
+from peer.errors import StateError
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS, OWN
 from peer.settings import PeerSettings
@@ -31,12 +34,30 @@ def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
 
 def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     """Return what `with_last_data` does, and store its data. Raises UserError or StateError."""
+    warn_of_lost_omissions(settings)
     used = with_last_data(settings, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
     else:
         Remembered(data=used.data and _absolute(used.data), dealt=used.dealt).keep(used.state)
     return used
+
+
+def warn_of_lost_omissions(settings: PeerSettings) -> None:
+    """Warn of columns that the last start omitted, and these data do not. Raises UserError."""
+    try:
+        last = Remembered.of(settings.state).data
+    except StateError:  # new data replace a damaged file
+        return
+    if last is None or settings.data is None:
+        return
+    before, now = (split_list(split_spec(own)[2].get("omit", "")) for own in (last, settings.data))
+    if lost := [name for name in before if name and name_key(name) not in map(name_key, now)]:
+        option = "|".join(encoded(name) for name in (*now, *lost) if name)
+        warn_once(
+            f"the last start omitted {shown(lost)}, and this --data does not, so a plan may now "
+            f"use that; to keep it out, give #omit={option}"
+        )
 
 
 def spare_of(settings: PeerSettings) -> Path | None:

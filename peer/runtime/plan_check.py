@@ -11,6 +11,7 @@ from peer.learning.task_check import check_learning, check_without_base
 from peer.matching.registry import check_method
 from peer.plan import MatchingPlan, Plan, PrivacyPlan
 from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OWN, model_of
+from peer.plan.safety import dependent_draw
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.pretrained import LoraPlan
 
@@ -59,6 +60,8 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
         warn_once("pfedgraph ignores matching.alpha and matching.fade: pfedgraph-panm reads them")
     if data is None and plan.data != OWN:
         _check_data(plan)
+    elif data is None and (error := dependent_draw(plan, plan.table)) is not None:
+        warn_once(f"{error.message}; a device refuses to learn a new model so; {error.hint}")
 
 
 def _check_pretrained(plan: Plan) -> None:

@@ -16,6 +16,7 @@ from peer.cli.main import app
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.learning.build import card_of
+from peer.storage.remembered import Remembered
 from tests.privacy.devices import learned, read, sent_by, serve_next, start
 from tests.privacy.drawn import CLASSES, first_plan, patients
 from tests.support.invited import federation
@@ -151,6 +152,22 @@ def test_a_floor_refuses_a_date_that_leaves_few_rows_for_the_sums():
     plan = first_plan(2, **{"table.split_by_time": "seen", "table.test_from": "2021-03-01"})
     with pytest.raises(UserError, match="under half of this site's rows"):
         read(plan, "site.csv", share="sums")
+
+
+def test_omitting_a_column_withdraws_the_consent():
+    read(first_plan(2), "site.csv", share="sums")
+    read(first_plan(2), "site.csv#omit=ward")
+    with pytest.raises(UserError, match="category names of ward"):
+        read(first_plan(2), "site.csv")
+
+
+def test_the_doctor_warns_of_names_and_of_a_forgotten_omission(capsys):
+    Path("plan.toml").write_text(first_plan(2, n=3).to_toml())
+    Remembered(data="site.csv#omit=name|zip").keep(Path())
+    doctor(PeerSettings(plan="plan.toml", data="site.csv#omit=zip", state="."))
+    said = capsys.readouterr().out
+    assert "if they name people, add #omit=name" in said
+    assert "to keep it out, give #omit=zip|name" in said
 
 
 def test_consent_is_for_one_request_only():

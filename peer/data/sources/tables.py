@@ -175,6 +175,12 @@ def _check_listed(tables: Sequence[Table], request: Request, roles: TablePlan) -
         if names := (*given, *planned):
             there = {name_key(name) for table in tables for name in table.header}
             for name in (name for name in names if name_key(name) not in there):
+                if name in given and there.issuperset(map(name_key, name.split(","))):
+                    joint = "|".join(printable(part.strip()) for part in name.split(","))
+                    raise UserError(
+                        f"{tables[0].source} has no column {printable(name)!r}",
+                        f"put | between several columns: #{role}={joint}",
+                    )
                 if name in given:
                     column_of(tables[0], name)
                 warn_once(f"{tables[0].source} has no column {printable(name)!r} (table.{role})")

@@ -63,6 +63,7 @@ def contents_of(plan: Plan) -> dict[str, Content]:
             "column scales, errors and its verdict" * (plan.by_sums and not plan.has_noise),
         ]
         what = f"{'; '.join(filter(None, parts)) or 'nothing'}{noise}"
+        what += "; how much of that budget is left" * bool(plan.epsilon)
         found[MASKED] = Content(f"{what}. Only the sum of three or more sites can be read", members)
         found["total"] = Content("totals over all sites, and the models made of them", members)
     if not plan.by_sums:

@@ -10,6 +10,7 @@ from peer.data.loading.array_data import ArrayData
 from peer.data.loading.by_row.classes import no_classes
 from peer.data.loading.local_data import LocalData
 from peer.data.loading.table_data import TableData
+from peer.data.sources.roles import omitted_by_owner
 from peer.errors import ConsentError, UserError
 from peer.plan.safety import MOST_TESTED, dependent_draw
 from peer.plan.tables.data import TablePlan
@@ -52,7 +53,9 @@ class Guard:
     def _check_use(self, data: TableData, use: Use) -> None:
         spare = spare_of(self._settings)
         stored = Consent.stored(self._state, spare)
-        self._agreed = agreed = stored.agreed or self._agreed or self._first_use(data, use)
+        agreed = stored.agreed or self._agreed or self._first_use(data, use)
+        # To omit a column withdraws the consent to it.
+        self._agreed = agreed = agreed.without(omitted_by_owner(data.reading.request))
         consent = Consent(agreed=agreed, asked=use if any(use.beyond(agreed)) else None)
         if not self._is_trial:
             consent.keep(self._state, spare)

@@ -79,6 +79,12 @@ class Use(BaseModel):
         }
         return self.model_copy(update=update)
 
+    def without(self, names: tuple[str, ...]) -> Use:
+        """Return this use, less some of its `columns`."""
+        gone = self._keys(names)
+        columns = {name: own for name, own in self.columns.items() if self._key(name) not in gone}
+        return self.model_copy(update={"columns": columns})
+
     def _further(self, agreed: Use) -> dict[str, Extent]:
         # A column that is listed in two spellings has its larger extent, which comes last.
         rising = sorted(agreed.columns.items(), key=lambda item: item[1])

@@ -132,6 +132,8 @@ def held_from(table: Table, roles: TablePlan, rows: Rows) -> Array:
             )
         first = spellings.date(start)[0] if is_date else float(start)
         is_held = (times > first) | ((times == first) & is_held)
+    if not is_held.any():
+        warn_once(f"{table.source}: no row is as late as test_from, so there are no test rows")
     return is_held
 
 

@@ -110,6 +110,7 @@ def _column_notes(
     sites: Sequence[Site], roles: TablePlan, encoding: Encoding, why: str
 ) -> Iterator[Note]:
     """Yield notes of columns that only some sites have, and warn of the others that are unused."""
+    enough = "most sites, and at least three," if why else "most sites"
     left_out: dict[str, dict[str, None]] = defaultdict(dict)
     for site in {id(site.labels): site for site in sites}.values():
         table, at = site.table, site.name * (len(sites) > 1 and roles.group is None)
@@ -121,7 +122,7 @@ def _column_notes(
                 continue
             spare.append(name := column.name)
             text = f"cells of {quoted(name)} are left out of the federated model: {reason}{why}; "
-            text += "bootstrap change adds it once most sites have it; " * (len(sites) == 1)
+            text += f"bootstrap change adds it once {enough} have it; " * (len(sites) == 1)
             text += "if the others call it differently, add "
             text += mending_option("rename", (name, "NEW"), site=at)
             yield Note("columns", table.source, name, len(table), len(table), text)
