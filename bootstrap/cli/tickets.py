@@ -225,5 +225,5 @@ def revoke(context: typer.Context, name: Name, state: State = None) -> None:
         print(f"revoked {found.name}; the running bootstrap node tells the members")
         print(
             "Their networks keep what they learned from it. Models from sums are fitted again "
-            "without its rows, but only if three members remain."
+            "without its rows, but only if three members remain. With epsilon they are not."
         )

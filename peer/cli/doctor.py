@@ -26,10 +26,11 @@ from peer.plan.catalog import OWN
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
-from peer.runtime.last_data import warn_of_lost_omissions, with_last_data
+from peer.runtime.last_data import spare_of, warn_of_lost_omissions, with_last_data
 from peer.runtime.owner.guard import Guard
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
+from peer.storage.state import stored_spent
 
 LEAST_FREE: Final = 50 * 10**6
 """Bytes that a peer with a small model needs; a large one needs three more checkpoints."""
@@ -68,6 +69,9 @@ def _floors(settings: PeerSettings, preview: Preview, *, has_data: bool) -> Iter
                     f"{floors}; the plan has that level, but the data have not passed their check"
                 )
                 yield Finding("floors", Level.SKIPPED, text)
+            if plan.has_noise and stored_spent(settings.state, spare_of(settings)):
+                text = "these rows have spent epsilon already, which counts against the plan's"
+                yield Finding("floors", Level.OK, text)
             joined = (preview.members.keys() & floors.members) - {_fingerprint(settings)}
             if floors.members and len(joined) + 1 < LEAST_MEMBERS:
                 text = "fewer than two other listed members are known to have joined"

@@ -68,8 +68,12 @@ def prepare_to_join_again(state: StateDirectory) -> None:
     if (admission := Admission.of(state.path)) is not None:
         mark_left(state.path)
         end_membership(state, admission.ticket[:8])
+    key = state.key()
     (state.path / LEFT).unlink()
-    log.info("joining again with a new key; the floors and any spent epsilon still count")
+    log.info(
+        "joining again; the floors and any spent epsilon still count. Sites that list this device "
+        "in --members need its new fingerprint: %s", key.peer,
+    )  # fmt: skip
 
 
 async def end_on_leaving(state: Path) -> NoReturn:

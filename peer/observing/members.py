@@ -310,7 +310,12 @@ class FederationObserver:
         """Tell whether a peer may answer; each that does not costs a timeout."""
         reported = self._reported(index)[0] if self._are_reports_current else None
         has_ended = reported is Presence.FINISHED and contact.silences
-        return not (contact.is_revoked or reported in GONE or has_ended)
+        # One that waits for its owner, or cannot follow the plan, is in no round but has a path.
+        may_wait = reported in (Presence.DEAD, Presence.LEFT) and self._has_path(index)
+        return not (contact.is_revoked or (reported in GONE and not may_wait) or has_ended)
+
+    def _has_path(self, index: int) -> bool:
+        return index in self._reports and bool(self._reports[index].path)
 
     def _judge(self) -> None:
         for index in sorted({*self._contacts, *self._reports}):
@@ -325,6 +330,8 @@ class FederationObserver:
         if contact.is_revoked:
             return (reported, since) if reported in FORMER else (Presence.REVOKED, None)
         answers = contact.answered is not None and not contact.silences
+        if answers and self.log.sighting(index).is_stuck and self._has_path(index):
+            reported = Presence.JOINING
         is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
         if reported is not None and is_final and (self._are_reports_current or not answers):
             return reported, since

@@ -77,6 +77,7 @@ class Refusals:
             self._watch.await_consent(self._state)
             log.warning("%s", error.message)
             log.warning("it waits and sends nothing of its table; any last model stays in use")
+            log.warning("to keep a column out, start the peer with it in #omit")
             log.warning("%s", error.hint)
             return True
         self._reason = "this device cannot follow the plan"

@@ -305,9 +305,9 @@ class StateDirectory:
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
 
 
-def stored_spent(state: Path) -> tuple[Spent, ...]:
-    """Return the ledger of a state, which need not be held. Raises StateError if it is damaged."""
-    ledger = read_record(_Ledger, LEDGER, state, None)
+def stored_spent(state: Path, spare: Path | None = None) -> tuple[Spent, ...]:
+    """Return the ledger of a state, which need not be held, else its `spare`. Raises StateError."""
+    ledger = read_record(_Ledger, LEDGER, state, spare)
     return ledger.spent if ledger else ()
 
 

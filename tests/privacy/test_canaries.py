@@ -1,10 +1,16 @@
 """Whatever plans an operator serves, a device refuses, or sends no forbidden cell in any byte."""
 
 import random
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
 
 import pytest
 
+from panmesh import export_model
+from peer.errors import UserError
 from peer.runtime.changes import Refusals
+from peer.storage.start import Start
 from peer.storage.state import stored_card
 from tests.privacy.devices import has_learned, learned, sent_by, serve_next, start
 from tests.privacy.drawn import KEYS, ZIPS, drawn_change, first_plan, seeds, values_of
@@ -29,6 +35,17 @@ def forbidden(plans, floors):
     if floors or has_noise:
         canaries |= {"canary-ssn", *(f'"{code}"' for code in ZIPS)}
     return canaries | ({"canary"} if has_noise else set())
+
+
+def with_start(plan):
+    """Return a plan that starts from the first model, if it asks for a start and that one fits."""
+    first = Start.of(Path("first.safetensors"))
+    Path("node/start.safetensors").write_bytes(first.content())
+    digest = None
+    with suppress(UserError):
+        first.check(plan)
+        digest = plan.start and sha256(first.content()).hexdigest()[:32]
+    return plan.model_copy(update={"start": digest})
 
 
 def test_every_key_can_be_drawn():
@@ -58,11 +75,12 @@ async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
         start(made, "abc", options, **floors)
         await learned(made, "abc")
         assert (b"canary-ward" in sent_by(tap, "abc")) == (level < 3)  # so the tap would see others
+        export_model("a", "first.safetensors")
         for _ in range(CHANGES):
             keys, plan = drawn_change(rng, plans[0])
             story.append(keys)
             print(keys)
-            plans.append(await serve_next(made, plan))
+            plans.append(await serve_next(made, with_start(plan)))
             await made.until(is_settled)
             print("refused" if plans[-1].digest in refused else "learned")
             sent = sent_by(tap, "abc")

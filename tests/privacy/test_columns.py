@@ -204,6 +204,16 @@ def test_the_doctor_shows_the_names_that_leave_and_who_is_trusted(level, capsys)
     assert not re.search("canary-(name|nurse)|No row leaves", said)
 
 
+async def operator_sees_waiting(count):
+    flags = ["status", "--state", "node"]
+    async with asyncio.timeout(60):
+        while True:  # a device that is between two starts does not answer
+            status = await asyncio.to_thread(CliRunner().invoke, bootstrap_app, flags)
+            if status.output.count("waits for its owner") == count:
+                break
+    assert status.exit_code == 1
+
+
 @pytest.mark.system
 async def test_a_device_waits_for_its_owner_and_keeps_predicting(tmp_path, monkeypatch, caplog):
     tap = Wiretap(monkeypatch)
@@ -218,16 +228,15 @@ async def test_a_device_waits_for_its_owner_and_keeps_predicting(tmp_path, monke
         await made.until(lambda: caplog.text.count("to agree, run") == 3)
         await serve_next(made, first_plan(2, **keys | {"task.infer": False}))
         await made.until(lambda: caplog.text.count("to agree, run") == 6)
-        flags = ["status", "--state", "node"]
-        async with asyncio.timeout(60):
-            while True:  # a device that is between two starts does not answer
-                status = await asyncio.to_thread(CliRunner().invoke, bootstrap_app, flags)
-                if status.output.count("waits for its owner") == 3:
-                    break
-        assert status.exit_code == 1
+        await operator_sees_waiting(3)
         assert np.array_equal(load_model("a").scores(patients(9)), before)
         assert not re.search(b"canary-nurse|is_quantity", sent_by(tap, "abc"))
         for name in "abc":
             peer(command_in(await asyncio.to_thread(peer, f"peer --state {name} status")))
         await learned(made, "abc", 3)
         assert load_model("a").card.labels == ("nurse",)
+
+        await made.stop("a")  # the node now takes it for stopped, until it is in a round again
+        start(made, "a", "#omit=name&subject=name")
+        await made.until(lambda: "has not agreed to the subject name" in caplog.text)
+        await operator_sees_waiting(1)

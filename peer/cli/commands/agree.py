@@ -40,8 +40,9 @@ def agree(
     elif code is None:
         _print_list("The device waits for your consent to:", consent.question(MAX_COLUMNS))
         print("peer doctor lists the names that would leave.")
-        print("To refuse a column, start the peer with it in #omit. If you do nothing, this device")
-        print("stays out, and the others may be too few to go on.")
+        print("To refuse a column, start the peer with it in #omit; if the others use it already,")
+        print("the operator must then repeat the change. If you do nothing, this device stays out,")
+        print("and the others may be too few to go on.")
         print(harmless(f"To agree, run: {consent.command(path)}"))
     elif code.lower() == consent.asked.code:
         Consent(agreed=consent.asked.added_to(consent.agreed)).keep(path)

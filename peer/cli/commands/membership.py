@@ -17,7 +17,7 @@ federation_app = Commands(
     no_args_is_help=True, help="Manage the members of a federation that has no tickets."
 )
 keys_app = Commands(
-    no_args_is_help=True, help="Make or show this peer's key, for a federation that has no tickets."
+    no_args_is_help=True, help="Make or show this peer's key; its id is the device's fingerprint."
 )
 
 FederationFile = Annotated[Path, typer.Argument(help="Federation file.")]

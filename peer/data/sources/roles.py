@@ -115,7 +115,9 @@ def check_not_omitted(table: Table, request: Request, names: Collection[str], ro
         return
     name = printable(min(wanted))
     hint = "ask the operator for a plan without it, or take it out of #omit"
-    if role in SPLITTING:
+    if role == "encoding" and request.encoding is None:  # the others have agreed on it already
+        hint = "ask the operator to run bootstrap change again, while this device is running"
+    elif role in SPLITTING:
         option = "|".join(encoded(printable(own)) for own in names)
         hint = f"add &{role}={option}: it then only sorts the rows here, and enters no model"
     raise UserError(f"the column {name!r} is omitted, and used by the plan ({role})", hint)

@@ -15,6 +15,7 @@ from functools import partial
 import safetensors.numpy
 from safetensors import SafetensorError
 
+from peer.base.logs import warn_once
 from peer.errors import RefusedError
 from peer.learning.blend.access import at_finishing
 from peer.learning.blend.finishing import Finishing
@@ -208,7 +209,7 @@ class LiveSums:
             return
         await self._hear_of_quorum()
         if lacks_listed(self._context):
-            log.warning("no fit with this device: fewer than two of its --members are present")
+            warn_once("this device joins no fit while fewer than two of its --members are present")
             return
         last = 0 if self._common is None else self._common.serial
         company = LiveCompany(self._context)
@@ -238,8 +239,9 @@ class LiveSums:
 
         if (common := await answered(steps, self._board, company, watch)) is None:
             log.warning(
-                "no fit of the common models with this peer; it ended after %d sums%s",
-                session.steps, "; it needs 3 members with epsilon left" * bool(budgets),
+                "no fit of the common models with this peer; it ended after %d sums; it needs 3 "
+                "members%s, of which none waits for absent --members",
+                session.steps, " with epsilon left" * bool(budgets),
             )  # fmt: skip
             return
         self._newest = common, site.secret
