@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
-from typing import Any
+from typing import Any, TypeVar
 
 from peer.errors import first_failure
 
+Item = TypeVar("Item")
 Start = Callable[[Coroutine[Any, Any, object], str], asyncio.Task[Any]]
 """Starts a coroutine as a task with a name."""
 
@@ -34,6 +35,25 @@ async def background() -> AsyncIterator[Start]:
                 task.cancel()
     except BaseExceptionGroup as failures:
         raise first_failure(failures) from None
+
+
+async def in_own_task(work: Callable[[], Coroutine[Any, Any, Item]], name: str) -> Item:
+    """Return or raise what `await work()` would, but run it in a task of its own.
+
+    Task groups cancel the task that they are in. This keeps their cancellations out of the calling
+    task's `cancelling()`, which then counts only those from outside.
+    """
+
+    async def run() -> Item | SystemExit | KeyboardInterrupt:
+        try:
+            return await work()
+        except (SystemExit, KeyboardInterrupt) as ending:
+            return ending  # raised here, it would stop the loop before the caller has cleaned up
+
+    outcome = await asyncio.create_task(run(), name=name)
+    if isinstance(outcome, SystemExit | KeyboardInterrupt):
+        raise outcome
+    return outcome
 
 
 async def wait_at_most(event: asyncio.Event, seconds: float | None) -> None:

@@ -20,7 +20,7 @@ import zmq.asyncio
 
 from peer.base.audit import Audit
 from peer.base.rng import Purpose, generator
-from peer.base.tasks import Start, background
+from peer.base.tasks import Start, background, in_own_task
 from peer.errors import ModelMismatchError, PanmeshError, PlanChanged, UserError
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.errands import Conclusions
@@ -146,9 +146,12 @@ class Peer:
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
             finish_retiring(state)
             self._refusals = Refusals(state.path)
+            task = asyncio.current_task()
+            assert task is not None
+            earlier_stops = task.cancelling()
             while True:
                 try:
-                    return await self._run(state)
+                    return await in_own_task(partial(self._run, state), "start")
                 except ModelRetired:
                     pass
                 except PlanChanged:
@@ -157,6 +160,9 @@ class Peer:
                     if not (self._settings.is_invited and self._refusals.outlives(error)):
                         raise
                 await self._in_worker(lambda: None)  # a step of the old plan may still write
+                if task.cancelling() > earlier_stops:
+                    # A task group that ends with an error swallows a cancellation.
+                    raise asyncio.CancelledError
                 self._on_listening = None
                 self._forget()
 
