@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 
 from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
@@ -32,6 +32,7 @@ class Board:
         self._changed, self._waiters = asyncio.Event(), 0
         self.key, self.sent = "", 0
         self.mean: int | None = None
+        self._follows_later_leader = False
 
     def post(self, post: Post) -> None:
         """Answer a `Post`, and wake those who wait."""
@@ -42,6 +43,9 @@ class Board:
                 (lists if topic.startswith(LIST) else self._posts)[topic] = content
         self._lists = lists or self._lists
         self._posts = dict([*self._posts.items()][-_KEPT:])
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
         self._changed.set()
         self._changed = asyncio.Event()
 
@@ -58,6 +62,10 @@ class Board:
                 if content is not None or (content := self._lookup(request)) is not None:
                     self.sent += len(content)
                     return Posted(), split(content)
+                is_for_this_meeting = topic.startswith(LIST) and request.mean == self.mean
+                if is_for_this_meeting and self._follows_later_leader:
+                    # The caller may be that leader, and each would wait for the other's list.
+                    raise RefusedError(Reason.GONE, "this member's turn to lead is over")
                 if loop.time() >= end:
                     raise RefusedError(Reason.NOT_YET, "not posted")
                 await wait_at_most(self._changed, end - loop.time())
@@ -74,11 +82,25 @@ class Board:
             else:
                 found[member] = content
 
-        with suppress(TimeoutError):
+        with suppress(TimeoutError), self._noting_leader(read):
             async with asyncio.timeout(read.turns * self._patience), asyncio.TaskGroup() as group:
                 for member in read.topics:
                     group.create_task(ask(member), name=f"collect-{member}")
         return found
+
+    @contextmanager
+    def _noting_leader(self, read: Read) -> Iterator[None]:
+        """Note while this member waits for the list of one whose turn comes after its own."""
+        own = self._swarm.own.record.index
+        if not any(j > own and topic.startswith(LIST) for j, topic in read.topics.items()):
+            yield
+            return
+        self._follows_later_leader = True
+        self._wake_waiters()
+        try:
+            yield
+        finally:
+            self._follows_later_leader = False
 
     async def _ask(self, index: int, topic: str, size: int) -> bytes | None:
         """Return a member's post, however long that takes; None if it will never come."""
