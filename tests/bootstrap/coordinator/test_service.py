@@ -563,6 +563,7 @@ async def test_a_restart_waits_for_one_that_was_stopped_just_before(tmp_path: Pa
     one = plan("fedavg", rounds=3)
     async with theatre(one, 2, tmp_path) as (a, b):
         await asyncio.gather(a.report(), b.report())
+        await b.task(Work.TRAIN)  # one that leaves before the round begins has none to close
         await b.ask(Leave(update=b.update()))
         await a.train(1, 1, 1, 1)
         await a.close()

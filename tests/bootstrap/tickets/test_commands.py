@@ -130,7 +130,7 @@ def test_doctor_says_what_is_wrong_and_leaves_the_ticket_unused(terminal):
 
     def findings(*flags, code):
         lines = terminal.run("peer", "doctor", *flags, code=code).stdout
-        checks = lines.partition("\n\nThis plan sends")[0].splitlines()
+        checks = lines.partition("\n\n")[0].splitlines()
         told = [line.split(maxsplit=2) for line in checks if not line.startswith(" ")]
         found = {}
         for level, check, text in told:  # notes on the data follow their first line

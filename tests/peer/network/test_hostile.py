@@ -249,6 +249,7 @@ def besieged(directory: Path, rounds: int, then: Misdeed) -> Iterator[Siege]:
         "round_timeout": 3600.0,
         "ban_score": 1e9,  # every lie is heard, however many there are
         "suspicion": 60.0,  # and nobody dies, however slow the machine is
+        "probe_timeout": 3.0,  # nor seems to have left because its answer is late
     }
     with battle(directory, [gate], rounds=rounds, **network) as fight:
         resource.setrlimit(resource.RLIMIT_NOFILE, (few, most))
