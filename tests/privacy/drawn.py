@@ -119,7 +119,8 @@ _TOGETHER = [
     {"task.kind": "regression", "table.label": "zip", "encoding.target": {"scale": 1e6}},
     {"method": "local", "table.label": "ward", "table.omit": [*_TEXTS[:4], *_TEXTS[5:]]}
     | {"encoding.columns": [], "encoding.classes": [], "encoding.clip": None},
-    {"epsilon": None, "privacy.noise": 3, "privacy.epsilon": 4, "until": 3, "rolling": False},
+    {"epsilon": None, "privacy.noise": 3, "privacy.epsilon": 4}
+    | {"until": 3, "rolling": False, "pace": 0},
 ]
 """Keys that make a valid plan only together."""
 KEYS = all_keys()

@@ -65,8 +65,13 @@ async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
         refused.append(refusals._tried)
         return outlives(refusals, error)
 
+    def have_finished():
+        return all(made.stops[name].done() for name in "abc")
+
     def is_settled():
         plan = plans[-1]
+        if plan.until != "open":
+            return plan.digest in refused or have_finished()
         # One that refuses an encoding does so after the summaries have left. The others then wait.
         return plan.digest in refused or all(has_learned(made, n, plan.generation) for n in "abc")
 
@@ -87,3 +92,5 @@ async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
             assert {own for own in forbidden(plans, floors) if own.encode() in sent} == set(), story
             card = stored_card(tmp_path / "a")
             assert card is None or "name" in card.left_out, story
+            if have_finished():
+                break
