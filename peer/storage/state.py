@@ -24,6 +24,7 @@ from pydantic import Field, TypeAdapter, ValidationError
 from pydantic_core import from_json
 from safetensors import SafetensorError, safe_open
 
+from peer.base.condition import Condition
 from peer.base.files.atomic import Part, hold_directory, remove_unfinished, write_atomically
 from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
@@ -106,6 +107,7 @@ class StateDirectory:
         self.path = path
         self._identity: Identity | None = None
         self._notes: list[str] = []
+        self.condition = Condition()
         self._lock = hold_directory(path)
         try:
             remove_unfinished(path / MODELS)

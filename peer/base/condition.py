@@ -1,0 +1,106 @@
+"""What a device knows of its own learning: what it waits for, and whose rows its models hold.
+
+The parts of a device note these things as they find them, and the status commands show them.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+_WRITING = threading.Lock()
+
+
+class Cause(StrEnum):
+    """What a notice is about. A device has at most one notice of each cause."""
+
+    AWAITS_START = "awaits-start"
+    """Too few devices are present for the first round."""
+    AWAITS_COMPANY = "awaits-company"
+    """The rounds rest, because too few other devices are present."""
+    AWAITS_COORDINATOR = "awaits-coordinator"
+    """The rounds rest, because the coordinator does not answer."""
+    AWAITS_THREE = "awaits-three"
+    """A fit is due, but fewer than three members are present."""
+    AWAITS_LISTED = "awaits-listed"
+    """Fewer than two of the members that the owner's floor lists are present."""
+    AWAITS_CONTRIBUTORS = "awaits-contributors"
+    """A fit is due, but would lose the rows of the absent `members`. The present models stay."""
+    FITTING = "fitting"
+    """A fit is running."""
+    FIT_FAILED = "fit-failed"
+    """The last fit was lost, and will be tried again."""
+    BUDGET_SPENT = "budget-spent"
+    """There are no common models, and too little epsilon is left to fit any."""
+    UNKNOWN_TO_NODE = "unknown-to-node"
+    """The bootstrap node does not know this member, as after a restored backup."""
+    NODE_BEHIND = "node-behind"
+    """The bootstrap node serves an earlier generation of the plan than this device has."""
+    TABLE_ABSENT = "table-absent"
+    """The device waits for its table to appear."""
+    TABLE_REFUSED = "table-refused"
+    """The table has changed and cannot be read. The former rows and the model stay."""
+    TABLE_SHRUNK = "table-shrunk"
+    """The table has lost most of its rows. The model stays until the owner confirms."""
+    CLASSES_LEFT_OUT = "classes-left-out"
+    """The table has the classes `names`, which the federation's models lack."""
+    COLUMNS_LEFT_OUT = "columns-left-out"
+    """The table has the columns `names`, which the federation's models do not read."""
+    COLUMNS_LACKING = "columns-lacking"
+    """The table lacks the federation's columns `names`, which count as missing."""
+
+
+@dataclass(frozen=True)
+class Notice:
+    """One thing that holds `since` a Unix time.
+
+    `text` is for the owner, and never leaves the device: it may have paths and counts. `members`
+    are indices. `names` are classes or columns, and only such as the plan lets the device tell.
+    """
+
+    cause: Cause
+    text: str
+    since: float
+    members: tuple[int, ...] = ()
+    names: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class HeldFit:
+    """The common models that a device has held `since` a Unix time, if that is known. They are of
+    the federation's fit number `serial`, and have the rows of the `members`, by index."""
+
+    serial: int
+    members: tuple[int, ...]
+    since: float | None
+
+
+@dataclass
+class Condition:
+    """A device's `notices` by cause, and its `fit` if it has common models.
+
+    Any thread may write. `notices` is replaced and never changed, so a reader needs no lock.
+    """
+
+    notices: dict[Cause, Notice] = field(default_factory=dict)
+    fit: HeldFit | None = None
+
+    def note(
+        self, cause: Cause, text: str, *, members: tuple[int, ...] = (), names: tuple[str, ...] = ()
+    ) -> bool:
+        """Note that something holds, and tell whether it is news, and so worth a line in a log."""
+        with _WRITING:
+            former = self.notices.get(cause)
+            since = time.time() if former is None else former.since
+            notice = Notice(cause, text, since, members, names)
+            self.notices = self.notices | {cause: notice}
+        return notice != former
+
+    def clear(self, *causes: Cause) -> None:
+        """Note that these things no longer hold."""
+        with _WRITING:
+            self.notices = {
+                cause: notice for cause, notice in self.notices.items() if cause not in causes
+            }
