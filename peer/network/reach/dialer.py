@@ -72,7 +72,7 @@ class Dialer:
     """Opens tunnels for the transport of one node. `relay` is that node's own, if it is one."""
 
     def __init__(self, board: Board, gateway: Gateway, relay: Relay | None) -> None:
-        self.tunnels: set[Tunnel] = set()
+        self.tunnels: dict[Tunnel, None] = {}
         self.is_revoked = False
         """Whether the bootstrap node has said so."""
         self._board, self._gateway, self._relay = board, gateway, relay
@@ -114,7 +114,7 @@ class Dialer:
         listener.setblocking(False)
         url = HostPort(*listener.getsockname()).url
         tunnel = Tunnel(peer, found.way, url, asyncio.get_running_loop().time())
-        self.tunnels.add(tunnel)
+        self.tunnels[tunnel] = None
         self._tasks.start(self._join(tunnel, listener, found.connection))
         return tunnel
 
@@ -128,7 +128,7 @@ class Dialer:
         while True:
             await asyncio.sleep(RETRY_DIRECT)
             relayed = {tunnel.peer for tunnel in self.tunnels if tunnel.way is Way.RELAYED}
-            await asyncio.gather(*map(self._upgrade, relayed))
+            await asyncio.gather(*map(self._upgrade, sorted(relayed)))
 
     async def close(self) -> None:
         """End every tunnel."""
@@ -198,13 +198,13 @@ class Dialer:
         """Splice the first connection to a tunnel's port."""
 
         def end(_: Splice | None = None) -> None:
-            self.tunnels.discard(tunnel)
+            self.tunnels.pop(tunnel, None)
             tunnel.cut()
 
         try:
             with listener, suppress(OSError):
                 async with asyncio.timeout(PATIENCE):
-                    inner, _ = await asyncio.get_running_loop().sock_accept(listener)
+                    inner = await _first_connection(listener)
                 tunnel.splice = Splice(calls.tune(inner), outer, end)
         finally:
             if tunnel.splice is None:
@@ -237,3 +237,19 @@ class Dialer:
         for tunnel in self.tunnels:
             if tunnel.way is Way.RELAYED and peer in (None, tunnel.peer):
                 tunnel.ended.set()
+
+
+async def _first_connection(listener: socket.socket) -> socket.socket:
+    """Wait for a connection, and accept it. Raises OSError.
+
+    The loop's `sock_accept` logs an InvalidStateError, and loses the connection, if it is cancelled
+    in the turn of the loop in which the connection arrives.
+    """
+    loop = asyncio.get_running_loop()
+    has_arrived = asyncio.Event()
+    loop.add_reader(listener, has_arrived.set)
+    try:
+        await has_arrived.wait()
+    finally:
+        loop.remove_reader(listener)
+    return listener.accept()[0]
