@@ -48,6 +48,7 @@ from peer.network.wire.messages import (
     shared,
 )
 from peer.plan import Plan
+from peer.storage.health_file import HealthSchedule
 from peer.storage.run_directory import HEALTH, write_json
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ log = logging.getLogger(__name__)
 SWEEP = 1.0
 """Seconds between two looks for the lost."""
 HEALTH_INTERVAL = 2.0
-"""Seconds between two health files."""
+"""Seconds between two looks for news that belong into the health file."""
 PREVIEW_PATIENCE = 4.0
 """Seconds for which members are asked on behalf of a doctor, whose call waits for six."""
 
@@ -231,12 +232,15 @@ class BootstrapNode:
 
     async def _report_health(self, state: Path) -> None:
         """Keep a health file fresh, for `peer health`: its age tells whether this loop runs."""
+        schedule = HealthSchedule()
         while True:
             here = self._peers.here()
             reached = max((self.registered[i].update.status.finished for i in here), default=0)
-            report = {"time": time.time(), "ready": bool(here), "status": {"finished": reached}}
-            with suppress(OSError):  # a full disk is told of where a promise cannot be kept
-                await asyncio.to_thread(write_json, state / HEALTH, STATE.fields | report)
+            facts = {"ready": bool(here), "status": {"finished": reached}}
+            if schedule.take_turn(facts, time.monotonic()):
+                report = {**STATE.fields, "time": time.time(), "pause": schedule.pause, **facts}
+                with suppress(OSError):  # a full disk is told of where a promise cannot be kept
+                    await asyncio.to_thread(write_json, state / HEALTH, report)
             await asyncio.sleep(HEALTH_INTERVAL)
 
     async def _try_addresses(self) -> None:

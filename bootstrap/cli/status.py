@@ -22,19 +22,24 @@ if TYPE_CHECKING:
 def status(context: typer.Context, state: State = None, as_json: AsJson = False) -> None:
     """Show whether devices run, gain from joining, and with whom they learn; exit 1 on trouble."""
     from bootstrap.tickets.directory import FederationDirectory
-    from peer.cli.observe import look_once
-    from peer.observing.members import FederationObserver
-    from peer.observing.stored import is_deserted
     from peer.views.status_text import print_status
 
-    directory = FederationDirectory.find(state or context.obj)
-    if is_deserted(directory.path) or not (directory.path / ADMISSION).exists():
-        log = _stored(directory)
-    else:
-        log = asyncio.run(look_once(FederationObserver.of_state(directory.path, brief=True)))
-        log.set_trouble(log.trouble or _refusal(directory))
+    log = asyncio.run(look_at(FederationDirectory.find(state or context.obj)))
     if not print_status(log, as_json=as_json):
         raise typer.Exit(1)
+
+
+async def look_at(directory: FederationDirectory) -> FederationLog:
+    """Return what a federation's node and devices say now. Raises UserError or StateError."""
+    from peer.cli.observe import look_once
+    from peer.observing.members import FederationObserver
+    from peer.storage.health_file import is_deserted
+
+    if is_deserted(directory.path) or not (directory.path / ADMISSION).exists():
+        return _stored(directory)
+    log = await look_once(FederationObserver.of_state(directory.path, brief=True))
+    log.set_trouble(log.trouble or _refusal(directory))
+    return log
 
 
 def _refusal(directory: FederationDirectory) -> str:

@@ -18,6 +18,8 @@ log = logging.getLogger(__name__)
 
 SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
+REST_INTERVAL: Final = 600.0
+"""Seconds between two files while the devices only give signs of life."""
 
 
 class DeviceLog:
@@ -114,5 +116,7 @@ class DeviceLog:
         self._reports[index] = before.model_copy(update=fields)
         if self._reports[index].state is not before.state:
             self._due = 0.0
-        elif self._due is None:
-            self._due = time.monotonic() + SAVE_INTERVAL
+            return
+        pause = REST_INTERVAL if self._reports[index] == before else SAVE_INTERVAL
+        due = time.monotonic() + pause
+        self._due = due if self._due is None else min(self._due, due)

@@ -15,8 +15,9 @@ from peer.errors import StateError, UserError
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
-from peer.observing.stored import is_deserted, is_revoked, member_list_in
+from peer.observing.stored import is_revoked, member_list_in
 from peer.plan import Plan
+from peer.storage.health_file import is_deserted, is_overdue
 from peer.storage.run_directory import (
     ADMISSION,
     HEALTH,
@@ -34,8 +35,6 @@ logger = logging.getLogger(__name__)
 
 POLL = 0.5
 """Seconds between two looks at the files."""
-SILENT = 15.0
-"""Seconds after which a health file is too old."""
 IDENTITY = "identity.json"
 
 
@@ -127,6 +126,7 @@ class _Directory:
             identity = json.loads((self.path / IDENTITY).read_text(encoding="utf-8"))
             index, heard = int(identity["index"]), float(health["time"])
             done = bool(health["status"].get("done"))
+            is_silent = is_overdue(health, time.time())
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return None
         if (has_left := (self.path / LEFT).exists()) or self._is_revoked:
@@ -135,7 +135,7 @@ class _Directory:
             return _Life(index, Presence.FINISHED, None)
         if health.get("stopped"):
             return _Life(index, Presence.LEFT, heard)
-        if heard == self._ended_at or abs(time.time() - heard) > SILENT or is_deserted(self.path):
+        if heard == self._ended_at or is_silent or is_deserted(self.path):
             self._ended_at = heard
             return _Life(index, Presence.DEAD, heard)
         return _Life(index, Presence.ALIVE if self._latest else Presence.JOINING, None)

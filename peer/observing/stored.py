@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,19 +16,6 @@ from peer.storage.run_directory import ADMISSION, LEFT
 
 if TYPE_CHECKING:
     from peer.network.security.member_list import MemberList
-
-
-def is_deserted(state: Path) -> bool:
-    """Tell whether a process has run in a directory, and holds it no longer.
-
-    Ask rarely: this takes a free lock for a moment, and a process that starts then is refused.
-    """
-    try:
-        with (state / "lock").open("rb") as lock:
-            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except OSError:
-        return False
-    return True
 
 
 def member_list_in(state: Path) -> MemberList | None:

@@ -16,11 +16,12 @@ from peer.errors import StateError, UserError
 from peer.metrics.rows import MetricRow
 from peer.network.wire.messages import Status
 from peer.storage.checkpoint import Checkpoint
+from peer.storage.health_file import HealthSchedule
 from peer.storage.run_directory import HEALTH, read_json
 from peer.storage.state import StateDirectory
 
 HEALTH_INTERVAL = 2.0
-"""Seconds between two health files, and so the grain of what they say of the event loop."""
+"""Seconds between two looks for news that belong into the health file."""
 
 
 @dataclass(frozen=True)
@@ -61,16 +62,23 @@ def stored_status(state: StateDirectory, checkpoint: Checkpoint | None) -> Statu
 async def report_health(state: StateDirectory, look: Callable[[], Health]) -> None:
     """Write a health file at intervals: its age tells whether the event loop runs."""
     process = psutil.Process()
+    schedule = HealthSchedule()
 
-    def report() -> dict[str, Any]:
+    def facts() -> dict[str, Any]:
         seen = look()
         return {
-            **STATE.fields,
-            "time": time.time(),
             "ready": seen.ready,
             "known": seen.known,
             "left_out": seen.left_out,
             "status": seen.status.model_dump(),
+        }
+
+    def report() -> dict[str, Any]:
+        return {
+            **STATE.fields,
+            "time": time.time(),
+            "pause": schedule.pause,
+            **facts(),
             "tasks": len(asyncio.all_tasks()),
             "open_files": process.num_fds(),
             "memory": process.memory_info().rss,
@@ -78,8 +86,9 @@ async def report_health(state: StateDirectory, look: Callable[[], Health]) -> No
 
     try:
         while True:
-            # A slow disk must not delay answers to pings.
-            await asyncio.to_thread(state.write_json, HEALTH, report())
+            if schedule.take_turn(facts(), time.monotonic()):
+                # A slow disk must not delay answers to pings.
+                await asyncio.to_thread(state.write_json, HEALTH, report())
             await asyncio.sleep(HEALTH_INTERVAL)
     finally:
         # Whoever asks later hears how it ended; a full disk has been told of elsewhere.

@@ -14,10 +14,8 @@ from peer.cli import table_options as table
 from peer.cli.parsing import Flags
 from peer.cli.setting_options import State, setting_flags, settings_of
 from peer.errors import UserError
+from peer.storage.health_file import LATENESS, is_deserted, is_overdue
 from peer.storage.run_directory import HEALTH, replica_states
-
-HEALTHY_AGE = 15.0
-"""Seconds after which a health file is too old: the event loop is stuck, or the process is gone."""
 
 _INSPECT = "write peer inspect FILE --label COLUMN, or peer inspect --state DIR"
 _OF_DATA = ("data", "model", "task", "imports", "dealt", "share", "epsilon", "members")
@@ -56,10 +54,11 @@ def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
         age = time.time() - float(report["time"])
         last, found = report["status"]["finished"], bool(report["ready"])
         done = bool(report["status"].get("done"))
+        is_silent = is_overdue(report, time.time())
     except (OSError, ValueError, KeyError, TypeError):
         return False, f"no peer has run in {state}"
-    # A file from the future was written before somebody set the clock back.
-    healthy = abs(age) < HEALTHY_AGE
+    # The lock shows the end of a process long before its next file is missed.
+    healthy = not (is_silent or (abs(age) >= LATENESS and is_deserted(state)))
     word = "alive" if healthy else "finished and gone" if done else "silent"
     if healthy and ready:
         healthy, word = found, "ready" if found else "alive, but it has found no other peer"

@@ -1,0 +1,56 @@
+"""What the status commands would say, asked from inside a running event loop."""
+
+import io
+from contextlib import redirect_stdout
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from bootstrap.cli.status import look_at
+from bootstrap.tickets.directory import FederationDirectory
+from peer.cli.observe import look_once
+from peer.observing.directories import Directories
+from peer.observing.federation_log import FederationLog
+from peer.observing.members import FederationObserver
+from peer.views.status_text import print_status
+
+
+class Said(NamedTuple):
+    """A command's printed `lines`, its exit `code`, and the `summary` that --json prints."""
+
+    lines: list[str]
+    code: int
+    summary: dict[str, Any]
+
+    @property
+    def text(self) -> str:
+        """All that is printed, without the terminal's line breaks."""
+        return " ".join(" ".join(self.lines).split())
+
+    @property
+    def fits(self) -> dict[int, tuple[int, ...]]:
+        """The members whose rows a device's common models hold, by the device's index."""
+        holders = [peer for peer in self.summary["peers"] if peer.get("fit")]
+        return {peer["index"]: tuple(peer["fit"]["members"]) for peer in holders}
+
+
+def said_of(log: FederationLog) -> Said:
+    with redirect_stdout(io.StringIO()) as printed:
+        is_healthy = print_status(log, as_json=False)
+    return Said(printed.getvalue().splitlines(), 0 if is_healthy else 1, log.summary())
+
+
+async def bootstrap_status(directory: Path) -> Said:
+    """Run `bootstrap status --state DIRECTORY`. Await it on the node's host."""
+    return said_of(await look_at(FederationDirectory.find(directory)))
+
+
+async def status_by_address(address: str) -> Said:
+    """Run `peer status --bootstrap ADDRESS`."""
+    return said_of(await look_once(FederationObserver([address], brief=True)))
+
+
+def peer_status(state: Path) -> Said:
+    """Run `peer status --state STATE`. Raises UserError before the device has a plan."""
+    observer = Directories([state])
+    observer.look()
+    return said_of(observer.log)
