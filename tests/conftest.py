@@ -9,7 +9,6 @@ import os
 import random
 import signal
 import sys
-import time
 from collections.abc import Generator, Iterator
 from contextlib import nullcontext
 
@@ -18,7 +17,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from peer.base.logs import warn_once
-from tests.support.clocks import UnloadedClock
+from tests.support.clocks import installed
 
 # How long an example takes depends on what else the machine does. Every run tries the same
 # examples; --hypothesis-profile explore looks for new ones.
@@ -31,8 +30,11 @@ settings.load_profile("panmesh")
 # Only the tests of the examples download a model, and say so.
 os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
 
-# Before the product is imported: its classes take `time.monotonic` as a default argument.
-time.monotonic = CLOCK = UnloadedClock()
+# No test's traffic goes to this machine's proxy. The tests of proxies start their own.
+for variable in [name for name in os.environ if name.lower().endswith("_proxy")]:
+    del os.environ[variable]
+
+CLOCK = installed()
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has its background jobs ignore Ctrl-C, and whatever they start: tests send it.

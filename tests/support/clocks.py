@@ -31,10 +31,13 @@ class UnloadedClock:
     """
 
     def __init__(self) -> None:
+        self.virtual = None  # the loop of a running simulation, whose time then counts
         self._file: int | None = None
         self._looked = self._shown = self._lost = self._waited = 0.0
 
     def __call__(self) -> float:
+        if self.virtual is not None:
+            return self.virtual.now
         now, file = real(), self._file
         # A look lets other threads take the interpreter, which is too dear for every call.
         if file is not None and now > self._looked + 0.005:
@@ -62,6 +65,14 @@ class UnloadedClock:
         finally:
             self._file = None
             os.close(file)
+
+
+def installed() -> UnloadedClock:
+    """Return the clock that is `time.monotonic` from now on. Call it before the product is
+    imported, whose classes take that function as a default argument."""
+    if not isinstance(time.monotonic, UnloadedClock):
+        time.monotonic = UnloadedClock()
+    return time.monotonic
 
 
 def _waited(file: int) -> float:

@@ -1,0 +1,19 @@
+"""Makes learning cheap, so that a story's time goes to the protocols. These stay as they are."""
+
+import sklearn.ensemble
+
+from peer.learning.sums import linear, trees
+
+_FOREST = 4
+
+
+def lighten(patch):
+    """Fit fewer trees, alone and in common, and try fewer penalties."""
+    patch.setattr(trees, "ROUNDS", 2)
+    patch.setattr(linear, "PENALTIES", (10.0,))
+    patch.setattr(linear, "STEPS", 4)
+    for name in ("ExtraTreesClassifier", "ExtraTreesRegressor"):
+        forest = getattr(sklearn.ensemble, name)
+        patch.setattr(
+            sklearn.ensemble, name, lambda _, forest=forest, **rest: forest(_FOREST, **rest)
+        )

@@ -1,0 +1,378 @@
+"""A simulated federation, and what can happen to it: the real node and devices on their hosts.
+
+    @simulated
+    async def test_a_night_off(tmp_path):
+        async with World(tmp_path, share="sums") as world:
+            a, b, c = world.join("a", "b", "c")
+            await world.until(lambda: a.has_model)
+            await c.stop()
+
+A failure shows the end of the log of all hosts.
+"""
+
+import asyncio
+import contextlib
+import contextvars
+import io
+import logging
+import shutil
+import tomllib
+from collections import deque
+
+import pytest
+import tomli_w
+
+from bootstrap.cli.change import change
+from bootstrap.cli.serving import serve, serve_directory
+from bootstrap.server import BootstrapNode
+from bootstrap.tickets.admissions import Admissions
+from bootstrap.tickets.directory import Addresses, FederationDirectory
+from bootstrap.tickets.first_plan import Wishes, example_of, plan_text
+from panmesh import Peer, PeerSettings, Plan
+from peer.errors import UnreachableError
+from peer.joining.leaving import mark_left, tell_node
+from peer.learning.blend.access import common_of
+from peer.network.reach.calls import DeniedError
+from peer.plan.tables.data import TablePlan
+from peer.storage.admission import Admission
+from peer.storage.checkpoint import USABLE
+from tests.support.simulator import tables
+from tests.support.simulator.light import lighten
+from tests.support.simulator.loop import PROCESS, START, Process
+
+SHORT = {
+    "rounds": 4,
+    "until": "open",
+    "model": "sklearn-sgd",
+    "training": {"optimiser": "sgd", "steps": 2},
+}
+"""Where a world's plan differs from that of `bootstrap init`. Time-outs and pace do not."""
+_YEAR = 365 * 86_400
+
+
+class Machine:
+    """A host with one program and its `state` directory.
+
+    `error` is what the program last ended with by itself, which fails a test unless it `may_exit`.
+    """
+
+    def __init__(self, world, name, **link):
+        self.world = world
+        self.name = name
+        self.host = world.network.add_host(name, **link)
+        self.state = world.folder / name
+        self.may_exit = False
+        self.error = None
+        self.process = None
+        self._task = None
+
+    def __repr__(self):
+        return self.name
+
+    @property
+    def is_running(self):
+        return self._task is not None and not self._task.done()
+
+    def run(self, work, process=None):
+        """Return the task of a coroutine that runs as another process on this host."""
+        context = contextvars.Context()
+        context.run(PROCESS.set, process or Process(self.host))
+        return self.world.loop.create_task(work, context=context)
+
+    def start(self):
+        assert not self.is_running
+        self.world.note(f"{self} starts")
+        self.error = None
+        self.process = Process(self.host)
+        self._task = self.run(self._main(), self.process)
+
+    async def _main(self):
+        try:
+            await self.program()
+        except Exception as error:
+            if not self.process.is_killed:
+                self.error = error
+                self.world.note(f"{self} exits with {error!r}")
+        finally:
+            self.world.network.close_all(self.process)
+
+    async def stop(self):
+        """End the program as SIGTERM does."""
+        if self.is_running:
+            self.world.note(f"{self} is {'killed' if self.process.is_killed else 'stopped'}")
+            self.world.loop.resume(self.process)
+            self._task.cancel()
+            await asyncio.wait([self._task], timeout=30)
+            assert not self.is_running, f"{self} does not stop"
+
+    async def kill(self):
+        """End it as SIGKILL does: nothing that it sends or writes while it unwinds counts."""
+        if self.is_running:
+            self.process.is_killed = True
+            self.world.network.close_all(self.process)
+            before = self.back_up()
+            await self.stop()
+            shutil.rmtree(self.state, ignore_errors=True)
+            before.rename(self.state)
+
+    def suspend(self):
+        self.world.note(f"{self} sleeps")
+        self.world.loop.suspend(self.process)
+
+    def resume(self):
+        self.world.note(f"{self} wakes")
+        self.world.loop.resume(self.process)
+
+    async def sleep(self, seconds):
+        self.suspend()
+        await asyncio.sleep(seconds)
+        self.resume()
+
+    def back_up(self):
+        """Return a copy of the state directory."""
+        copy = self.world.folder / f"backup-{next(self.world.loop.numbers)}"
+        self.state.mkdir(exist_ok=True)
+        return shutil.copytree(self.state, copy)
+
+    async def restore(self, backup):
+        """Stop the program, and put a backup in place of its state."""
+        await self.stop()
+        self.world.note(f"a backup of {self} is restored")
+        shutil.rmtree(self.state)
+        shutil.copytree(backup, self.state)
+
+    def logged(self, text):
+        """Return the lines of this host's log that have a text."""
+        return [line for name, line in self.world.log if name == self.name and text in line]
+
+
+class Node(Machine):
+    """The bootstrap node. `serving` is its present `BootstrapNode`."""
+
+    serving = None
+
+    @property
+    def address(self):
+        return f"{self.host.address}:7700"
+
+    @property
+    def directory(self):
+        return FederationDirectory.find(self.state)
+
+    async def program(self):
+        if not self.world.has_tickets:
+            self.serving = BootstrapNode(
+                self.world.plan, listen=self.address, state=self.state, insecure=True,
+                observable=True,
+            )  # fmt: skip
+            return await serve(self.serving, None)
+        directory = self.directory
+
+        def make(plan):
+            admissions = Admissions(directory)
+            self.serving = BootstrapNode(
+                plan, listen="", state=directory.run, admissions=admissions
+            )
+            return self.serving
+
+        return await serve_directory(directory, None, make, None)
+
+
+class Site(Machine):
+    """A device with its `table`. It starts with the `settings`; `peer` is its present `Peer`.
+    `row` is that of its last round, which was of the plan's `generation`."""
+
+    def __init__(self, world, name, rows, **link):
+        super().__init__(world, name, **link)
+        self.table = world.folder / f"{name}.csv"
+        self.settings = {"data": str(self.table)}
+        self.peer = None
+        self.row = None
+        self.generation = 0
+        self.write(rows)
+
+    def write(self, rows):
+        """Replace the table by so many rows, by a list of rows, or by a text."""
+        if isinstance(rows, int):
+            rows = tables.rows_of(self.name, rows)
+        tables.write(self.table, rows if isinstance(rows, str) else tables.text_of(rows))
+
+    async def program(self):
+        self.peer = Peer(PeerSettings(state=self.state, **self.settings), on_round=self._on_round)
+        await self.peer.run()
+
+    def _on_round(self, plan, row):
+        self.generation = plan.generation
+        self.row = row
+
+    @property
+    def round(self):
+        return 0 if self.row is None else self.row.t
+
+    @property
+    def rounds(self):
+        """The driver of its rounds, while there is one."""
+        return self.peer._rounds if self.is_running and self.peer else None
+
+    @property
+    def common(self):
+        """The common models that it holds, while it runs."""
+        return self.rounds and common_of(self.rounds.learner)
+
+    @property
+    def has_model(self):
+        """Whether it has a usable model of the federation's present plan."""
+        return (self.state / USABLE).exists()
+
+    async def leave(self):
+        """Do as `peer leave` does, and tell whether the node has heard of it."""
+        self.world.note(f"{self} leaves")
+        self.may_exit = True
+        mark_left(self.state)
+        try:
+            await self.run(tell_node(self.state, Admission.of(self.state)))
+        except (UnreachableError, DeniedError):
+            return False
+        return True
+
+
+class World(logging.Handler):
+    """A running node in a `folder`. `wishes` are those of `bootstrap init`, and `keys` replace keys
+    of its plan. Without `tickets` the sites join by address. `light` makes learning cheap.
+    `log` has the last lines of all hosts, each with its host's name."""
+
+    def __init__(self, folder, *, tickets=True, keys=None, light=True, **wishes):
+        super().__init__()
+        self._is_light = light
+        self.folder = folder
+        self.has_tickets = tickets
+        self.loop = asyncio.get_running_loop()
+        self.network = self.loop.network
+        self.log = deque(maxlen=20_000)
+        self.sites = {}
+        self.patch = pytest.MonkeyPatch()
+        self.node = Node(self, "node")
+        text = _plan_text(folder, wishes, keys or {})
+        self.plan = Plan.from_toml(text)
+        if tickets:
+            FederationDirectory.found(self.node.state, text, Addresses(listen=self.node.address))
+
+    async def __aenter__(self):
+        root = logging.getLogger()
+        self._level = root.level
+        root.setLevel(logging.INFO)
+        self.patch.setattr(root, "handlers", [self])
+        self.patch.setenv("XDG_STATE_HOME", str(self.folder / "home"))
+        if self._is_light:
+            lighten(self.patch)
+        self.node.start()
+        return self
+
+    async def __aexit__(self, _, error, __):
+        if error is not None:
+            error.add_note("\n".join(line for _, line in list(self.log)[-120:]))
+        try:
+            await asyncio.gather(*(machine.stop() for machine in self.machines))
+        finally:
+            self.patch.undo()
+            logging.getLogger().setLevel(self._level)
+        if error is None:
+            self.check_exits()
+
+    @property
+    def now(self):
+        """Virtual seconds since the beginning."""
+        return self.loop.now - START
+
+    @property
+    def machines(self):
+        return [*self.sites.values(), self.node]
+
+    def emit(self, record):
+        process = PROCESS.get(None)
+        if process is not None and not process.is_killed:
+            self.note(f"{record.levelname} {self.format(record)}", process.host.name)
+
+    def note(self, text, name="*"):
+        self.log.append((name, f"{self.now:9.2f} {name:4} {text}"))
+
+    def invite(self, name, rows=120, **link):
+        """Return a new site, which is not started. `link` has properties of its `Host`."""
+        site = self.sites[name] = Site(self, name, rows, **link)
+        if self.has_tickets:
+            site.settings["bootstrap"] = [self.node.directory.invite(name, _YEAR).text()]
+        else:
+            site.settings |= {"bootstrap": [self.node.address], "insecure": True}
+            site.settings |= {"listen": f"{site.host.address}:7800", "observable": True}
+        return site
+
+    def join(self, *names, **properties):
+        """Invite and start sites, and return them."""
+        sites = [self.invite(name, **properties) for name in names]
+        for site in sites:
+            site.start()
+        return sites
+
+    def revoke(self, site):
+        self.note(f"{site} is revoked")
+        site.may_exit = True
+        self.node.directory.invitations.revoke(site.name)
+
+    def change(self, **options):
+        """Run `bootstrap change`."""
+        self.note(f"the plan changes: {options}")
+        with contextlib.redirect_stdout(io.StringIO()):
+            change(None, self.node.state, **options)
+
+    def cut(self, *machines):
+        """Cut the links between these machines and all others."""
+        self.note(f"{machines} are cut off")
+        self.network.move([machine.host for machine in machines], machines[0].name)
+
+    def heal(self, *machines):
+        self.note(f"{machines} are connected again")
+        self.network.move([machine.host for machine in machines], None)
+
+    async def sent(self, machine, is_awaited, seconds=7200):
+        """Return once a machine sends a message whose header `is_awaited`."""
+        seen = asyncio.Event()
+
+        def watch(host, header):
+            if host is machine.host and is_awaited(header):
+                seen.set()
+
+        self.network.rules.append(watch)
+        try:
+            await asyncio.wait_for(seen.wait(), seconds)
+        finally:
+            self.network.rules.remove(watch)
+
+    def check_exits(self):
+        for machine in self.machines:
+            if machine.error is not None and not machine.may_exit:
+                raise AssertionError(f"{machine} has exited: {machine.error!r}") from machine.error
+
+    async def until(self, condition, seconds=300):
+        """Wait for a condition. It must hold within so many seconds, and nobody may exit."""
+        began = self.now
+        while not condition():
+            self.check_exits()
+            assert self.now < began + seconds, f"still waiting after {seconds} s"
+            await asyncio.sleep(min(2.0, 0.05 + (self.now - began) / 50))
+
+    async def wait(self, seconds):
+        await asyncio.sleep(seconds)
+        self.check_exits()
+
+
+def _plan_text(folder, wishes, keys):
+    roles = wishes.pop("roles", TablePlan(label=tables.LABEL))
+    wishes.setdefault("task", "classification")
+    if wishes.get("epsilon"):
+        example = folder / "example.csv"
+        tables.write(example, tables.text_of(tables.rows_of("example", 200)))
+        wishes["example"], _ = example_of(example, roles, wishes["task"], has_columns=True)
+    plan = tomllib.loads(plan_text(Wishes("simulated", roles, **wishes)))
+    for key, value in (*SHORT.items(), *keys.items()):
+        plan[key] = plan.get(key, {}) | value if isinstance(value, dict) else value
+    return tomli_w.dumps({key: value for key, value in plan.items() if value is not None})
