@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 
 LOST_AFTER = 20.0
 """Seconds without an announcement after which a peer is no longer present. Peers announce every few
-seconds; their own failure detection is faster."""
+seconds, and every 14 at rest."""
 MAX_LINES = 1000
 """Lines of the log about one peer: one that comes and goes without end must not fill the disk."""
 
@@ -80,6 +80,8 @@ class Peers:
     ) -> None:
         self.plan, self._entrance, self._state, self._clock = plan, entrance, state, clock
         self._credentials, self._started = transport.credentials, clock()
+        if plan.pace:  # a peer that rests between two announcements is not absent
+            reclaim_after = max(reclaim_after, LOST_AFTER)
         self.registry = Registry(
             n=plan.places,
             plan=plan.digest,
@@ -135,6 +137,12 @@ class Peers:
             entry.update = entry.update.model_copy(update={"state": State.DEAD})
             if not self._forgery(entry.update):  # a revocation has its own line
                 self._log("lost", index)
+
+    def excuse_silence(self) -> None:
+        """Give all peers their time anew: this node has slept, and could hear nobody."""
+        self._started = self._clock()
+        for entry in self.registered.values():
+            entry.seen = self._started
 
     def lose_the_silent(self) -> None:
         """Mark peers as absent that have not announced for long, or are no longer members."""

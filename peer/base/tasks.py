@@ -20,12 +20,12 @@ async def background() -> AsyncIterator[Start]:
 
     A task that fails ends the block. The error is raised by itself, not in an exception group.
     """
-    running: set[asyncio.Task[Any]] = set()
+    running: dict[asyncio.Task[Any], None] = {}
 
     def start(work: Coroutine[Any, Any, object], name: str) -> asyncio.Task[Any]:
         task = group.create_task(work, name=name)
-        running.add(task)
-        task.add_done_callback(running.discard)
+        running[task] = None
+        task.add_done_callback(running.pop)
         return task
 
     try:

@@ -23,8 +23,16 @@ from peer.network.reach import calls
 from peer.network.reach.board import RESERVATIONS, Board, Routes
 from peer.network.reach.calls import Tasks, Verb
 from peer.network.reach.gateway import Gateway
-from peer.network.reach.relay import HEARTBEAT, NOTICE_BYTES, SILENCE, Notice
+from peer.network.reach.relay import (
+    HEARTBEAT,
+    NOTICE_BYTES,
+    RESTING_HEARTBEAT,
+    RESTS,
+    SILENCE,
+    Notice,
+)
 from peer.network.security.identity import IdentityKey
+from peer.network.transport.activity import Activity
 from peer.network.wire.address import HostPort, is_ip, is_loopback, source_for, unmapped
 
 log = logging.getLogger(__name__)
@@ -76,7 +84,7 @@ class Beacon:
     """One device's beacon.
 
     `advertised`: an address that its owner gave. `life`: its incarnation. `on_move` ends all of the
-    device's connections.
+    device's connections. `activity` tells when it rests.
     """
 
     def __init__(
@@ -88,6 +96,7 @@ class Beacon:
         is_relay: bool,
         life: int,
         on_move: Callable[[], None],
+        activity: Activity | None = None,
     ) -> None:
         self.is_copy = False
         """Whether an older process has this device's key, too."""
@@ -104,6 +113,9 @@ class Beacon:
         self._home: _Held | None = None
         self._dialled: tuple[str, ...] | None = None
         self._check = asyncio.Event()
+        self._activity = activity or Activity()
+        self._look_again = asyncio.Event()
+        board.listeners.append(lambda *_: self._look_again.set())
         board.on_own = self._outbid
 
     async def run(self) -> None:
@@ -113,7 +125,9 @@ class Beacon:
             while not self.is_copy:
                 self._notice_move()
                 self._reserve()
-                await self._board.changed(RETRY / 2)
+                is_complete = len(self._held) >= min(RESERVATIONS, len(self._relays()))
+                resting = RESTING_HEARTBEAT if is_complete else SLOWEST
+                await self._activity.pause(RETRY / 2, resting, self._look_again)
         finally:
             await self._tasks.close()
             await self._answering.close()
@@ -129,6 +143,7 @@ class Beacon:
         """
         if routes.life in self._rivals and routes.life < self._life:
             self.is_copy = True
+            self._look_again.set()
             return
         self._rivals = {routes.life} if self._gateway.port else set()
         self._serial = max(self._serial, routes.serial)
@@ -175,11 +190,12 @@ class Beacon:
         """Keep a reservation until it fails."""
         try:
             addresses = self._board.addresses_of(relay)
-            connection, told = await calls.call(self._key, relay, addresses, Verb.RESERVE)
+            connection, told = await calls.call(self._key, relay, addresses, Verb.RESERVE, RESTS)
             with connection:
                 there, here = HostPort(*connection.getpeername()[:2]), connection.getsockname()[0]
                 self._arrive(relay, _Held(there, unmapped(here.partition("%")[0]), _host_in(told)))
-                await self._follow_notices(connection)
+                resting = RESTING_HEARTBEAT if RESTS in told else HEARTBEAT
+                await self._follow_notices(connection, resting)
         except (UnreachableError, OSError):
             pause = min(SLOWEST, 2 * self._failed.get(relay, (0.0, RETRY / 2))[1])
             self._failed[relay] = time.monotonic() + (0 if relay in self._held else pause), pause
@@ -221,27 +237,31 @@ class Beacon:
         for task in self._wanted.values():
             if task is not asyncio.current_task():
                 task.cancel()
+        self._activity.stir()
         self._on_move()
 
-    async def _follow_notices(self, connection: socket.socket) -> None:
-        """Raises OSError when the relay is gone or silent."""
+    async def _follow_notices(self, connection: socket.socket, resting: float) -> None:
+        """Beat, at rest every `resting` seconds. Raises OSError if the relay is gone or silent."""
 
-        async def beat() -> None:
+        async def beat(limit: asyncio.Timeout) -> None:
             with suppress(OSError):
                 while True:
+                    if limit.when() is None:
+                        limit.reschedule(asyncio.get_running_loop().time() + SILENCE - HEARTBEAT)
                     connection.send(b"\0")
-                    await asyncio.sleep(HEARTBEAT)
+                    await self._activity.pause(HEARTBEAT, resting)
 
-        beating = self._tasks.start(beat())
-        try:
-            while True:
-                async with asyncio.timeout(SILENCE):
+        async with asyncio.timeout(None) as limit:
+            beating = self._tasks.start(beat(limit))
+            try:
+                while True:
                     notice = Notice.unpack(await calls.read(connection, NOTICE_BYTES))
-                if notice.channel and len(self._answering) < MAX_ANSWERING:
-                    self._answering.start(self._answer(notice))
-                await asyncio.sleep(0)
-        finally:
-            beating.cancel()
+                    limit.reschedule(None)
+                    if notice.channel and len(self._answering) < MAX_ANSWERING:
+                        self._answering.start(self._answer(notice))
+                    await asyncio.sleep(0)
+            finally:
+                beating.cancel()
 
     async def _answer(self, notice: Notice) -> None:
         if not self._board.credentials.is_member(notice.caller):

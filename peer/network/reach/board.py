@@ -26,7 +26,8 @@ MAX_ROUTES: Final = 4096
 """Bytes of one node's routes."""
 MAX_WAITERS: Final = 128
 """Requests that wait for a change; further ones are answered at once."""
-LONGEST_WAIT: Final = 5.0
+LONGEST_WAIT: Final = 60.0
+"""Seconds. Release 0.4.0 answers after five."""
 
 Places = Annotated[tuple[Annotated[str, Field(pattern=f"^{HOST_PORT}$")], ...], Field(max_length=6)]
 

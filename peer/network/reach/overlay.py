@@ -34,6 +34,8 @@ NODE: Final = "bootstrap"
 """The name of a bootstrap node in its key address."""
 RETRY: Final = 1.0
 """Seconds between two requests to a silent bootstrap node, and to members meanwhile."""
+RESTING_RETRY: Final = 30.0
+"""The same at rest. A new reservation at the node ends that pause."""
 
 
 @dataclass(frozen=True)
@@ -100,9 +102,14 @@ class Overlay:
                 is_relay=listening.relay is not None,
                 life=listening.life,
                 on_move=self._cut,
+                activity=self.transport.activity,
             )
         self._positions: dict[str, tuple[str, int]] = {}
         self._asked, self._own_changed = asyncio.Event(), asyncio.Event()
+        self._is_node_lost = asyncio.Event()
+        # An observer has no reservation that would tell it of the node's end or return.
+        self._longest_wait = PATIENCE if self.beacon is None else LONGEST_WAIT
+        self._resting_retry = RETRY if self.beacon is None else RESTING_RETRY
         self.board.listeners.append(self._follow)
 
     async def __aenter__(self) -> Self:
@@ -158,6 +165,7 @@ class Overlay:
             self.relay.cut(peer)
 
     def _follow(self, peer: str, before: Routes, routes: Routes) -> None:
+        self.transport.activity.stir()
         if peer == self.credentials.key.peer:
             self._own_changed.set()
         elif routes.life == before.life and routes.has_moved(before):
@@ -167,16 +175,15 @@ class Overlay:
         members: dict[str, str] = {}
         while True:
             self.credentials.check()
-            if self.dialer.is_revoked:
-                raise revoked_error(self.credentials.name)
             before, members = members, {c.peer: c.name for c in self.credentials.federation.member}
             for peer in before.keys() - members.keys() - {self.credentials.key.peer}:
                 if self._listening is not None:  # an observer shows it in its own way
                     log.info("%s is revoked, or has left for good", before[peer])
                 self._cut(peer)
+                self.transport.activity.stir()
                 if self.relay is not None:
                     self.relay.expel(peer)
-            await self.board.changed(RETRY / 2)
+            await self.board.changed(LONGEST_WAIT)
 
     async def _answer_sync(self, request: Sync) -> Response:
         try:
@@ -214,8 +221,10 @@ class Overlay:
         loop = asyncio.get_running_loop()
         while True:
             began = loop.time()
+            # A lost reservation changes the routes. Only a quick answer shows that the node lives.
+            is_calm = self._asked.is_set() and not self.trouble and not self._own_changed.is_set()
             self._own_changed.clear()
-            wait = LONGEST_WAIT if self._asked.is_set() and not self.trouble else 0.0
+            wait = self._longest_wait if is_calm else 0.0
             syncing = asyncio.create_task(self._sync(self.credentials.node, wait))
             changing = asyncio.create_task(self._own_changed.wait())
             try:
@@ -235,12 +244,21 @@ class Overlay:
                 changing.cancel()
                 await asyncio.gather(syncing, changing, return_exceptions=True)
             self._asked.set()
-            await asyncio.sleep(0.05 if had_news else began + RETRY - loop.time())
+            if self.dialer.is_revoked:
+                raise revoked_error(self.credentials.name)
+            pause = began + RETRY - loop.time()
+            if self.trouble:
+                self._is_node_lost.set()
+                await self.transport.activity.pause(pause, self._resting_retry)
+            else:
+                self._is_node_lost.clear()
+                await asyncio.sleep(0.05 if had_news or not wait else pause)
 
     async def _follow_members(self) -> None:
         """While the bootstrap node is silent, exchange news with a random member."""
         while True:
-            await asyncio.sleep(RETRY)
+            await self._is_node_lost.wait()
+            await self.transport.activity.pause(RETRY, self._resting_retry)
             known = self.board.members()
             # All members hold reservations at relays, so news meet there soonest.
             hubs = [peer for peer, routes in known.items() if routes.is_relay and routes.direct]

@@ -27,6 +27,11 @@ HEARTBEAT: Final = 2.0
 """Seconds between two bytes of a reservation's holder; the relay answers each."""
 SILENCE: Final = 6.0
 """Seconds without a heartbeat after which a reservation is lost."""
+RESTS: Final = "rests"
+"""In a call and its answer: the holder may beat slowly. Release 0.4.0 neither says nor reads it."""
+RESTING_HEARTBEAT: Final = 30.0
+RESTING_SILENCE: Final = 45.0
+"""`HEARTBEAT` of such a holder at rest, and the relay's `SILENCE` for it."""
 NOTICE_BYTES: Final = 49
 
 
@@ -125,12 +130,13 @@ class Relay:
 
     async def _reserve(self, visit: Visit) -> None:
         peer, own = visit.call.caller, _Reservation(visit.connection, visit.host)
-        await self._gateway.answer(visit, visit.host)
+        silence = RESTING_SILENCE if RESTS in visit.call.arguments else SILENCE
+        await self._gateway.answer(visit, visit.host, RESTS)
         self._release(peer)
         self._reservations[peer] = own
         try:
             while self._reservations.get(peer) is own:
-                async with asyncio.timeout(SILENCE):
+                async with asyncio.timeout(silence):
                     await calls.read(visit.connection, 1)
                 if self._reservations.get(peer) is own:
                     self.notify(peer, Notice())

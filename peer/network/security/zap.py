@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NoReturn, Protocol, cast
 
 import zmq
@@ -112,11 +113,12 @@ class ZapHandler:
             line = f"an incoming connection was not completed: {why}"
             self._blame(Fault.HANDSHAKE, ("handshake", why), line, level=level_of(why))
 
-    async def refresh(self) -> NoReturn:
+    async def refresh(self, on_change: Callable[[], None] = lambda: None) -> NoReturn:
         """Keep up with the federation file."""
         while True:
             await asyncio.sleep(REFRESH)
-            self._credentials.refresh()
+            if self._credentials.refresh():
+                on_change()
 
 
 def present(credentials: Credentials, connecting: zmq.Socket[bytes], server: bytes) -> None:

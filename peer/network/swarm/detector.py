@@ -1,16 +1,22 @@
-"""The failure detector of SWIM: it answers pings, and sends those that `Membership` asks for."""
+"""The failure detector of SWIM: it answers pings, and sends those that `Membership` asks for.
+
+At rest a peer only *knocks* at its successor now and then, by a ping without gossip. So each is
+watched by one other. A knock decides nothing: if it fails, the rest ends, and the probes decide.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import Enum, auto
 
 from peer.base.tasks import Start
 from peer.errors import MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.network.security.offences import Offence
 from peer.network.swarm.view import GOSSIP, View
+from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.address import Answer, deserted
 from peer.network.wire.messages import (
     GREETING,
@@ -23,6 +29,9 @@ from peer.network.wire.messages import (
     Reason,
     Update,
 )
+
+KNOCK = 30.0
+"""Seconds between two knocks."""
 
 
 class _Contact(Enum):
@@ -66,7 +75,7 @@ class Detector:
         objection = self._membership.objection(record)
         if objection is not None and sender != self._view.own.record.peer:
             # The holder of the index may be gone without anyone having noticed yet.
-            self._membership.unreachable(record.index)
+            self._view.doubt(record.index)
             if objection is Reason.INDEX_CLASH and record.index == self._view.own.record.index:
                 objection = Reason.INDEX_HELD
             raise RefusedError(
@@ -87,7 +96,7 @@ class Detector:
             if record.peer != request.sender:
                 continue
             if await self._contact(record) is not _Contact.ANSWER:
-                self._membership.unreachable(record.index)
+                self._view.doubt(record.index)
             elif self._membership.is_present(request.sender):
                 raise RefusedError(Reason.BAD_REQUEST, "it has not left")
         return Done()
@@ -117,13 +126,39 @@ class Detector:
             if credentials is not None and credentials.version != checked:
                 checked = credentials.version
                 self._membership.expel()
-            for target in self._membership.tick(time.monotonic()):
+            resting = self._transport.activity.is_resting
+            for target in self._membership.tick(time.monotonic(), resting=resting):
                 start(self._probe(target), f"probe-{target.index}")
             for address, double in self._view.duplicates.due():
                 looking = self._look_for_double(address, double.update, named=double.named)
                 start(looking, "look-for-copy")
             self._view.notify()
-            await asyncio.sleep(self._membership.tick_interval)
+            if self._transport.activity.is_resting:
+                await self._rest(start)
+            else:
+                await asyncio.sleep(self._membership.tick_interval)
+
+    async def _rest(self, start: Start) -> None:
+        """Sleep until the rest ends, or until a knock is due, and start that."""
+        seconds = max(KNOCK, self._view.settings.probe_interval)
+        due = time.monotonic() + seconds
+        await self._transport.activity.pause(0.0, seconds)
+        self._membership.rested(min(due, time.monotonic()))
+        # A handshake through a relay would outlast the first probe of the next round.
+        for record in self._membership.living():
+            self._transport.keep(record.control)
+        successor = self._membership.successor()
+        if successor is not None and self._transport.activity.is_resting:
+            start(self._knock(successor), "knock")
+
+    async def _knock(self, target: PeerRecord) -> None:
+        """Have a member probed unless it answers, and still knows this peer."""
+        patience = max(RENDEZVOUS_TIMEOUT, self._membership.probe_timeout)
+        with suppress(UnreachableError, RefusedError, ProtocolError):
+            pong = await self._view.ping(target.control, (), patience, of=target.peer)
+            if any(update.record.peer == self._view.own.record.peer for update in pong.updates):
+                return
+        self._view.doubt(target.index)
 
     async def _probe(self, target: PeerRecord) -> None:
         """Ping a member, directly and then through helpers, and report the outcome."""
@@ -133,6 +168,7 @@ class Detector:
             await self._probe_data(target)
             self._view.notify()
             return
+        self._view.stir()
         if self._membership.rumoured_elsewhere(target.peer) and (
             contact is _Contact.ANOTHER
             or await deserted(target.control, self._view.settings.probe_timeout)

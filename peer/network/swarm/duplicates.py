@@ -77,6 +77,7 @@ class Duplicates:
                 double.named, double.due = True, -math.inf
         elif len(self._doubles) < MAX_DOUBLES:
             self._doubles[address] = _Duplicate(update, named)
+            self._transport.activity.stir()
         return True
 
     def due(self) -> list[tuple[str, _Duplicate]]:

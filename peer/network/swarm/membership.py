@@ -10,7 +10,7 @@ probes more slowly.
 The driver (`peer.network.swarm.swarm`) calls `tick` every `tick_interval` seconds, pings whom it
 returns, and reports `ping_ok` or `ping_failed`; the latter returns the helpers to ask, whose
 failure is reported to `helpers_failed`. Nothing here waits, reads a clock or draws from any other
-generator than the one given.
+generator than the one given. While the view `is_settled`, the driver may skip ticks (`rested`).
 
 Rumours may lie: records are signed only in federations with keys, beliefs never. A rumour about a
 present peer is only a reason to ask that peer at its known address. Its answer (`confirm`) counts
@@ -45,6 +45,8 @@ MAX_DOUBT = 8
 """Bound of the local health score; probing slows down by a factor of up to 1 + MAX_DOUBT."""
 RETRANSMISSIONS = 3
 """A piece of news is sent about RETRANSMISSIONS log2(n) times by each peer that hears it."""
+SPREAD = 5
+"""Probes after which a piece of news has spread among ten peers."""
 FORGET_AFTER = 3600.0
 """Seconds for which the dead are kept: old gossip must not revive them, and they are sought."""
 MAX_INCARNATION = 2**52
@@ -529,14 +531,40 @@ class Membership:
         """n; where the membership is open, the peers that are known."""
         return len(self._members) + 1 if self._is_open else self._n
 
-    def tick(self, now: float) -> list[PeerRecord]:
-        """Declare dead who did not refute in time, and return whom to ping now."""
+    @property
+    def spreading(self) -> float:
+        """Seconds of probing in which a piece of news reaches everybody."""
+        return suspicion_seconds(SPREAD * self._settings.probe_interval, self._size)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether there is no doubt about anybody that probes would have to clear up."""
+        return not self._urgent and not any(
+            self._doubt or member.update.state is State.SUSPECT or member.contact.absent
+            for member in self._members.values()
+            if member.present
+        )
+
+    def successor(self) -> PeerRecord | None:
+        """Return the live peer with the next index, in a ring; None if this peer is alone."""
+        index = self.own.record.index
+        return min(self.living(), key=lambda other: (other.index - index) % self._n, default=None)
+
+    def rested(self, until: float) -> None:
+        """Note that the ticks before `until` were skipped on purpose: that was no blockage."""
+        self._ticked = max(self._ticked, until)
+
+    def tick(self, now: float, *, resting: bool = False) -> list[PeerRecord]:
+        """Declare dead who did not refute in time, and return whom to ping now.
+
+        A `resting` peer leaves out the round-robin.
+        """
         self._notice_blockage(now)
         self._ticked = now
         self._expire(now)
         due = [self._index[peer] for peer in self._urgent if peer in self._index]
         self._urgent.clear()
-        if now >= self._next_probe:
+        if now >= self._next_probe and not resting:
             self._next_probe = now + self._settings.probe_interval * (1 + self._doubt)
             due += [*self._next_in_order(), *self._not_found()]
         targets = []
@@ -698,6 +726,7 @@ class Membership:
                 self._put(member.update.model_copy(update={"state": State.DEAD}), now)
             else:
                 del self._members[index], self._index[member.update.record.peer]
+                self.version += 1
 
     def _next_in_order(self) -> list[int]:
         """Return the next index of the round-robin, shuffled anew each time around; or nothing."""

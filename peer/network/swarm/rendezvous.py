@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from peer.base.tasks import Start, wait_and_clear
+from peer.base.tasks import Start
 from peer.errors import NotAdmittedError, ProtocolError, RefusedError, UnreachableError, UserError
 from peer.network.security.offences import Offence
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
@@ -49,10 +50,14 @@ QUICK = 1.0
 """Seconds between rendezvous while others are still turning up."""
 STEADY = 5.0
 """Seconds between rendezvous otherwise."""
-SLOWEST = 60.0
+RESTING = 14.0
+"""Seconds between announcements at rest. Bootstrap nodes of all releases wait for 20."""
+COMPARE = 600.0
+"""Seconds between two exchanges with live peers at rest, when no view is likely to differ."""
+SLOWEST = 30.0
 """Seconds that the growing pauses between failures end at."""
 SEEK_AT_ONCE = 4
-"""Addresses tried at a time while nobody is known."""
+"""Addresses tried at a time at rest, or while nobody is known."""
 LAST_WORD = 5.0
 """Seconds for which a peer tries to tell a bootstrap node that it has finished."""
 FAREWELLS = 64
@@ -76,17 +81,21 @@ class Rendezvous:
         self._remembered = {record.index: record.control for record in remembered}
         self._lost: set[str] = set()
         """The bootstrap nodes that have not answered the last two announcements."""
-        self._is_back = asyncio.Event()
+        self._is_back = {address: asyncio.Event() for address in self._bootstrap}
+        self._activity = view.transport.activity
+        self._sought: dict[str, float] = {}
+        """When each address without a live peer was last tried."""
 
     def begin(self, start: Start) -> None:
         """Start the loops. They raise UserError when this peer does not fit the federation."""
         start(self._seek(), "seek-peers")
-        for address in self._bootstrap:
+        for address in self._is_back:
             start(self._announce(address), f"announce-{address}")
 
     def announce_soon(self) -> None:
         """Cut short the pause before the next announcement: a lost bootstrap node is back."""
-        self._is_back.set()
+        for is_back in self._is_back.values():
+            is_back.set()
 
     async def report(self) -> None:
         """Announce this peer's last status until the bootstrap nodes have it, or count as lost.
@@ -128,6 +137,7 @@ class Rendezvous:
         node = node_title(address)
         while self._view.own.state is not State.LEFT:
             was_lost = lost
+            began = time.monotonic()
             try:
                 known, _ = await self._transport.request(
                     address, Announce(update=self._view.own), timeout=RENDEZVOUS_TIMEOUT
@@ -141,7 +151,10 @@ class Rendezvous:
             except (UnreachableError, ProtocolError) as error:
                 if not lost:
                     log.warning("%s lost (%s); retrying", node, error)
-                lost, pause = True, min(SLOWEST, pause * GROWTH)
+                    # The fault may be this peer's own link, and the node does not wait for long.
+                    self._view.stir()
+                pause = min(SLOWEST, pause * GROWTH) if lost else QUICK
+                lost = True
             except RefusedError as refusal:
                 if refusal.reason == Reason.INDEX_CLASH and refusal.detail.startswith(DISPLACED):
                     raise UserError(
@@ -161,11 +174,13 @@ class Rendezvous:
                 lost = refused = False
             # After one broken connection, the node must still get this peer's last status.
             (self._lost.add if lost and was_lost else self._lost.discard)(address)
-            await wait_and_clear(self._is_back, self._jittered(pause))
+            resting = 0.0 if lost else began + RESTING - time.monotonic()
+            await self._activity.pause(self._jittered(pause), resting, self._is_back[address])
 
     async def _seek(self) -> None:
         """Exchange the membership with live peers, and look for those named, remembered or lost."""
         pause, complained = QUICK, False
+        compared = time.monotonic()
         while self._view.own.state is not State.LEFT:
             await self._mismatches.check_foreign()
             living = [record.control for record in self._membership.living()]
@@ -174,7 +189,11 @@ class Rendezvous:
             # Where a person says that others are, this peer itself may be by mistake only.
             lost = {*self._remembered.values()} - {self._view.own.record.control} | self._view.given
             lost -= {*living}
-            chosen = self._draw(living, 1) + self._draw(sorted(lost), 1 if living else SEEK_AT_ONCE)
+            is_resting = self._activity.is_resting
+            chosen = self._next_sought(lost, SEEK_AT_ONCE if is_resting or not living else 1)
+            if not is_resting or time.monotonic() >= compared + COMPARE:
+                compared = time.monotonic()
+                chosen += self._draw(living, 1)
             admitted = await asyncio.gather(*(self._exchange_views(a) for a in chosen))
             if chosen and not living and not any(admitted) and not complained:
                 log.error(NOT_ADMITTED, "the known peers do")
@@ -183,7 +202,16 @@ class Rendezvous:
                 pause, complained = STEADY, False
             else:
                 pause = QUICK if self._membership.living() else min(SLOWEST, pause * GROWTH)
-            await asyncio.sleep(self._jittered(pause))
+            resting = self._jittered(SLOWEST if lost else COMPARE) if living else 0.0
+            await self._activity.pause(self._jittered(pause), resting)
+
+    def _next_sought(self, lost: set[str], size: int) -> list[str]:
+        """Return up to `size` addresses, by turns: those gone for good must not hide the others."""
+        shuffled = self._draw(sorted(lost), len(lost))
+        self._sought = {address: self._sought.get(address, 0.0) for address in shuffled}
+        chosen = sorted(shuffled, key=self._sought.__getitem__)[:size]
+        self._sought |= dict.fromkeys(chosen, time.monotonic())
+        return chosen
 
     async def _exchange_views(self, address: str) -> bool:
         """Exchange the whole membership with another peer.

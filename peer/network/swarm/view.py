@@ -78,6 +78,7 @@ class View:
         """The addresses of the peers that a person named."""
         self.has_joined = False
         self._seen = self.membership.version
+        self._seen_own = self.membership.own
         self._changed = asyncio.Event()
 
     @property
@@ -98,7 +99,7 @@ class View:
         """Return those of `known` that have answered at their addresses; some others are asked."""
         unreached = self.membership.unreached()
         for index in unreached[:MEET_AT_ONCE]:
-            self.membership.unreachable(index)
+            self.doubt(index)
         return [index for index in self.known(t) if index not in unreached]
 
     def is_unreachable(self, index: int) -> bool:
@@ -137,10 +138,12 @@ class View:
     def set_status(self, status: Status) -> None:
         """Set this peer's status; the others get it with the next messages."""
         self.membership.set_status(status)
+        self.notify()
 
     def set_first_round(self, t: int) -> None:
         """Set the first round in which this peer takes part."""
         self.membership.set_first_round(t)
+        self.notify()
 
     def note_status(self, index: int, status: Status) -> None:
         """Note the status that a peer has sent of itself."""
@@ -172,16 +175,23 @@ class View:
         if member is not None and isinstance(error, MisdirectedError):
             self.misdirected(member.record, address, error)
         self.membership.unreachable(index, address)
+        self.stir()
 
     def doubt(self, index: int) -> None:
         """Report that a peer may be gone: it is probed next."""
         self.membership.unreachable(index)
+        self.stir()
+
+    def stir(self) -> None:
+        """End the rest for as long as news take to spread."""
+        self.transport.activity.stir(self.membership.spreading)
 
     def answered(self, index: int, address: str) -> None:
         """Report that a peer itself answered at `address`."""
         member = self.member(index)
         if member is not None:
             self.membership.answered(member.record.peer, address)
+            self.notify()
 
     def misbehaved(self, index: int, detail: str, offence: Offence | None = None) -> None:
         """Count a bad answer of a peer, log it once, and note its `offence`, if it is one.
@@ -212,6 +222,8 @@ class View:
         if own.record.peer != pong.sender:
             raise ProtocolError(f"{address} answers a ping in the name of another")
         self.warn_if_unanswered(pong.unanswered, f"peer {own.record.index}")
+        if pong.unanswered:  # only its own pings keep an unreachable peer alive
+            self.stir()
         named = address in self.given
         if own.record.peer == self.own.record.peer:
             self.duplicates.note(own, named)
@@ -269,7 +281,12 @@ class View:
             # Whoever waits for an answer from there waits in vain.
             if change in _BREAKS:
                 self._break(record)
+        is_doubtful = self.transport.activity.is_resting and not self.membership.is_settled
+        if is_doubtful or self.own != self._seen_own:
+            self._seen_own = self.own
+            self.stir()
         if self.membership.version != self._seen:
+            self.stir()
             self._seen = self.membership.version
             self._changed.set()
             self._changed = asyncio.Event()
@@ -287,7 +304,7 @@ class View:
     def _break(self, record: PeerRecord) -> None:
         """Close the connections to a peer, but for those to an address that another has as well."""
         others = [other for other in self.membership.living() if other.peer != record.peer]
-        for address in {record.control, record.data}:
+        for address in (record.control, record.data):
             if all(address not in (other.control, other.data) for other in others):
                 self.transport.forget(address)
 

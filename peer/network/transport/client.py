@@ -102,7 +102,7 @@ class Client:
         self._ids = itertools.cycle(range(2**32))
         self._opening: dict[str, asyncio.Future[UnreachableError | None]] = {}
         self._links: OrderedDict[str, _Link] = OrderedDict()
-        self._retired: set[_Link] = set()
+        self._retired: dict[_Link, None] = {}
         """Connections that are used no more, and are closed as soon as nobody waits on them."""
         self._is_closing = False
 
@@ -164,6 +164,11 @@ class Client:
             if link.address == address:
                 link.fail(UnreachableError(f"{shown_address(address)} was given up"))
                 self._retire(link)
+
+    def keep(self, address: str) -> None:
+        """See `Transport.keep`."""
+        if (link := self._links.get(address)) is not None:
+            link.used = asyncio.get_running_loop().time()
 
     def close(self) -> None:
         """Fail the requests that wait, and refuse further ones."""
@@ -317,9 +322,9 @@ class Client:
         if self._links.get(link.address) is link:
             del self._links[link.address]
         if link.pending:
-            self._retired.add(link)
+            self._retired[link] = None
         else:
-            self._retired.discard(link)
+            self._retired.pop(link, None)
             self._endpoint.close(link.socket)
             if link.monitor is not None:
                 self._endpoint.close(link.monitor)
@@ -335,7 +340,7 @@ class Client:
     async def close_idle(self) -> None:
         """Close the connections that are not used any more; never returns."""
         while True:
-            await asyncio.sleep(IDLE_LINK / 4)
+            await self._endpoint.activity.pause(IDLE_LINK / 4, IDLE_LINK)
             oldest = asyncio.get_running_loop().time() - IDLE_LINK
             for link in list(self._links.values()):
                 if link.used < oldest and not link.pending:

@@ -14,6 +14,7 @@ import zmq.asyncio
 
 from peer.base import audit
 from peer.errors import UserError
+from peer.network.transport.activity import Activity
 from peer.network.transport.channel import Channel
 from peer.network.transport.versions import VersionWatch
 from peer.network.wire.address import is_ip, resolve
@@ -72,12 +73,13 @@ class Endpoint:
         self.sender = "" if credentials is None else credentials.key.peer
         self.plan = ""
         self.counters = Counters()
+        self.activity = Activity()
         self.versions = VersionWatch()
         self.judge: Callable[[str, str], None] | None = None
         self.channels: dict[zmq.Socket[Any], Channel] = {}
         self._shared_context = None if credentials is not None else context
-        self._open: set[zmq.Socket[Any]] = set()
-        self._running: set[asyncio.Task[None]] = set()
+        self._open: dict[zmq.Socket[Any], None] = {}
+        self._running: dict[asyncio.Task[None], None] = {}
         self._logged: set[object] = set()
 
     @property
@@ -151,7 +153,7 @@ class Endpoint:
     def socket(self, kind: int) -> zmq.Socket[bytes]:
         """Return a new socket with the options of all; `channels` has its traffic."""
         created: zmq.Socket[bytes] = zmq.Socket(self.context, kind)
-        self._open.add(created)
+        self._open[created] = None
         self.channels[created] = Channel(created)
         created.set(zmq.RCVHWM, 4)
         created.set(zmq.HANDSHAKE_IVL, round(1000 * HANDSHAKE))
@@ -167,11 +169,11 @@ class Endpoint:
 
     def adopt(self, socket: zmq.Socket[Any]) -> None:
         """Close a socket that was made elsewhere together with the others."""
-        self._open.add(socket)
+        self._open[socket] = None
 
     def close(self, socket: zmq.Socket[Any]) -> None:
         """Close a socket; its receiver ends with it."""
-        self._open.discard(socket)
+        self._open.pop(socket, None)
         if (channel := self.channels.pop(socket, None)) is not None:
             channel.stop()
         _unmonitor(socket)
@@ -201,8 +203,8 @@ class Endpoint:
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Start a task that ends with this endpoint at the latest."""
         task = self._tasks.create_task(work, name=name)
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
+        self._running[task] = None
+        task.add_done_callback(self._running.pop)
 
 
 def _unmonitor(socket: zmq.Socket[Any]) -> None:

@@ -97,7 +97,9 @@ class Server:
             self._gate = ZapHandler(self._endpoint.context, credentials, self._endpoint.blame)
             self._endpoint.adopt(self._gate.socket)
             self._endpoint.spawn(self._gate.serve(), "gate")
-            self._endpoint.spawn(self._gate.refresh(), "refresh-federation")
+            if not credentials.brings_plan:  # with tickets there is no file to look at
+                refreshing = self._gate.refresh(self._endpoint.activity.stir)
+                self._endpoint.spawn(refreshing, "refresh-federation")
         ports = []
         for number, name in enumerate(("control", "data")[:count]):
             socket = self._router_socket(models=number > 0)

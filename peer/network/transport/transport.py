@@ -22,12 +22,14 @@ Known traps, and what is done about them:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, Self, cast
 
 import zmq
 import zmq.asyncio
 
 from peer.network.security.limits import Allowance, Limiter
+from peer.network.transport.activity import is_work
 from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import (
     CONTROL,
@@ -154,12 +156,17 @@ class Transport(Endpoint):
         RefusedError for a refusal, ProtocolError for an answer that the protocol does not allow,
         and UserError once this peer's own federation file does not admit it.
         """
-        reply, chunks = await self._client.request(address, request, timeout, max_payload, of)
+        with self.activity.working() if is_work(request) else nullcontext():
+            reply, chunks = await self._client.request(address, request, timeout, max_payload, of)
         return cast("ReplyT", reply), chunks
 
     def forget(self, address: str) -> None:
         """Close the connections to `address`; requests on them become unreachable."""
         self._client.forget(address)
+
+    def keep(self, address: str) -> None:
+        """Count the connection to `address` as used now, so that it is not closed as idle."""
+        self._client.keep(address)
 
     async def what_answers(self, address: str, seconds: float) -> Answer:
         """Return `peer.network.wire.address.what_answers`; of a key address, whether a way led
