@@ -137,6 +137,18 @@ class OtherNodeError(UnreachableError):
     """What answers at an address is not the gateway that was meant."""
 
 
+class ProxyError(_HintedError, UnreachableError):
+    """The proxy that the environment names gives no connection. No text of it holds the login."""
+
+
+class ProxyRefusalError(ProxyError):
+    """A proxy forbids an address, or all addresses if the refusal `is_of_login`."""
+
+    def __init__(self, message: str, hint: str = "", *, is_of_login: bool = False) -> None:
+        super().__init__(message, hint)
+        self.is_of_login = is_of_login
+
+
 class PlanChanged(Exception):  # noqa: N818 - no error: the peer starts again
     """The bootstrap node serves another plan than the one that this peer runs."""
 

@@ -14,6 +14,7 @@ from peer.errors import (
     NotAdmittedError,
     OtherNodeError,
     ProtocolError,
+    ProxyError,
     RefusedError,
     StateError,
     UnreachableError,
@@ -28,6 +29,7 @@ from peer.network.reach import calls
 from peer.network.reach.beacon import dial_back
 from peer.network.reach.calls import Verb
 from peer.network.reach.gateway import Gateway
+from peer.network.reach.proxy import FORM, Proxy, is_exempt, proxy_variable
 from peer.network.reach.sealed import ask_sealed
 from peer.network.security.identity import KEY_FILE, IdentityKey
 from peer.network.security.member_list import ListedCredentials, ticket_key
@@ -118,10 +120,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
     except OtherNodeError as error:
         raise UserError(f"not the bootstrap node: {error}", "ask for a new ticket") from None
     except UnreachableError as error:
-        places = " or ".join(map(str, addresses))
-        hint = (
-            f"start it, and open TCP {places} in its firewall; --bootstrap HOST:PORT names another"
-        )
+        hint = error.hint if isinstance(error, ProxyError) else _hint_without_proxy(addresses)
         lost = Finding(REACH, Level.FAILED, f"no bootstrap node answers: {error}", hint)
         unknown = Finding(KEYS, Level.SKIPPED, "whole, but only the node can confirm them")
         return [unknown, _NO_VERSION, lost], preview
@@ -134,7 +133,35 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         told = f"{_OWN_VERSION} here, {version[:20]} at the bootstrap node"
         same = Finding(VERSION, Level.WARNING, told, "upgrade the older one")
     reach = await _reachability(settings, key, node, addresses)
-    return [Finding(KEYS, Level.OK, keys.format(name[:100])), same, reach], preview
+    return [
+        Finding(KEYS, Level.OK, keys.format(name[:100])),
+        same,
+        reach,
+        *_unusable_proxy(),
+    ], preview
+
+
+def _hint_without_proxy(addresses: Sequence[HostPort]) -> str:
+    """Return what to do about a silent node when no proxy has failed."""
+    places = " or ".join(map(str, addresses))
+    hint = f"start it, and open TCP {places} in its firewall; --bootstrap HOST:PORT names another"
+    if all(is_loopback(address.host) for address in addresses):
+        return hint
+    if (variable := proxy_variable()) is None:
+        return f"{hint}; behind a web proxy, set HTTPS_PROXY={FORM}"
+    if all(map(is_exempt, addresses)):
+        return f"{hint}; NO_PROXY keeps this device from using {variable}"
+    return hint
+
+
+def _unusable_proxy() -> list[Finding]:
+    """Return a warning of a malformed variable, which a device with a direct way never meets."""
+    try:
+        if (variable := proxy_variable()) is not None:
+            Proxy.of(variable)
+    except ProxyError as error:
+        return [Finding("proxy", Level.WARNING, f"{error}; the node answers directly", error.hint)]
+    return []
 
 
 async def _reachability(
@@ -147,6 +174,12 @@ async def _reachability(
         gateway.bind(listen)
     except UserError as error:
         return Finding(REACH, Level.WARNING, f"the bootstrap node answers; {error}", error.hint)
+    if (passage := calls.proxy_memory.passages.get(node)) is not None:
+        await gateway.close()
+        text = f"the node answers through {passage.proxy}; relays carry this device's bytes"
+        if settings.relay:
+            return Finding(REACH, Level.WARNING, text, "a relay must be dialable without a proxy")
+        return Finding(REACH, Level.OK, text)
     advertised = settings.advertise not in (None, "auto") and settings.advertise
     port = advertised and parse_address(advertised, default_port=0, listening=True).port
     seen = []
@@ -221,7 +254,10 @@ async def _ask_node(
         # A node without keys answers, but shows its plan only to observers on its own machine.
         if keyed or not isinstance(error, NotAdmittedError):
             why = await why_silent(address, error, keyed=keyed)
-            return _NO_VERSION, Finding(REACH, Level.FAILED, why)
+            hint = ""
+            if (variable := proxy_variable()) and not is_exempt(parse_address(address)):
+                hint = f"only devices that join by a ticket use {variable}"
+            return _NO_VERSION, Finding(REACH, Level.FAILED, why, hint)
     except RefusedError as refusal:
         raise UserError(f"{place(address)} is no bootstrap node: {refusal}") from None
     version = Finding(VERSION, Level.OK, f"{_OWN_VERSION}; both speak protocol {PROTOCOL}")

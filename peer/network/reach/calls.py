@@ -3,6 +3,8 @@
 The gateway greets with a nonce. The caller signs that nonce, the id of the node that it means to
 call, and its own nonce, so a call holds for one connection. The answer signs the call. Nothing in
 the handshake is secret; what follows it is CURVE's.
+
+A gateway that does not greet directly is called through the proxy of the environment, if any.
 """
 
 from __future__ import annotations
@@ -19,7 +21,17 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgpack
 
 from peer.base import audit
-from peer.errors import DeniedError, OtherNodeError, ProtocolError, UnreachableError
+from peer.errors import (
+    DeniedError,
+    OtherNodeError,
+    ProtocolError,
+    ProxyError,
+    ProxyRefusalError,
+    UnreachableError,
+)
+from peer.network.reach.proxy import Proxy, is_exempt, proxy_variable
+from peer.network.reach.proxy_handshake import pass_proxy
+from peer.network.reach.proxy_memory import ProxyMemory
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.wire.address import GATEWAY_NAME, HostPort, is_ip
 
@@ -32,6 +44,12 @@ LOOK_UP: Final = 20.0
 """Seconds for a name. glibc waits 5 s for each silent name server, of which it asks three."""
 STAGGER: Final = 0.15
 """Seconds by which an address has the lead over the next one (RFC 8305)."""
+DIRECT_LEAD: Final = 0.3
+"""Seconds by which the last direct attempt has the lead over the proxy."""
+PROXY_LEAD: Final = 1.0
+"""Seconds by which the proxy has the lead where it was needed before."""
+
+proxy_memory = ProxyMemory()
 
 Item = TypeVar("Item")
 
@@ -43,7 +61,8 @@ class Verb(StrEnum):
     `echo` at the caller's address. reserve: notices from a relay. carry: a splice to a node that
     has a reservation. summon: that node is to dial the caller. accept: this connection is the one
     that a notice asked for. check and redeem are signed with a ticket. leave: the bootstrap node is
-    to end the caller's membership.
+    to end the caller's membership. remind: a member list follows, which the bootstrap node has
+    signed and may have lost.
     """
 
     HELLO = "hello"
@@ -57,6 +76,7 @@ class Verb(StrEnum):
     CHECK = "check"
     REDEEM = "redeem"
     LEAVE = "leave"
+    REMIND = "remind"
 
 
 class Denial(StrEnum):
@@ -71,6 +91,8 @@ class Denial(StrEnum):
     USED = "used ticket"
     EXPIRED = "expired ticket"
     TAKEN = "a member by another name"
+    UNLISTED = "not on the member list"
+    BEHIND = "it has lost the caller's member list"
 
 
 class Call(NamedTuple):
@@ -201,23 +223,39 @@ async def _first_greeted(addresses: Iterable[HostPort], node: str) -> Answered:
     return await race(attempts, lambda lost: lost.connection.close())
 
 
-async def _greeted(address: HostPort, node: str) -> Answered:
-    """Return a connection to the gateway that says that it is `node`, and its nonce."""
+async def _connected(address: HostPort) -> socket.socket:
+    """Return a connection to an IP address. Raises UnreachableError."""
     try:
         async with asyncio.timeout(PATIENCE):
-            connection = await connect(address)
+            return await connect(address)
     except ConnectionRefusedError:
         raise UnreachableError(f"nobody listens at {address}") from None
     except OSError:
         raise UnreachableError(f"no connection to {address}") from None
+
+
+async def _greeted(address: HostPort, node: str) -> Answered:
+    """Return a connection to the gateway that says that it is `node`, and its nonce."""
+    return await _hear_greeting(await _connected(address), address, node)
+
+
+async def _hear_greeting(
+    connection: socket.socket, address: HostPort, node: str, no_gateway: ProxyError | None = None
+) -> Answered:
+    """Return a new connection with its nonce, or close it and raise UnreachableError.
+
+    `no_gateway` is the error for silence and for another protocol, which may be a proxy's doing.
+    """
     try:
         try:
             async with asyncio.timeout(PATIENCE):
                 if await read(connection, 2) != MAGIC[:2]:
-                    raise OtherNodeError(f"{address} answers, but it takes no tickets")
+                    raise no_gateway or OtherNodeError(
+                        f"{address} answers, but it takes no tickets"
+                    )
                 greeting = await read(connection, len(MAGIC) - 2 + 16 + NONCE)
         except OSError:
-            raise UnreachableError(f"{address} does not greet") from None
+            raise no_gateway or UnreachableError(f"{address} does not greet") from None
         if not greeting.startswith(MAGIC[2:]):
             raise OtherNodeError(f"{address} runs another release of panmesh")
         if greeting[-16 - NONCE : -NONCE].hex() != node:
@@ -228,6 +266,83 @@ async def _greeted(address: HostPort, node: str) -> Answered:
     return Answered(connection, [greeting[-NONCE:].hex()])
 
 
+async def _connect_to_proxy(proxy: Proxy) -> socket.socket:
+    """Return a connection to the quickest address of a proxy. Raises ProxyError."""
+    try:
+        places = enumerate(_in_order(await _looked_up(proxy.address)))
+        attempts = [(STAGGER * place, partial(_connected, address)) for place, address in places]
+        return await race(attempts, lambda lost: lost.close())
+    except UnreachableError as error:
+        hint = f"check the host and the port in {proxy.variable}"
+        raise ProxyError(f"{proxy} is out of reach: {error}", hint) from None
+
+
+async def _greeted_by_proxy(proxy: Proxy, address: HostPort, node: str) -> Answered:
+    """As `_greeted`, for a name too. Raises ProxyError or OtherNodeError."""
+    proxy_memory.check(proxy, address)
+    connection = await _connect_to_proxy(proxy)
+    try:
+        try:
+            async with asyncio.timeout(2 * PATIENCE):  # the proxy looks the name up, and connects
+                await pass_proxy(connection, proxy, address)
+        except TimeoutError:
+            hint = f"check {proxy.variable}, and that the node's firewall lets the proxy in"
+            raise ProxyError(f"{proxy} does not connect to {address} in time", hint) from None
+        except ProxyRefusalError as refusal:
+            proxy_memory.note_refusal(proxy, address, refusal)
+            raise
+    except BaseException:
+        connection.close()
+        raise
+    inspected = ProxyError(
+        f"{proxy} accepts {address}, but no node greets through it: it may inspect TLS",
+        f"panmesh does not speak TLS: ask to exempt {address} from TLS inspection, and check that "
+        "no web server has that port",
+    )
+    greeted = await _hear_greeting(connection, address, node, inspected)
+    proxy_memory.note_passage(node, proxy, address)
+    return greeted
+
+
+async def _greeted_either_way(addresses: Iterable[HostPort], node: str) -> Answered:
+    """Race the direct attempts against those through the proxy, so that no fault of a proxy can
+    spoil a direct connection. A ProxyError says why both have failed."""
+    addresses = [*dict.fromkeys(addresses)]
+    variable = proxy_variable()
+    targets = [address for address in addresses if variable and not is_exempt(address)]
+    preferred = proxy_memory.preferred_address(node)
+    direct_failure: UnreachableError | None = None
+
+    async def directly() -> Answered:
+        nonlocal direct_failure
+        try:
+            greeted = await _first_greeted(addresses, node)
+        except UnreachableError as error:
+            direct_failure = error
+            raise
+        proxy_memory.passages.pop(node, None)
+        return greeted
+
+    if variable is None or not targets:
+        return await directly()
+
+    async def by_proxy() -> Answered:
+        attempt = partial(_greeted_by_proxy, Proxy.of(variable))
+        places = enumerate(sorted(targets, key=lambda address: address != preferred))
+        attempts = [(STAGGER * place, partial(attempt, address, node)) for place, address in places]
+        return await race(attempts, lambda lost: lost.connection.close())
+
+    ways = [(0.0, directly), (STAGGER * (len(addresses) - 1) + DIRECT_LEAD, by_proxy)]
+    if preferred in targets:
+        ways = [(0.0, by_proxy), (PROXY_LEAD, directly)]
+    try:
+        return await race(ways, lambda lost: lost.connection.close())
+    except ProxyError as error:
+        if isinstance(direct_failure, OtherNodeError):
+            raise direct_failure from None
+        raise ProxyError(f"{direct_failure}, and {error}", error.hint) from None
+
+
 async def call(
     key: IdentityKey, node: str, addresses: Iterable[HostPort], verb: Verb, *arguments: str
 ) -> Answered:
@@ -235,7 +350,9 @@ async def call(
 
     Raises DeniedError for that node's refusal, and UnreachableError for all else.
     """
-    connection, (nonce,) = await _first_greeted(addresses, node)
+    # A dial-back tests the direct path. Through a proxy, it would have the proxy's host dialled.
+    reach = _first_greeted if verb in (Verb.DIAL_BACK, Verb.ECHO) else _greeted_either_way
+    connection, (nonce,) = await reach(addresses, node)
     try:
         texts = [nonce, node, secrets.token_hex(NONCE), verb, *arguments]
         signed = key.sign(SignedPurpose.CALL, msgpack.packb(texts))
@@ -275,7 +392,7 @@ async def race(
     """
     loop = asyncio.get_running_loop()
     waiting, began = sorted(attempts, key=lambda attempt: attempt[0]), loop.time()
-    running: set[asyncio.Future[Item]] = set()
+    running: list[asyncio.Future[Item]] = []
     failures: list[UnreachableError] = []
 
     def dropped(task: asyncio.Future[Item]) -> None:
@@ -285,10 +402,10 @@ async def race(
     try:
         while waiting or running:
             if waiting and (not running or loop.time() >= began + waiting[0][0]):
-                running.add(asyncio.ensure_future(waiting.pop(0)[1]()))
+                running.append(asyncio.ensure_future(waiting.pop(0)[1]()))
             pause = max(0.0, began + waiting[0][0] - loop.time()) if waiting else None
             done, _ = await asyncio.wait(running, timeout=pause, return_when="FIRST_COMPLETED")
-            for task in done:
+            for task in sorted(done, key=running.index):
                 running.remove(task)
                 try:
                     return task.result()
@@ -306,7 +423,7 @@ class Tasks:
     """Background tasks that end with their owner."""
 
     def __init__(self) -> None:
-        self._running: set[asyncio.Task[None]] = set()
+        self._running: dict[asyncio.Task[None], None] = {}
 
     def __len__(self) -> int:
         return len(self._running)
@@ -314,8 +431,8 @@ class Tasks:
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work`, which handles its own failures."""
         task = asyncio.create_task(work)
-        self._running.add(task)
-        task.add_done_callback(self._running.discard)
+        self._running[task] = None
+        task.add_done_callback(self._running.pop)
         return task
 
     async def close(self) -> None:
