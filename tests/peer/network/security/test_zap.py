@@ -420,7 +420,7 @@ async def test_a_handshake_that_breaks_after_its_link_has_ended_blocks_nothing(
                 await loop.sock_recv(connection, 1)
                 patch.setattr(zmq.Socket, "close", close_later)
                 if is_closed:
-                    patch.setattr(client, "_open", {link.socket, link.monitor})
+                    patch.setattr(client, "_open", dict.fromkeys([link.socket, link.monitor]))
                     patch.setattr(client, "_shared_context", context)
                     client._close_sockets()
                 else:
