@@ -30,10 +30,16 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     """
     if state.is_file():
         raise UserError(f"{state} is an export, and the common model is in the state directory")
+    if learned.is_made_alone:
+        raise UserError(
+            "there is no common model yet: this site has made its model alone",
+            "wait until it has learned with the others, or leave out --common",
+        )
     state = _directory_of(learned, state)
     plan, checkpoint, card = Plan.load(state / PLAN), learned.checkpoint, learned.card
     dialect = card.dialect and with_rules(card.dialect, ())
     card = replace(card, own=None, dialect=dialect, left_out=card.labels, with_identifiers=())
+    card = replace(card, lacking=())
     blank = rebuild(card)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
     if stored := within(f"{MAKING}common/", checkpoint.local):
@@ -110,6 +116,6 @@ def risk_of(learned: LearnedModel, state: Path) -> str:
     if any(parts):
         held = "; ".join(filter(None, parts))
         return f"warning: this file can reveal training rows. It holds {held}.\nhint: {_COMMON}"
-    if plan and plan.privacy.enabled and not plan.blends:
+    if plan and plan.privacy.enabled and not (plan.blends or learned.is_made_alone):
         return _private(plan)
     return f"it was fitted to this site's rows without noise, and is not private\nhint: {_COMMON}"

@@ -5,20 +5,18 @@ A state stores no rows, only a hash of each. Nothing here takes the state's lock
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import numpy as np
-from safetensors import SafetensorError, safe_open
 
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Array, Dataset
-from peer.data.dataset.splits import Sides, hashes, keep_sides
+from peer.data.dataset.splits import hashes, keep_sides
 from peer.data.loading.labels import Classes
 from peer.data.loading.loading import read_data
 from peer.data.loading.sites import Site
@@ -32,11 +30,10 @@ from peer.export.estimator import class_labels, site_columns
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
 from peer.plan.tables.data import TablePlan
-from peer.storage.checkpoint import checksum
 from peer.storage.generations import model_directory
 from peer.storage.remembered import Remembered
 from peer.storage.run_directory import read_plan
-from peer.storage.state import SIDES
+from peer.storage.state import SIDES, stored_sides
 
 
 class HeldOut(NamedTuple):
@@ -98,7 +95,7 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
 
     Raises UserError when they are not known, cannot be read, or have no held-out sample.
     """
-    card, sides = model.card, _stored_sides(folder)
+    card, sides = model.card, stored_sides(folder)
     if sides is None:
         raise UserError(
             f"{folder} has no whole {SIDES}, which says what was held out",
@@ -135,14 +132,6 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
         rows = rows[classes.numbers(site.labels.names)[site.labels.values[rows]] >= 0]
     site = site._replace(train=rows[train], test=rows[test])
     return found._replace(site=site, columns=_raw_columns(local, site, card))
-
-
-def _stored_sides(folder: Path) -> Sides | None:
-    with suppress(OSError, SafetensorError), safe_open(folder / SIDES, framework="numpy") as file:
-        tensors = {name: file.get_tensor(name) for name in Sides._fields}
-        if (file.metadata() or {}).get("sha256") == checksum("", tensors):
-            return Sides(**tensors)
-    return None
 
 
 def _among(keys: Array, stored: Array) -> Array:

@@ -52,6 +52,7 @@ from peer.learning.training.tasks import Regression, task_of
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
 from peer.storage.generations import model_directory
+from peer.storage.made_alone import MARK
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
 
@@ -75,6 +76,11 @@ class LearnedModel:
         self.card = replace(card, own=own, dialect=dialect)
         self.checkpoint = checkpoint
         self._learner = learner
+
+    @property
+    def is_made_alone(self) -> bool:
+        """Whether a state's device has made it of its own rows, while it waited for the others."""
+        return self.checkpoint.matcher == MARK
 
     @property
     def arrays(self) -> LocalState:

@@ -6,6 +6,7 @@ import json
 import logging
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
@@ -13,10 +14,11 @@ from typing import Any
 import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
-from peer.errors import UserError
+from peer.errors import StateError, UserError
 from peer.export.estimator import class_labels, site_columns
 from peer.export.model import LearnedModel
 from peer.network.wire.address import HostPort, is_loopback, parse_address
+from peer.storage.made_alone import MADE_ALONE
 
 log = logging.getLogger(__name__)
 
@@ -52,9 +54,19 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
 
 
 class ModelServer(ThreadingHTTPServer):
-    """Answers by one `model` at HOST:PORT. Raises UserError where it cannot listen."""
+    """Answers by one `model` at HOST:PORT. Raises UserError where it cannot listen.
 
-    def __init__(self, model: LearnedModel, address: str) -> None:
+    If the model was made alone, `successor` is asked at each request, until it returns the
+    federation's first model.
+    """
+
+    def __init__(
+        self,
+        model: LearnedModel,
+        address: str,
+        successor: Callable[[], LearnedModel | None] = lambda: None,
+    ) -> None:
+        self._successor = successor
         host, port = parse_address(address, listening=True)
         self.model, self.lock, self.is_local = model, threading.Lock(), _is_local(host)
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -66,6 +78,14 @@ class ModelServer(ThreadingHTTPServer):
                 "give --listen an address of this machine with a free port",
             ) from None
         self.url = f"http://{HostPort(host, self.server_port)}"
+
+    def model_in_use(self) -> LearnedModel:
+        """Return the model for the next answer."""
+        if self.model.is_made_alone:
+            # A state that cannot be read just now must not cost an answer.
+            with self.lock, suppress(UserError, StateError):
+                self.model = self._successor() or self.model
+        return self.model
 
 
 def _is_local(host: str) -> bool:
@@ -96,7 +116,7 @@ class _Handler(BaseHTTPRequestHandler):
     do_POST = do_GET  # noqa: N815 - http.server's own name
 
     def _answer(self) -> tuple[int, Any]:
-        model, size = self.server.model, self.headers.get("Content-Length", "")
+        model, size = self.server.model_in_use(), self.headers.get("Content-Length", "")
         host = self.headers.get("Host", "localhost")
         # A page in a browser could reach this machine under a name of its own (DNS rebinding).
         if self.server.is_local and not _is_local(parse_address(host, default_port=80).host):
@@ -118,6 +138,8 @@ class _Handler(BaseHTTPRequestHandler):
         with self.server.lock, collected_warnings() as notes:
             warn_once.cache_clear()  # each caller must hear what is odd in its own rows
             found = {"predictions": answers(model, asked)}
+        if model.is_made_alone:
+            notes.append(MADE_ALONE)
         return 200, found | ({"warnings": notes} if notes else {})
 
     def log_message(self, format: str, *args: Any) -> None:

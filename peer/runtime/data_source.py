@@ -7,9 +7,9 @@ import glob
 import logging
 import os
 import time
-from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -19,15 +19,18 @@ from peer.data.dataset.schema import Schema, difference
 from peer.data.dataset.splits import Sides, keep_sides
 from peer.data.encoding.summary import Summary
 from peer.data.sources.spec import split_spec
-from peer.errors import ConsentError, StateError, UserError
-from peer.learning.learner import Learner, LocalState, local_state, restore
+from peer.errors import StateError, UserError
+from peer.learning.learner import Learner, LocalState, local_state
 from peer.learning.training.prior import PRIOR
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import Encoding
+from peer.runtime.last_data import absolute_spec, has_own_rows
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
+from peer.storage.generations import holds_model
 from peer.storage.owner.consent import Consent
+from peer.storage.owner.known_table import KnownTable, Size
 from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
 
 if TYPE_CHECKING:
@@ -39,6 +42,21 @@ log = logging.getLogger(__name__)
 SETTLED: Final = 2.0
 """Seconds for which changed files must be left alone before they are read: a writer may be busy."""
 AS_BEFORE = "give the data and the model of before, or another --state"
+
+
+class UnusableDataError(UserError):
+    """The data themselves are absent, cannot be read, or do not fit the stored model."""
+
+
+@contextmanager
+def blaming_data() -> Iterator[None]:
+    """Raise the block's plain UserError as an `UnusableDataError`; its subclasses say more."""
+    try:
+        yield
+    except UserError as error:
+        if type(error) is not UserError:
+            raise
+        raise UnusableDataError(error.message, error.hint) from error.__cause__
 
 
 def check_schema(stored: Schema, schema: Schema, state: Path) -> None:
@@ -54,6 +72,8 @@ class DataSource:
 
     `start` is the card of the model that the federation starts from. The `guard` sees each reading
     of the device's own data, before the caller gets anything of it; by default it is the device's.
+    `on_table` gets the plan and the rows of each table that a model could be made of. A source that
+    `is_trial` stores nothing.
     """
 
     def __init__(
@@ -63,7 +83,13 @@ class DataSource:
         state: StateDirectory,
         start: ModelCard | None = None,
         guard: Guard | None = None,
+        *,
+        on_table: Callable[[Plan, Callable[[], Dataset]], None] | None = None,
+        is_trial: bool = False,
     ) -> None:
+        self._on_table = on_table
+        self._is_trial = is_trial
+        self._size: Size | None = None  # of the last reading
         self._guard = guard
         self._start = start
         self.is_own = settings.data is not None and not settings.dealt
@@ -79,14 +105,13 @@ class DataSource:
 
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
-        from peer.data.loading.loading import read_data
         from peer.data.loading.mended_sides import mended_sides
         from peer.learning.build import check_model
         from peer.learning.training.tasks import task_for
 
         plan, settings = self._plan, self._settings
         check_model(plan, settings.model)
-        targets = task_for(plan, settings.task).targets
+        task_for(plan, settings.task)
         card = self._card_of_version_1() if checkpoint is None else self._stored_card(checkpoint)
         card = card or self._start
         spec = settings.data or plan.data
@@ -103,20 +128,11 @@ class DataSource:
             spec += "&version=1" if "#" in spec else "#version=1"
         elif is_former:  # the card keeps this for later starts
             spec += "&version=3" if "#" in spec else "#version=3"
-        local = read_data(
-            spec,
-            plan,
-            targets,
-            dealt=not self.is_own,
-            index=index,
-            card=card,
-            model=settings.model,
-            device=settings.device,
-            is_new=checkpoint is None,
-        )
+        local = self._read(spec, index, card, is_new=checkpoint is None)
         self._splits_by_row = local.reading.is_private and local.reading.splits_by_row
         if (summary := local.summary()) is None:
-            self.dataset = local.dataset()
+            with blaming_data():
+                self.dataset = local.dataset()
             if card is not None and checkpoint is not None and checkpoint.is_version_1:
                 # That checkpoint has no schema of its own; its card only guesses the colour mode.
                 schema = self.dataset.schema
@@ -131,7 +147,38 @@ class DataSource:
                 f"restore {MODEL_CARD}, or copy it from another peer of this federation",
             )
         self._check(local, self.dataset)
+        self._publish(local, self.dataset)
         return summary
+
+    def _read(self, spec: str, index: int, card: ModelCard | None, *, is_new: bool) -> LocalData:
+        from peer.data.loading.loading import read_data
+        from peer.learning.training.tasks import task_for
+
+        targets = task_for(self._plan, self._settings.task).targets
+        with blaming_data():
+            local = read_data(
+                spec,
+                self._plan,
+                targets,
+                dealt=not self.is_own,
+                index=index,
+                card=card,
+                model=self._settings.model,
+                device=self._settings.device,
+                is_new=is_new,
+            )
+        if self.is_own and has_own_rows(self._settings):
+            self._check_size(local)
+        return local
+
+    def _check_size(self, local: LocalData) -> None:
+        from peer.runtime.owner.size import check_size, size_of
+
+        size = size_of(local)
+        # A start without a model forgets the size, and its trial must foresee that.
+        if not self._is_trial or holds_model(self._state.path):
+            check_size(local.name, size, self._state.path, is_trial=self._is_trial)
+        self._size = size
 
     def _check(self, local: LocalData, dataset: Dataset | None) -> None:
         from peer.runtime.owner.guard import Guard
@@ -140,30 +187,49 @@ class DataSource:
             self._guard = self._guard or Guard(self._settings)
             self._guard.check(local, dataset)
 
-    def read_again(self, index: int, card: ModelCard) -> tuple[Dataset, Sides | None]:
-        """Return what `take` does, of the peer's own data as they are now and a model's card.
+    def _publish(self, local: LocalData, dataset: Dataset | None) -> None:
+        """Tell the condition and `on_table` of a usable reading."""
+        from peer.data.loading.table_data import TableData
+        from peer.runtime.owner.left_out import note_left_out
+
+        if not (self.is_own and isinstance(local, TableData)):
+            return
+        if dataset is not None:
+            note_left_out(self._state.condition, local, dataset, self._state.path)
+        if self._on_table is not None:
+            self._on_table(self._plan, lambda: dataset or local.dataset(quiet=True))
+
+    def read_alone(self, index: int) -> None:
+        """Read the peer's own data before it has a model's card, for nothing that is sent."""
+        assert self._settings.data is not None
+        local = self._read(self._settings.data, index, self._start, is_new=True)
+        self._publish(local, None)
+
+    def read_by(self, index: int, card: ModelCard) -> Dataset:
+        """Return the peer's own data as they are now, by a model's card.
 
         Raises UserError, or StateError when they no longer fit that model.
         """
-        from peer.data.loading.loading import read_data
-        from peer.learning.training.tasks import task_for
-
-        plan, settings = self._plan, self._settings
-        assert settings.data is not None
-        targets = task_for(plan, settings.task).targets
-        local = read_data(
-            settings.data,
-            plan,
-            targets,
-            index=index,
-            card=card,
-            model=settings.model,
-            device=settings.device,
-        )
+        assert self._settings.data is not None
+        local = self._read(self._settings.data, index, card, is_new=False)
         dataset = local.dataset(quiet=True)
         self._check(local, dataset)
         check_schema(card.schema, dataset.schema, self._state.path)
-        return keep_sides(dataset, self._state.sides())
+        self._publish(local, dataset)
+        return dataset
+
+    def fits(self, index: int, card: ModelCard) -> bool:
+        """Tell whether the peer's own data, as they are now, can be read by a model's card."""
+        assert self._settings.data is not None
+        try:
+            self._read(self._settings.data, index, card, is_new=False).dataset(quiet=True)
+        except UserError:
+            return False
+        return True
+
+    def read_again(self, index: int, card: ModelCard) -> tuple[Dataset, Sides | None]:
+        """Return what `take` does, of the data of `read_by`."""
+        return keep_sides(self.read_by(index, card), self._state.sides())
 
     def encode(self, encoding: Encoding | None) -> None:
         """Encode the data; None reads them as earlier releases do."""
@@ -173,6 +239,7 @@ class DataSource:
         elif encoding != self._encoded_by:
             self.dataset = self._local.dataset(encoding)
         self._check(self._local, self.dataset)
+        self._publish(self._local, self.dataset)
         self._encoded_by = encoding
 
     def take(self) -> tuple[Dataset | None, Sides | None]:
@@ -181,6 +248,13 @@ class DataSource:
         if dataset is None or not self.is_own:
             return dataset, None
         return keep_sides(dataset, self._sides)
+
+    def store_size(self) -> None:
+        """Note in the state that the last reading is learned from. Raises StateError."""
+        if self._size is not None and self._settings.data is not None:
+            path = self._state.path
+            size = self._size.at_least(KnownTable.stored(path).size)
+            KnownTable(data=absolute_spec(self._settings.data), size=size).keep(path)
 
     def store_sides(self, sides: Sides) -> None:
         """Write the sides to the state. Raises StateError.
@@ -214,12 +288,26 @@ class DataWatch:
 
     def __init__(self, spec: str) -> None:
         from peer.data.dataset.classes import ClassPlan
-        from peer.data.sources.registry import parse_spec
+        from peer.data.sources.registry import SOURCES, parse_spec
 
-        self._parts = parse_spec(spec, ClassPlan())[1].parts
+        request = parse_spec(spec, ClassPlan())[1]
+        source = request.text.partition(":")[0]
+        self.has_files = source in SOURCES and source not in DATA_SETS
+        """Whether the spec names the owner's files, and not a function or a built-in data set."""
+        self._parts = request.parts
         self._read = self._seen = self._stamps()
         self._seen_at = time.monotonic()
         self._asking: Path | None = None
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether the last look has seen a change that has not settled yet."""
+        return self._seen != self._read
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether the last look has found none of the files."""
+        return self.has_files and not self._seen
 
     def await_consent(self, state: Path) -> None:
         """Count it as a change, too, when the owner of a state agrees to what is asked."""
@@ -233,61 +321,26 @@ class DataWatch:
         stamps, now = self._stamps(), time.monotonic()
         if stamps != self._seen:
             self._seen, self._seen_at = stamps, now
-        newest = max((changed for changed, _ in stamps.values()), default=0.0)
-        if stamps == self._read or max(now - self._seen_at, time.time() - newest) < SETTLED:
+        if stamps == self._read or now - self._seen_at < SETTLED:
             return False
         self._read = stamps
         return True
 
-    def _stamps(self) -> dict[str, tuple[float, int]]:
-        """Return time and size by path. A folder changes with the files that come and go in it."""
-        stamps = {}
+    def _stamps(self) -> dict[str, tuple[int, ...]]:
+        """Return time, size and rights by path. A folder changes as files come and go in it."""
+        stamps: dict[str, tuple[int, ...]] = {}
         for part in self._parts:
-            is_plain = Path(part).exists()
+            # Path.exists would raise where a share has gone stale, or may not be entered.
+            is_plain = os.access(part, os.F_OK)
             for path in [part] if is_plain else glob.glob(part, recursive=True):  # noqa: PTH207
                 for own in (path, *(folder for folder, _, _ in os.walk(path))):
                     with suppress(OSError):
                         status = Path(own).stat()
-                        stamps[own] = status.st_mtime, status.st_size
+                        rights = (status.st_mode, status.st_uid, status.st_gid)
+                        stamps[own] = (status.st_mtime_ns, status.st_size, *rights)
         return stamps
 
 
 def prior_of(learner: Learner) -> LocalState:
     """Return an unused learner's prior, which is that of its present data."""
     return {name: value for name, value in local_state(learner).items() if name == PRIOR}
-
-
-@dataclass(frozen=True)
-class NewData:
-    """The data of peer `index`, whose model has the `card`; `make` builds a learner of them."""
-
-    watch: DataWatch
-    source: DataSource
-    index: int
-    card: ModelCard
-    make: Callable[[Dataset], tuple[Learner, ModelCard | None]]
-    state: StateDirectory
-
-    def learner_after(self, learner: Learner) -> Learner | None:
-        """Return a learner of the changed data that goes on where `learner` is, or None.
-
-        Data that cannot be used end no peer: it keeps those that it has.
-        """
-        if not self.watch.has_changed():
-            return None
-        try:
-            dataset, sides = self.source.read_again(self.index, self.card)
-            newer, _ = self.make(dataset)
-            if newer.manifest != learner.manifest:
-                raise UserError("they would change the model's layout")
-        except (UserError, StateError) as error:
-            log.warning("the changed data cannot be used, so the rows of before stay: %s", error)
-            if isinstance(error, ConsentError):
-                log.warning("hint: %s", error.hint)
-                self.watch.await_consent(self.state.path)
-            return None
-        restore(newer, local_state(learner) | prior_of(newer))
-        if sides is not None:
-            self.source.store_sides(sides)
-        log.info("learning from %d training samples now", newer.samples)
-        return newer

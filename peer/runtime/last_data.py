@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from pathlib import Path
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, shown
 from peer.data.dataset.classes import ClassPlan
 from peer.data.sources.spec import encoded, split_list, split_spec
-from peer.errors import StateError
+from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS, OWN
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.generations import holds_model, model_directory
+from peer.storage.owner.known_table import KnownTable, Size
 from peer.storage.owner.spare import spare_folder
 from peer.storage.remembered import Remembered
+from peer.storage.run_directory import read_metrics
+from peer.storage.state import stored_sides
 
 log = logging.getLogger(__name__)
 
@@ -35,12 +40,36 @@ def with_last_data(settings: PeerSettings, plan: Plan | None) -> PeerSettings:
 def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     """Return what `with_last_data` does, and store its data. Raises UserError or StateError."""
     warn_of_lost_omissions(settings)
+    _recall_table(settings.state)
     used = with_last_data(settings, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
     else:
-        Remembered(data=used.data and _absolute(used.data), dealt=used.dealt).keep(used.state)
+        Remembered(data=used.data and absolute_spec(used.data), dealt=used.dealt).keep(used.state)
     return used
+
+
+def _recall_table(state: Path) -> None:
+    """Let a state know the table of its model, and no table if it has no model."""
+    if not holds_model(state):
+        KnownTable().keep(state)
+    elif KnownTable.stored(state) == KnownTable():  # up to release 0.4.0, none was stored
+        with suppress(UserError, StateError):
+            size = Size(rows=_former_rows(model_directory(state)))
+            KnownTable(data=Remembered.of(state).data, size=size).keep(state)
+
+
+def _former_rows(folder: Path) -> int:
+    """Return about how many rows the model in a folder was last made of; 0 if nothing tells.
+
+    The split also remembers rows that are long gone, so the last verdict says what share is left.
+    """
+    sides = stored_sides(folder)
+    tested = [row.verdict.rows for row in read_metrics(folder) if row.verdict]
+    if sides is None:
+        return 0
+    share = min(1, tested[-1] / len(sides.test)) if tested and len(sides.test) else 1
+    return round(share * (len(sides.train) + len(sides.test)))
 
 
 def warn_of_lost_omissions(settings: PeerSettings) -> None:
@@ -86,7 +115,7 @@ def has_own_rows(settings: PeerSettings) -> bool:
     return settings.data is not None and split_spec(settings.data)[1] not in DATA_SETS
 
 
-def _absolute(spec: str) -> str:
+def absolute_spec(spec: str) -> str:
     """Return a spec that names the same files from any working directory. Raises UserError."""
     from peer.data.sources.registry import SOURCES, parse_spec
 

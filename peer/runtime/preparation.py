@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from peer.base.logs import collected_warnings
 from peer.base.tasks import Start
@@ -21,14 +22,16 @@ from peer.learning.learner import Learner
 from peer.learning.personal import with_personal
 from peer.learning.training.budget import Budget, SharedBudget
 from peer.learning.trial import try_learner
-from peer.network.wire.messages import PeerRecord, Stage
+from peer.network.wire.messages import Guess, PeerRecord, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
 from peer.rounds.live.scales import MaskedAgreement
-from peer.runtime.data_source import DataSource, DataWatch, NewData
+from peer.runtime.data_source import DataSource, UnusableDataError, blaming_data
 from peer.runtime.floors import Floors
+from peer.runtime.model_alone import ModelAlone
 from peer.runtime.plan_check import check_own_learner
 from peer.runtime.start_checks import check_learner
+from peer.runtime.table_keeper import TableKeeper
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout
 from peer.storage.state import StateDirectory
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
     from peer.storage.start import Start as StartModel
 
 LearnerFactory = Callable[[Plan, int], Learner]
+Item = TypeVar("Item")
 
 
 class Preparation:
@@ -79,6 +83,9 @@ class Preparation:
             peers=self._settings.peer,
         )
         self.members = Floors.stored(state.path).members
+        self._alone = ModelAlone(state, own.index, self._learner_alone, in_worker)
+        self._keeper: TableKeeper | None = None
+        self._card: ModelCard | None = None
         self.is_answering = False
         self.newer_learner: Callable[[Learner], Learner | None] | None = None
 
@@ -99,13 +106,15 @@ class Preparation:
         self, checkpoint: Checkpoint | None, start: Start
     ) -> tuple[Learner, ModelCard | None]:
         plan, index, state, contacts = self._plan, self._index, self._state, self.contacts
+        self._keeper = await self._in_worker(self._make_keeper, checkpoint)
         if self._settings.is_invited and awaits_task(plan):
-            await self._guess_task()
+            await self._guess_task(start)
         self._start = await self._fetch_start()
-        source = DataSource(plan, self._settings, state, self._start and self._start.card)
-        summary, watch = None, await self._in_worker(self._watch)
+        source = self._source(plan)
+        summary = None
         if self._make_learner is None:
-            summary = await self._in_worker(source.read, index, checkpoint)
+            summary = await self._first_reading(partial(source.read, index, checkpoint))
+            self._look_after(source, start)
         agreement = MaskedAgreement(contacts, self.members) if plan.by_sums else Agreement(contacts)
         if summary is not None:
             agreement.offer(summary)
@@ -127,6 +136,7 @@ class Preparation:
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
         if card is not None:
             state.keep_card(card)
+        self._card = card
         if sides is not None:
             source.store_sides(sides)
         if contacts.standing.stage is Stage.NO_TABLE:
@@ -136,21 +146,17 @@ class Preparation:
                 await agreement.give_way()
         agreement.serve()
         self.is_answering = True
-        if watch is not None and card is not None:
-            new_data = NewData(watch, source, index, card, self._learner, state)
-            self.newer_learner = new_data.learner_after
+        if self._keeper is not None and self._takes_changes and card is not None:
+            self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
 
-    async def _guess_task(self) -> None:
+    async def _guess_task(self, start: Start) -> None:
         """Help the node to decide the task. Its next plan ends this start by `PlanChanged`."""
         plan, settings, transport = self._plan, self._settings, self._joining.transport
         if settings.data is None and self._make_learner is None:
             return  # `prepare` says what is missing
-        guess = await self._in_worker(guess_task, settings.data, plan)
-        if self._make_learner is None and Floors.stored(self._state.path) != Floors():
-            # Even the guess tells something of the label, so the owner's consent comes first.
-            source = DataSource(with_task(plan, decided_task([guess])), settings, self._state)
-            await self._in_worker(source.read, self._index, None)
+        guess, source = await self._first_reading(self._guess)
+        self._look_after(source, start)
         transport.plan = plan.digest
         await tell_guess(transport, settings.bootstrap[0], guess, plan.quorum)
 
@@ -164,13 +170,67 @@ class Preparation:
         model.check(plan)
         return model
 
-    def _watch(self) -> DataWatch | None:
-        """Return a watch on this peer's own files, where the plan takes up changes of them."""
-        plan = self._plan
-        data, goes_on = self._settings.data, plan.until is not None or plan.pace
-        if not goes_on or plan.privacy.enabled or self._settings.dealt or self._make_learner:
+    def _guess(self) -> tuple[Guess, DataSource]:
+        """Return this device's guess of the task, and its data as that task reads them."""
+        with blaming_data():
+            guess = guess_task(self._settings.data, self._plan)
+        source = self._source(with_task(self._plan, decided_task([guess])))
+        if self._make_learner is None and Floors.stored(self._state.path) != Floors():
+            # Even the guess tells something of the label, so the owner's consent comes first.
+            source.read(self._index, None)
+        elif self._keeper is not None:
+            with suppress(UnusableDataError):  # the federation may decide on the other task
+                source.read_alone(self._index)
+        return guess, source
+
+    def _source(self, plan: Plan) -> DataSource:
+        card = self._start and self._start.card
+        offer = self._alone.offer if self._learns_alone else None
+        return DataSource(plan, self._settings, self._state, card, on_table=offer)
+
+    def _make_keeper(self, checkpoint: Checkpoint | None) -> TableKeeper | None:
+        if checkpoint is not None and checkpoint.t >= self._plan.last:
+            return None  # nothing is left that would be worth a wait
+        if self._settings.data is None or self._settings.dealt or self._make_learner:
             return None
-        return None if data is None else DataWatch(data)
+        return TableKeeper(self._settings, self._state, self._index, self._in_worker)
+
+    async def _first_reading(self, read: Callable[[], Item]) -> Item:
+        if self._keeper is not None:
+            return await self._keeper.first_reading(read, self._joining.transport.router)
+        found: Item = await self._in_worker(read)
+        return found
+
+    def _look_after(self, source: DataSource, start: Start) -> None:
+        """Start the tasks that go beside every wait, once the data have been read."""
+        source.store_size()
+        if self._alone.has_offer:
+            start(self._alone.run(), "alone")
+        if self._keeper is not None and self._takes_changes:
+            start(self._keeper.run(partial(self._read_changed, source)), "table")
+
+    def _read_changed(self, source: DataSource) -> None:
+        if self._card is None:
+            source.read_alone(self._index)
+        else:
+            source.read_by(self._index, self._card)
+        if self._alone.has_offer:  # a model is made of these rows before any round takes them
+            source.store_size()
+
+    @property
+    def _takes_changes(self) -> bool:
+        plan = self._plan
+        return bool(plan.until is not None or plan.pace) and not plan.privacy.enabled
+
+    @property
+    def _learns_alone(self) -> bool:
+        """[choice] An adapter is too costly to train twice, as it is for a verdict."""
+        return self._keeper is not None and self._plan.adapter is None
+
+    def _learner_alone(self, plan: Plan, dataset: Dataset) -> tuple[Learner, ModelCard]:
+        return build_learner(
+            plan, self._index, self._settings, dataset, budget=None, start=self._start
+        )
 
     def _learner(self, dataset: Dataset | None) -> tuple[Learner, ModelCard | None]:
         """Return the learner and, unless it is a person's own, how to build its model again."""

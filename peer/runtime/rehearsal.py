@@ -6,6 +6,7 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
+from peer.base.condition import Condition
 from peer.data.dataset.card import read_card
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.schema import difference
@@ -40,6 +41,7 @@ class _Unheld(StateDirectory):
 
     def __init__(self, path: Path) -> None:
         self.path, self._identity = path, None
+        self.condition = Condition()
 
 
 def rehearse(
@@ -71,7 +73,7 @@ def rehearse(
     except (ValidationError, ProtocolError):
         raise UserError("the federation's encoding cannot be read", "upgrade panmesh") from None
 
-    source = DataSource(plan, settings, _Unheld(settings.state), first, guard)
+    source = DataSource(plan, settings, _Unheld(settings.state), first, guard, is_trial=True)
     if (summary := source.read(index, checkpoint)) is not None:
         if agreed is None and preview.stage is not Stage.AS_BEFORE:
             agreed, unchecked = merge({index: summary}, plan), unchecked or _NOT_SHOWN

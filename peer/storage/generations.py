@@ -17,6 +17,7 @@ from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.storage import run_directory as run
 from peer.storage.checkpoint import CHECKPOINTS, USABLE, usable_checkpoint
+from peer.storage.made_alone import MADE_ALONE, models_alone
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
 from peer.storage.state import (
@@ -44,9 +45,14 @@ def model_directory(state: Path, *, says_so: bool = False) -> Path:
     """Return the directory with the model that a device uses for predictions and exports.
 
     After a change of the federation, that is the newest of `earlier/` until the new model has had
-    its first T rounds. Otherwise it is the state itself. With `says_so`, the first case is logged.
-    Raises UserError or StateError for damaged files.
+    its first T rounds. Before the federation's first usable model, it is the one that the device
+    has made alone, if any. Otherwise it is the state itself. With `says_so`, the first two cases
+    are logged. Raises UserError or StateError for damaged files.
     """
+    if (alone := models_alone(state)) and not has_federated_model(state):
+        if says_so:
+            warn_once(MADE_ALONE)
+        return alone[-1]
     if not (earlier := earlier_models(state)):
         return state
     plan = stored_plan(state)
@@ -59,6 +65,27 @@ def model_directory(state: Path, *, says_so: bool = False) -> Path:
             "the federation has changed, and its new model is not ready: this is the last one"
         )
     return earlier[-1]
+
+
+def has_federated_model(state: Path) -> bool:
+    """Tell whether the rounds have given a device a finished model, in any generation.
+
+    Raises UserError or StateError for damaged files.
+    """
+    return any(map(_has_finished_model, (state, *earlier_models(state)[-1:])))
+
+
+def _has_finished_model(folder: Path) -> bool:
+    if (folder / USABLE).exists() or (folder / run.SUMMARY).exists():
+        return True
+    checkpoint = usable_checkpoint(folder)
+    plan = stored_plan(folder) if checkpoint else None
+    return checkpoint is not None and plan is not None and checkpoint.t >= plan.last
+
+
+def holds_model(state: Path) -> bool:
+    """Tell whether a device has learned anything, with others or alone."""
+    return any(state.glob(CHECKPOINTS)) or bool(earlier_models(state) or models_alone(state))
 
 
 def earlier_models(state: Path) -> list[Path]:
@@ -116,11 +143,12 @@ def _keep_ledger(state: StateDirectory, plan: Plan | None) -> None:
     state.keep_spent(state.spent() if has_spent else [])
 
 
-def end_membership(state: StateDirectory, name: str) -> None:
+def end_membership(state: StateDirectory, name: str, *, keeps_key: bool = False) -> None:
     """Make a state that has left its federation ready to join again. Raises StateError.
 
     All its models go to `former/NAME`. The one in use also becomes `earlier/0`, which is before any
     generation, so it predicts until there is a new one. After a crash, a second call finishes this.
+    With `keeps_key`, the device stays a member, and only begins again in another place.
     """
     from peer.network.security.identity import KEY_FILE
 
@@ -138,8 +166,11 @@ def end_membership(state: StateDirectory, name: str) -> None:
         if usable_checkpoint(in_use := model_directory(former)) is not None:
             (path / run.EARLIER).mkdir(0o700)
             copy_whole(in_use, (*_OF_MODEL, REMEMBERED), path / run.EARLIER / "0")
+        if keeps_key:
+            state.expect_no_checkpoint()
         # The admission goes last, because it tells a restart that this is still to do.
-        for pattern in (*_OF_MODEL, PEERS, IDENTITY, KEY_FILE, run.ADMISSION):
+        of_member = () if keeps_key else (IDENTITY, KEY_FILE, run.ADMISSION)
+        for pattern in (*_OF_MODEL, PEERS, *of_member):
             sync_directory(path)
             for file in list(path.glob(pattern)):
                 file.unlink()

@@ -313,6 +313,15 @@ def stored_spent(state: Path, spare: Path | None = None) -> tuple[Spent, ...]:
     return ledger.spent if ledger else ()
 
 
+def stored_sides(state: Path) -> Sides | None:
+    """Return the split of a state, which need not be held, binding or not; None unless whole."""
+    with suppress(OSError, SafetensorError), safe_open(state / SIDES, framework="numpy") as file:
+        tensors = {name: file.get_tensor(name) for name in Sides._fields}
+        if (file.metadata() or {}).get("sha256") == checksum("", tensors):
+            return Sides(**tensors)
+    return None
+
+
 def stored_card(state: Path) -> ModelCard | None:
     """Return the model card in a state directory, which need not be held; None without one."""
     try:

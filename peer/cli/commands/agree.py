@@ -1,4 +1,4 @@
-"""`peer agree`: the owner's consent to another label, subject or further columns."""
+"""`peer agree`: the owner's consent to a smaller table, or to another use of its columns."""
 
 from __future__ import annotations
 
@@ -20,14 +20,34 @@ def agree(
     ] = None,
     state: State = None,
 ) -> None:
-    """Let a device with a floor use another label or further columns.
+    """Confirm a smaller table, or let a device with a floor use further columns.
 
     Without CODE, show what is agreed and what is asked. A running peer goes on by itself.
     """
     from peer.storage.owner.consent import Consent, Use
+    from peer.storage.owner.known_table import KnownTable, confirm_smaller
 
     path = settings_of(context, state=state).state
     consent = Consent.stored(path)
+    table = KnownTable.stored(path)
+    if table.loss is not None:
+        if code is None:
+            print(f"The table has shrunk: it has {table.loss}.")
+            print("The device does not learn from it, and goes on by itself if the rows come back.")
+            print(harmless(f"If the smaller table is right, run: {table.command(path)}"))
+            return
+        if confirm_smaller(path, code.lower()):
+            print(f"You have confirmed the smaller table: {table.loss}.")
+            print("A running peer goes on by itself; else start it again.")
+            return
+        if consent.asked is None:
+            raise UserError(
+                "that is not the code of the present request, so nothing was agreed",
+                "the table may have changed again; peer agree without a code shows what is asked",
+            )
+    if consent.agreed is None and table.data is not None:
+        print("The device waits for no consent. It has no floor, and so follows every plan.")
+        return
     if consent.agreed is None:
         raise UserError(
             f"no device with a floor has read a table with the state {path}",

@@ -27,12 +27,18 @@ def serve(
     """Answer requests for predictions over HTTP: POST rows as JSON to /predict.
 
     The model is read once, at the start. Serve an export to keep the same model after a restart.
+    Only a model that the site has made alone is replaced, by the federation's first one.
     """
-    from peer.export.model import load_model
+    from peer.export.model import LearnedModel, load_model
     from peer.export.serving import ModelServer
+    from peer.storage.generations import has_federated_model
 
     path = settings_of(context, state=state).state
-    with ModelServer(load_model(path, model=model), listen) as server:
+
+    def successor() -> LearnedModel | None:
+        return load_model(path, model=model) if has_federated_model(path) else None
+
+    with ModelServer(load_model(path, model=model), listen, successor) as server:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
         if not server.is_local:
             print(

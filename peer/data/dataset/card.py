@@ -16,6 +16,7 @@ from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serialize
 from peer.base.files.formats import CARD
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
+from peer.data.encoding.inputs import with_optional
 from peer.data.encoding.own import OwnEncoding
 from peer.data.tables.table import Dialect
 from peer.plan.tables.data import Encoding, Scale
@@ -56,7 +57,8 @@ class Preprocessing:
     labels. `dialect`: how the training's file was written. `labels`: its label columns.
     `with_identifiers`: the columns of an array that still holds the identifiers which training left
     out. `data_version`: 1 where inputs are read as release f270cb2 read them. `base`: the
-    pretrained model. `fields`: the inputs that a sample of a torch Dataset is packed of.
+    pretrained model. `fields`: the inputs that a sample of a torch Dataset is packed of. `lacking`:
+    the columns that count as missing at this site, although the encoding requires them.
     """
 
     statistics: Statistics | None = None
@@ -67,6 +69,7 @@ class Preprocessing:
     data_version: int | None = None
     base: BaseCard | None = None
     fields: tuple[Field, ...] = ()
+    lacking: tuple[str, ...] = ()
 
     @property
     def target(self) -> Scale | None:
@@ -101,7 +104,8 @@ class ModelCard(Preprocessing):
     @property
     def cells(self) -> Encoding | None:
         """The encoding by which a table's cells are read for this model."""
-        return self.encoding if self.own is None else self.own.cells
+        encoding = self.encoding if self.own is None else self.own.cells
+        return encoding and with_optional(encoding, self.lacking)
 
     @property
     def columns(self) -> tuple[str, ...]:
@@ -113,7 +117,10 @@ class ModelCard(Preprocessing):
     def _in_stored_order(self, dump: SerializerFunctionWrapHandler) -> Any:
         """Keep the order of the keys: a card's bytes enter the digest of a model to start from."""
         first = "model factory seed schema left_out statistics encoding dialect labels task"
-        return dict.fromkeys(first.split()) | dump(self)
+        stored = dict.fromkeys(first.split()) | dump(self)
+        if not self.lacking:
+            stored.pop("lacking", None)
+        return stored
 
 
 @dataclass(frozen=True)

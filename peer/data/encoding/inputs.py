@@ -44,6 +44,17 @@ def as_they_are(names: Sequence[str]) -> Encoding:
     return Encoding(columns=tuple(ColumnEncoding(name=name) for name in names))
 
 
+def with_optional(encoding: Encoding, names: Sequence[str]) -> Encoding:
+    """Return an encoding that reads a table without some columns as if their cells were missing."""
+    if not names:
+        return encoding
+    columns = tuple(
+        column.model_copy(update={"optional": True}) if column.name in names else column
+        for column in encoding.columns
+    )
+    return encoding.model_copy(update={"columns": columns})
+
+
 def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
     """Return some rows [m] as numbers [m, columns of the encoding]; a missing cell is NaN.
 

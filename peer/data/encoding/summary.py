@@ -131,13 +131,18 @@ def _common(sites: Sequence[Summary]) -> list[list[ColumnSummary]]:
     return [list(own.values()) for own in found.values() if 2 * len(own) > len(sites)]
 
 
+def may_lack(absent: int, columns: int) -> bool:
+    """Tell whether a site may lack so many columns. Beyond a third, it has another table."""
+    return 3 * absent <= columns
+
+
 def _lacking(columns: Sequence[ColumnSummary], sites: Sequence[Summary]) -> set[str]:
-    """Return the columns that some sites lack. A site that lacks over a third has another table."""
+    """Return the columns that some sites lack."""
     lacking: set[str] = set()
     for site in sites if len(sites) > 2 else ():
         keys = {name_key(column.name) for column in site.columns}
         absent = {column.name for column in columns if name_key(column.name) not in keys}
-        if 3 * len(absent) <= len(columns):
+        if may_lack(len(absent), len(columns)):
             lacking |= absent
     return lacking
 

@@ -69,6 +69,7 @@ class ArrayData(LocalData):
             self.counts_classes = not check_classes(samples, reading)
         share = fraction(request.options.get("test"))
         data = _parted(samples, reading, share)
+        self.rows = len(data.train_y) + len(data.test_y)
         if self.plan.epsilon:  # a unit's samples share one weight, and copies are no subject
             data = replace(data, train_unit=None, test_unit=None)
         if (part := shard(request.options.get("shard"))) is not None:

@@ -123,9 +123,14 @@ class ItemData(TableData):
         return places
 
     def _dataset(
-        self, encoding: Encoding, classes: Classes | None, *, complete: bool = False
+        self,
+        encoding: Encoding,
+        classes: Classes | None,
+        *,
+        complete: bool = False,
+        lacking: tuple[str, ...] = (),
     ) -> Dataset:
-        data = super()._dataset(encoding, classes, complete=complete)
+        data = super()._dataset(encoding, classes, complete=complete, lacking=lacking)
         columns = self.item_columns
         base = replace(self._base, card=replace(self._base.card, columns=columns))
         x = base.inputs(self._items, language_model=self._predicts_tokens)

@@ -45,6 +45,10 @@ from peer.plan.tables.data import Encoding, TablePlan, Targets
 __all__ = ["LocalData", "data_key", "load_dataset", "read_data"]
 
 
+class UnusableBaseError(UserError):
+    """The data could be read, but the pretrained model that takes them cannot be used."""
+
+
 def read_data(
     spec: str,
     plan: Plan,
@@ -103,7 +107,10 @@ def _for_base(
     def base_for(reads: Reads) -> Base:
         stored = reading.card.base if reading.card else None
         former = "version" in reading.request.options
-        return Base.of_plan(reading.plan, model, reads, device, stored=stored, former=former)
+        try:
+            return Base.of_plan(reading.plan, model, reads, device, stored=stored, former=former)
+        except UserError as error:
+            raise UnusableBaseError(error.message, error.hint) from None
 
     name = reading.request.text
     if not isinstance(found, Samples):

@@ -9,7 +9,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.columns import Rows
-from peer.data.encoding.inputs import cells_of
+from peer.data.encoding.inputs import cells_of, with_optional
 from peer.data.encoding.own import OwnEncoding, own_columns, scale_of
 from peer.data.loading.sites import Site
 from peer.data.tables.rules import FORMS
@@ -55,6 +55,7 @@ def with_own_encodings(
         parts = np.split(cells, np.cumsum([len(pair[side]) for pair in rows])[:-1])
         for part, site, pair, encoding in zip(parts, sites, rows, found, strict=True):
             if encoding is not None and len(part):
-                own_cells = cells_of(site.table, pair[side], encoding.cells)
+                readable = with_optional(encoding.cells, dataset.lacking)
+                own_cells = cells_of(site.table, pair[side], readable)
                 part[:, : own_cells.shape[1]] = own_cells
     return replace(dataset, train_cells=train_cells, test_cells=test_cells, own=tuple(found))

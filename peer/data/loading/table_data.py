@@ -17,7 +17,13 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import plan_line
 from peer.data.dataset.splits import Keys
 from peer.data.encoding.columns import Rows, dates_of, is_identifier
-from peer.data.encoding.inputs import as_they_are, cells_of, check_complete, inputs_of
+from peer.data.encoding.inputs import (
+    as_they_are,
+    cells_of,
+    check_complete,
+    inputs_of,
+    with_optional,
+)
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
 from peer.data.loading.advice import warn_of_lost_values
@@ -26,6 +32,7 @@ from peer.data.loading.by_row.split import check_no_row_numbers, input_keys
 from peer.data.loading.checks.check import check_fit, check_tables
 from peer.data.loading.checks.numbers import is_dated
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
+from peer.data.loading.lacking import lacking_columns
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.own_inputs import with_own_encodings
 from peer.data.loading.sites import Site, file_names, groups_of
@@ -260,8 +267,10 @@ class TableData(LocalData):
         classes = self._classes(encoding.classes)
         is_new = self.reading.card is None
         by_sums = self.plan.averages and not self.plan.encoding.columns
-        check_fit(self.sites, self.roles, encoding, classes, is_new=is_new, by_sums=by_sums)
-        return self._dataset(encoding, classes)
+        lacking = lacking_columns(self.sites[0], encoding, self.reading)
+        readable = with_optional(encoding, lacking)
+        check_fit(self.sites, self.roles, readable, classes, is_new=is_new, by_sums=by_sums)
+        return self._dataset(encoding, classes, lacking=lacking)
 
     def _scales_exactly(self, encoding: Encoding) -> bool:
         """Tell whether #standardise takes exact moments, as of dealt arrays: every peer has this
@@ -303,7 +312,12 @@ class TableData(LocalData):
         return classes
 
     def _dataset(
-        self, encoding: Encoding, classes: Classes | None, *, complete: bool = False
+        self,
+        encoding: Encoding,
+        classes: Classes | None,
+        *,
+        complete: bool = False,
+        lacking: tuple[str, ...] = (),
     ) -> Dataset:
         parts: dict[str, list[Array]] = defaultdict(list)
         sides: list[tuple[Rows, Rows]] = []
@@ -316,7 +330,7 @@ class TableData(LocalData):
                     count, rows, y = int(known[:count].sum()), rows[known], y[known]
             else:
                 y = scaled_target(y, self.targets, encoding, self.name)
-            x = self._inputs(site, rows, encoding, complete=complete)
+            x = self._inputs(site, rows, with_optional(encoding, lacking), complete=complete)
             sides.append((rows[:count], rows[count:]))
             group = np.full(len(site.table), place)
             for number, own in enumerate(self._groups.values()):
@@ -351,6 +365,7 @@ class TableData(LocalData):
             encoding=encoding,
             dialect=first.dialect,
             labels=labels,
+            lacking=lacking,
             drawn=self.roles.split_column is None and not self.roles.split_by_time,
             with_identifiers=self._with_identifiers(features),
         )  # fmt: skip

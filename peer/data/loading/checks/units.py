@@ -69,7 +69,9 @@ def unit_notes(
     is_telling = len(seen) >= _FEW or np.abs(z).min() > 4 * CLIP
     means = f"(mean {_short(own.mean)} against {_short(scale.centre)})"
     count = int(np.isfinite(values).sum())
-    if guess := _guess(name, own, scale, len(seen), len(np.unique(seen))):
+    # Any small factor brings numbers near 0, and the scale of a constant is a made-up 1.
+    is_of_zeros = scale.centre == 0
+    if not is_of_zeros and (guess := _guess(name, own, scale, len(seen), len(np.unique(seen)))):
         units, factor, offset, share = guess
         rule = (name, f"{factor:.6g}", *[f"{offset:.6g}"] * bool(offset))
         text = f"do not fit the scale of {model} {means}; is it another unit? "
@@ -81,7 +83,8 @@ def unit_notes(
         text = f"are far from the scale of {model} {means}"
         text += ", which clips them" * bool(isinstance(scale, ColumnEncoding) and far.any())
         option = mending_option("convert", (name, "FACTOR", "OFFSET"), site=site)
-        text += f"; are they in the same unit? If not, add {option}"
+        if not (is_of_zeros and scale.scale == 1):
+            text += f"; are they in the same unit? If not, add {option}"
     else:
         return []
     return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} {text}")]

@@ -1,0 +1,152 @@
+"""The model that a device makes alone while it waits for the others.
+
+It has a learner of its own, which knows neither the network nor the privacy budget, and a folder of
+its own, which the rounds never read. So nothing of it leaves, and it changes no federated model.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from peer.base.condition import Cause
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.data.dataset.splits import keep_sides
+from peer.errors import StateError, UserError
+from peer.learning.blend.weights import Advice
+from peer.learning.learner import Learner, local_state
+from peer.plan import Plan
+from peer.plan.methods import ALONE
+from peer.rounds import rules
+from peer.rounds.final_step import final_steps
+from peer.storage.checkpoint import Checkpoint, newest_checkpoint
+from peer.storage.generations import has_federated_model
+from peer.storage.made_alone import MARK, drop_models_alone, keep_model_alone
+from peer.storage.state import StateDirectory
+
+log = logging.getLogger(__name__)
+
+PATIENCE: Final = 30.0
+"""[choice] Seconds without a finished round after which a device makes its model alone."""
+LOOKS: Final = 6
+"""Looks at the rounds in that time."""
+_OF_LEARNING: Final = {
+    "name", "n", "seed", "rounds", "generation", "start", "model", "data", "classes", "class_names",
+    "task", "table", "encoding", "pretrained", "partition", "training",
+}  # fmt: skip
+"""The keys of a plan that say what is learned, and not with whom or what is sent."""
+
+
+def plan_without_others(plan: Plan) -> Plan:
+    """Return the plan of the same kind of model, from T rounds alone and without noise."""
+    keys = {key: getattr(plan, key) for key in _OF_LEARNING}
+    final = plan.final.model_copy(update={"blend": plan.blends, "verdict": False, "sums": False})
+    return Plan(method=ALONE, final=final, **keys)
+
+
+class ModelAlone:
+    """Makes the model of peer `index` from the rows that it is offered, if the rounds stand still.
+
+    `build` returns an unused learner and its card. `in_worker` runs a function in the thread that
+    also trains for the rounds.
+    """
+
+    def __init__(
+        self,
+        state: StateDirectory,
+        index: int,
+        build: Callable[[Plan, Dataset], tuple[Learner, ModelCard]],
+        in_worker: Callable[..., Any],
+    ) -> None:
+        self._state = state
+        self._index = index
+        self._build = build
+        self._in_worker = in_worker
+        self._offer: tuple[Plan, Callable[[], Dataset]] | None = None
+        self._is_needed = True
+        self._round = 0  # the federation's last finished round, at the last look
+        self._idle_looks = 0
+
+    @property
+    def has_offer(self) -> bool:
+        """Whether there are rows of which a model may yet be made."""
+        return self._offer is not None
+
+    def offer(self, plan: Plan, rows: Callable[[], Dataset]) -> None:
+        """Name the table for the next model, as a plan reads it. Any thread may call this."""
+        if self._is_needed:
+            self._offer = (plan, rows)
+
+    async def run(self) -> None:
+        """Make a model of each offer, until the federation has given the device one."""
+        if await self._in_worker(has_federated_model, self._state.path):
+            # Not sooner, because a prediction may be reading it just as it is replaced.
+            await self._in_worker(drop_models_alone, self._state.path)
+        while await self._await_standstill():
+            if self._offer is None:
+                await asyncio.sleep(PATIENCE)
+                continue
+            plan, rows = self._offer
+            self._offer = None
+            try:
+                await self._make(plan_without_others(plan), rows)
+            except (UserError, StateError) as error:
+                log.warning("this device cannot make a model alone: %s", error.message)
+        self._is_needed = False
+        self._offer = None
+
+    async def _await_standstill(self) -> bool:
+        """Return True once the rounds stand still, or False once they have made a usable model.
+
+        Looks are counted in place of seconds. They queue behind the worker's training, so a long
+        round of this device does not pass for a wait.
+        """
+        while not await self._in_worker(has_federated_model, self._state.path):
+            checkpoint = await self._in_worker(newest_checkpoint, self._state.path)
+            if checkpoint is not None and checkpoint.t != self._round:
+                self._round = checkpoint.t
+                self._idle_looks = 0
+            if self._idle_looks >= LOOKS and Cause.FITTING not in self._state.condition.notices:
+                return True
+            self._idle_looks += 1
+            await asyncio.sleep(PATIENCE / LOOKS)
+        return False
+
+    async def _make(self, plan: Plan, rows: Callable[[], Dataset]) -> None:
+        """Train round by round, and give way whenever the federation's rounds move."""
+        dataset = await self._in_worker(rows)
+        learner, card = await self._in_worker(self._build, plan, dataset)
+        model = learner.initial()
+        for t in range(1, plan.rounds + 1):
+            fit = partial(learner.fit, t=t)
+            trained = await self._in_worker(rules.train, fit, model, model, plan)
+            if trained.diverged and not plan.blends:  # a blend has other candidates
+                raise UserError("its training has diverged")
+            model = trained.model
+            if not await self._await_standstill():
+                return
+        for step in final_steps(plan, plan.rounds, Advice(own_only=True)):
+            model = await self._in_worker(step, learner, model)
+        checkpoint = Checkpoint(
+            plan=plan.digest,
+            index=self._index,
+            t=plan.rounds,
+            model=model,
+            own=model,
+            matcher=MARK,
+            counters={},
+            schema=card.schema,
+            frozen=learner.manifest.frozen_digest,
+            local=local_state(learner),
+        )
+        _, sides = await self._in_worker(keep_sides, dataset, None)
+        # Not in the worker, which might still write after a stop has given up the state.
+        keep_model_alone(self._state.path, plan, card, checkpoint, sides)
+        log.info(
+            "made a model of this site's rows alone, and sent nothing for it; predictions and "
+            "exports use it until the federation has one"
+        )

@@ -1,0 +1,42 @@
+"""Keeps a device from learning from the stump of its table."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from peer.base.names import name_key
+from peer.data.loading.array_data import ArrayData
+from peer.data.loading.local_data import LocalData
+from peer.data.loading.table_data import TableData
+from peer.storage.owner.known_table import KnownTable, ShrunkError, Size
+
+
+def size_of(data: LocalData) -> Size:
+    """Return the size of a device's own data."""
+    if isinstance(data, TableData):
+        site = data.sites[0]
+        label = "|".join(map(name_key, data.roles.labels))
+        return Size(rows=len(site.table), labelled={label: len(site.train) + len(site.test)})
+    assert isinstance(data, ArrayData)
+    return Size(rows=data.rows)
+
+
+def check_size(name: str, size: Size, state: Path, *, is_trial: bool) -> None:
+    """Raise ShrunkError if the data of a `name` have lost most of the rows that a state knows.
+
+    Unless it `is_trial`, the question is stored for `peer agree`. Raises StateError.
+    """
+    stored = KnownTable.stored(state)
+    loss = size.loss_from(stored.size)
+    known = stored.asking(size if loss else None)
+    if not is_trial:
+        known.keep(state)
+    if loss is None:
+        return
+    remedy = f"run: {known.command(state)}"
+    if is_trial and known != stored:
+        remedy = "start the peer, which shows the command to confirm it by"
+    raise ShrunkError(
+        f"{name.removeprefix('table:')} has shrunk: it has {loss}",
+        f"bring the rows back; or, if the smaller table is right, {remedy}",
+    )

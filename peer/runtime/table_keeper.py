@@ -1,0 +1,212 @@
+"""What a device does while its table is absent, broken or a stump, and when the table changes.
+
+A running device goes on with the rows that it has in memory. One that starts has none, so it waits,
+and its stored model stays in use. Both say why in the state's condition.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from peer.base.condition import Cause
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.dataset import Dataset
+from peer.errors import ConsentError, RefusedError, StateError, UserError
+from peer.learning.learner import Learner, local_state, restore
+from peer.network.transport.router import Router
+from peer.network.wire.messages import Reason, Reply
+from peer.runtime import data_source
+from peer.runtime.data_source import DataSource, DataWatch, UnusableDataError, prior_of
+from peer.runtime.last_data import absolute_spec
+from peer.settings import PeerSettings
+from peer.storage.checkpoint import CHECKPOINTS
+from peer.storage.generations import holds_model, model_directory, stored_plan
+from peer.storage.owner.known_table import KnownTable, ShrunkError
+from peer.storage.state import StateDirectory, stored_card
+
+log = logging.getLogger(__name__)
+
+LOOK: Final = 20.0
+"""Seconds between two looks at the files while all is well."""
+LOOK_FOR_REMEDY: Final = 5.0
+"""Seconds between two looks while the table cannot be used."""
+RETRY: Final = 600.0
+"""Seconds after which such a table is read again unchanged: the fault may be a file server's."""
+_CAUSES: Final = (Cause.TABLE_ABSENT, Cause.TABLE_REFUSED, Cause.TABLE_SHRUNK)
+
+Item = TypeVar("Item")
+
+
+class TableKeeper:
+    """Watches the own data of peer `index`. Make it before they are first read.
+
+    `in_worker` runs a function in the one thread that reads and trains. Raises UserError.
+    """
+
+    def __init__(
+        self,
+        settings: PeerSettings,
+        state: StateDirectory,
+        index: int,
+        in_worker: Callable[..., Any],
+    ) -> None:
+        assert settings.data is not None
+        self._settings = settings
+        self._spec = settings.data
+        self._state = state
+        self._index = index
+        self._in_worker = in_worker
+        self._watch = DataWatch(settings.data)
+        self._retry_at = math.inf
+        self._has_asked = False  # whether the owner is asked to confirm a smaller table
+        self._has_news = False  # whether a look has found usable rows that no learner has yet
+
+    async def first_reading(self, read: Callable[[], Item], router: Router) -> Item:
+        """Return what `read` does, as soon as the table lets it.
+
+        Raises its UserError or StateError at a first start, for data that this device has never
+        used, and where the fault is not the table's. Another plan ends the wait from outside.
+        """
+        answer = router.otherwise
+        while True:
+            try:
+                found: Item = await self._in_worker(read)
+            except UserError as error:
+                if not await self._in_worker(self._can_await, error):
+                    self._clear()
+                    raise
+                self._refuse(error, "waiting for the table; the last model stays in use")
+            else:
+                self._accept()
+                router.otherwise = answer
+                return found
+            router.otherwise = _stay_away
+            await self._pause()
+            while not await self._in_worker(self._is_due):
+                await self._pause()
+
+    async def run(self, read: Callable[[], object]) -> None:
+        """Try each change of the table by `read`, so that the condition is true between rounds."""
+
+        def look() -> None:
+            if self._is_due():
+                self._attempt(read)
+                self._has_news = not self._is_refused
+
+        while True:
+            await self._pause()
+            await self._in_worker(look)
+
+    def learner_after(
+        self,
+        source: DataSource,
+        card: ModelCard,
+        make: Callable[[Dataset], tuple[Learner, ModelCard | None]],
+        learner: Learner,
+    ) -> Learner | None:
+        """Return a learner of the changed data that goes on where `learner` is, or None.
+
+        Its model has the `card`, and `make` builds it. Data that cannot be used end no peer.
+        """
+
+        def renewed() -> Learner:
+            dataset, sides = source.read_again(self._index, card)
+            newer, _ = make(dataset)
+            if newer.manifest != learner.manifest:
+                raise UserError("they would change the model's layout")
+            restore(newer, local_state(learner) | prior_of(newer))
+            source.store_size()
+            if sides is not None:
+                source.store_sides(sides)
+            log.info("learning from %d training samples now", newer.samples)
+            return newer
+
+        if self._is_due() or (self._has_news and not self._watch.is_changing):
+            self._has_news = False
+            return self._attempt(renewed)
+        return None
+
+    @property
+    def _is_refused(self) -> bool:
+        return self._retry_at != math.inf
+
+    async def _pause(self) -> None:
+        if self._watch.is_changing:
+            await asyncio.sleep(data_source.SETTLED)
+        else:
+            await asyncio.sleep(LOOK_FOR_REMEDY if self._is_refused else LOOK)
+
+    def _is_due(self) -> bool:
+        """Tell whether the table should be read again now."""
+        if self._watch.has_changed():
+            return True
+        is_confirmed = self._has_asked and KnownTable.stored(self._state.path).asked is None
+        return (is_confirmed or time.monotonic() >= self._retry_at) and not self._watch.is_changing
+
+    def _attempt(self, read: Callable[[], Item]) -> Item | None:
+        try:
+            found = read()
+        except (UserError, StateError) as error:
+            self._refuse(error, "the changed data cannot be used, so the rows of before stay")
+            return None
+        self._accept()
+        return found
+
+    def _can_await(self, error: UserError) -> bool:
+        """Tell whether an error of the start will pass when the table is as it was."""
+        path = self._state.path
+        if isinstance(error, ShrunkError):
+            return True
+        if not (isinstance(error, UnusableDataError) and self._watch.has_files):
+            return False
+        is_known = KnownTable.stored(path).data == absolute_spec(self._spec)
+        return is_known and holds_model(path) and not self._fits_last_model()
+
+    def _fits_last_model(self) -> bool:
+        """Tell whether the table still serves the model from before a change of the plan. Then it
+        is whole, and what it cannot follow is the new plan."""
+        path = self._state.path
+        folder = model_directory(path)
+        plan = stored_plan(folder)
+        card = stored_card(folder)
+        if plan is None or card is None or any(path.glob(CHECKPOINTS)):
+            return False
+        return DataSource(plan, self._settings, self._state, is_trial=True).fits(self._index, card)
+
+    def _refuse(self, error: UserError | StateError, consequence: str) -> None:
+        path = self._state.path
+        self._retry_at = time.monotonic() + RETRY
+        self._has_asked = isinstance(error, ShrunkError)
+        if self._has_asked:
+            cause = Cause.TABLE_SHRUNK
+        else:
+            cause = Cause.TABLE_ABSENT if self._watch.is_absent else Cause.TABLE_REFUSED
+            KnownTable.stored(path).asking(None).keep(path)
+        if isinstance(error, ConsentError):
+            self._watch.await_consent(path)
+        text = f"{consequence}: {error.message}"
+        if self._state.condition.note(cause, f"{text}; {error.hint}" if error.hint else text):
+            log.warning("%s", text)
+            if error.hint:
+                log.warning("hint: %s", error.hint)
+        self._state.condition.clear(*(other for other in _CAUSES if other is not cause))
+
+    def _accept(self) -> None:
+        if self._is_refused:
+            log.info("the table can be used again")
+        self._clear()
+
+    def _clear(self) -> None:
+        self._retry_at = math.inf
+        self._has_asked = False
+        self._state.condition.clear(*_CAUSES)
+
+
+def _stay_away(_: object) -> Reply:
+    # The others would wait for a peer that says "not yet".
+    raise RefusedError(Reason.GONE, "this device waits for its table")

@@ -1,0 +1,59 @@
+"""Where a device keeps the model that it has made alone: in `alone/N`, as a state of its own."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from peer.base.files.atomic import sync_directory
+from peer.data.dataset.card import ModelCard
+from peer.data.dataset.splits import Sides
+from peer.errors import StateError
+from peer.plan import Plan
+from peer.storage.checkpoint import Checkpoint
+from peer.storage.remembered import Remembered
+from peer.storage.run_directory import RunWriter
+from peer.storage.state import StateDirectory
+
+ALONE: Final = "alone"
+MARK: Final = {"made_alone": True}
+"""What the checkpoint of such a model has in place of a matcher's state."""
+MADE_ALONE: Final = (
+    "the federation has given this site no model yet: this one is made of its own rows alone"
+)
+
+
+def models_alone(state: Path) -> list[Path]:
+    """Return the directories of the models that a device has made alone, the newest last."""
+    found = (path for path in (state / ALONE).glob("*") if path.name.isdecimal())
+    return sorted(found, key=lambda path: int(path.name))
+
+
+def keep_model_alone(
+    state: Path, plan: Plan, card: ModelCard, checkpoint: Checkpoint, sides: Sides
+) -> None:
+    """Store a newer model, which appears whole or not at all. Raises StateError."""
+    folder = state / ALONE
+    unfinished = folder / ".part"
+    older = models_alone(state)
+    # The last one stays, because a prediction may be reading it.
+    for stale in (unfinished, *older[:-1]):
+        shutil.rmtree(stale, ignore_errors=True)
+    try:
+        folder.mkdir(0o700, exist_ok=True)
+        with StateDirectory(unfinished) as directory:
+            directory.keep_card(card)
+            directory.keep_sides(sides)
+            directory.save(checkpoint)
+        RunWriter(unfinished, plan).close()
+        Remembered.of(state).keep(unfinished)
+        unfinished.rename(folder / str(int(older[-1].name) + 1 if older else 1))
+        sync_directory(folder)
+    except OSError as error:
+        raise StateError(f"cannot write to {folder}: {error.strerror}") from None
+
+
+def drop_models_alone(state: Path) -> None:
+    """Remove them all, once the federation's model has replaced them."""
+    shutil.rmtree(state / ALONE, ignore_errors=True)
