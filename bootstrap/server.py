@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Self
 
 import zmq.asyncio
 
+from bootstrap.registry.conditions import Conditions
 from bootstrap.registry.entrance import Entrance
 from bootstrap.registry.peers import Peers
 from bootstrap.registry.progress import Progress
@@ -27,18 +28,14 @@ from peer.base.files.formats import STATE
 from peer.base.tasks import background
 from peer.errors import RefusedError
 from peer.joining.preview import Preview, ask_around
-from peer.network.transport.router import refuse
 from peer.network.wire.devices import REPORTS, DeviceReport
 from peer.network.wire.messages import (
-    GREETING,
     Enrol,
     Enrolled,
     Fetch,
     Ping,
-    PingRequest,
     Pong,
     Reason,
-    Reply,
     Report,
     Response,
     ShowDevices,
@@ -135,7 +132,7 @@ class BootstrapNode:
         transport.router.add(ShowPlan, lambda _: ShownPlan(toml=self._toml), any_plan=True)
         transport.router.add(ShowDevices, lambda _: shared(REPORTS.dump_json(self.reports())))
         transport.router.add(Ping, lambda _: Pong(updates=()))
-        transport.router.add(PingRequest, _confirm_greeting)
+        Conditions(peers.devices, self._index_of).serve(transport.router)
 
     @property
     def address(self) -> str:
@@ -272,6 +269,11 @@ class BootstrapNode:
             await self._peers.encoding.learn(request.update.record)
         return await self._coordinator.report(request)
 
+    def _index_of(self, peer: str) -> int | None:
+        """Return a member's index. After a change, only its ticket has that at first."""
+        index = self._entrance.index_of(peer)
+        return self._peers.registry.index_of(peer) if index is None else index
+
     def _enrol(self, request: Enrol) -> Enrolled:
         if not request.sender:
             raise RefusedError(Reason.BAD_REQUEST, "a peer must say its id")
@@ -282,7 +284,3 @@ class BootstrapNode:
             self._progress.note_refusal()
             raise
         return Enrolled(index=index, toml=self._toml)
-
-
-def _confirm_greeting(request: PingRequest) -> Reply:
-    return Pong(updates=()) if request.target == GREETING.target else refuse(request)

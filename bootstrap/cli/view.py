@@ -63,7 +63,11 @@ def _render(node: BootstrapNode) -> Group:
     title = f"{log.name} at {place(node.address)}: {present} of {len(log.members)} present"
     listed = status_text.peer_table(rows, overview.titles(log), ("score", "address", "path"))
     return Group(
-        *status_text.problems(log), Text(title), *listed, *status_text.gain_and_partners(log)
+        *status_text.problems(log),
+        Text(title),
+        *status_text.learning(log),
+        *listed,
+        *status_text.gain_and_partners(log),
     )
 
 

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+from peer.base.condition import Ending
 from peer.errors import NewerReleaseError, StateError
 from peer.metrics.headline import headline_of
+from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition
 from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.network.wire.messages import Conclusion, State, Update
 from peer.plan import Plan
@@ -20,6 +23,17 @@ SAVE_INTERVAL: Final = 30.0
 """Seconds between two files while only rounds and scores change."""
 REST_INTERVAL: Final = 600.0
 """Seconds between two files while the devices only give signs of life."""
+OUTSIDE_FOR: Final = 2.5 * RECEIPT_INTERVAL
+"""Seconds after its last word for which a device that is in no round counts as present."""
+_RUNNING: Final = (DeviceState.ALIVE, DeviceState.JOINING)
+
+
+class _Told(NamedTuple):
+    """The last condition that a peer has told this process, and the receipt for it."""
+
+    peer: str
+    condition: ToldCondition
+    receipt: str
 
 
 class DeviceLog:
@@ -32,6 +46,9 @@ class DeviceLog:
         self._peers: dict[int, str] = {}
         self._heard: dict[int, float] = {}
         self._due: float | None = None
+        self._told: dict[int, _Told] = {}
+        self._outside_until: dict[int, float] = {}
+        """Until which monotonic time those are present that do not announce themselves yet."""
 
     def load(self) -> None:
         """Take over the stored reports. A damaged file is as good as none: devices report anew."""
@@ -49,19 +66,24 @@ class DeviceLog:
         for index, report in self._reports.items():
             if report.state is DeviceState.FINISHED and report.round < self._plan.last:
                 self._set(index, state=DeviceState.LEFT)  # the rounds were raised
+            elif report.state in _RUNNING and report.condition and report.condition.is_outside:
+                self._outside_until[index] = time.monotonic() + OUTSIDE_FOR
 
     def note(self, update: Update, *, is_joining: bool = False) -> None:
         """Take in what a peer says of itself; `is_joining`: before it has a model."""
         index, status, now = update.record.index, update.status, time.time()
-        if self._peers.get(index) != update.record.peer:
-            self._peers[index] = update.record.peer
-            self._reports[index] = DeviceReport(index=index, state=DeviceState.INVITED)
+        self._admit(index, update.record.peer)
+        self._outside_until.pop(index, None)
         before, self._heard[index] = self._reports[index], now
         state = DeviceState.LEFT if update.state is State.LEFT else DeviceState.ALIVE
         if status.done or before.state is DeviceState.FINISHED:
             state = DeviceState.FINISHED
         elif is_joining:
             state = DeviceState.JOINING if not before.round else DeviceState.ALIVE
+        if state in _RUNNING and before.condition and before.condition.ending:
+            # It is back, so its last words are outdated. Without a receipt it tells new ones.
+            self._told.pop(index, None)
+            self._set(index, condition=ToldCondition(fit=before.condition.fit))
         score = self._headline.of_status(status)
         self._set(
             index,
@@ -70,6 +92,45 @@ class DeviceLog:
             round=max(before.round, status.finished),
             score=before.score if score is None else score,
         )
+
+    def _admit(self, index: int, peer: str) -> None:
+        """Begin a report of a peer, unless the one at its index is of that peer."""
+        if self._peers.get(index) != peer:
+            self._peers[index] = peer
+            told = self._told.get(index)
+            condition = told.condition if told is not None and told.peer == peer else None
+            state = DeviceState.INVITED
+            self._reports[index] = DeviceReport(index=index, state=state, condition=condition)
+
+    def take_condition(self, index: int, peer: str, condition: ToldCondition, receipt: str) -> None:
+        """Take in a peer's condition, and what follows from it for its state."""
+        self._told[index] = _Told(peer, condition, receipt)
+        if self._peers.get(index) != peer and not (condition.ending or condition.is_outside):
+            return  # its report begins when it has read its table
+        self._admit(index, peer)
+        self._heard[index] = time.time()
+        self._set(index, condition=condition)
+        is_starting = index in self._outside_until or self._reports[index].state not in _RUNNING
+        if condition.ending not in (None, Ending.INTERRUPTED):
+            self._enter(index, DeviceState.LEFT)
+        elif condition.ending or condition.is_outside or is_starting:
+            self._keep_outside(index)
+
+    def receipt_of(self, index: int, peer: str) -> str | None:
+        """Return the receipt for a peer's condition; None if it should tell that."""
+        told = self._told.get(index)
+        if told is None or told.peer != peer:
+            return None
+        # A device that is in no round tells its condition again and again, as its sign of life.
+        return None if index in self._outside_until else told.receipt
+
+    def _keep_outside(self, index: int) -> None:
+        self._outside_until[index] = time.monotonic() + OUTSIDE_FOR
+        self._enter(index, DeviceState.JOINING)
+
+    def _enter(self, index: int, state: DeviceState) -> None:
+        if self._reports[index].state not in (state, DeviceState.FINISHED):
+            self._set(index, state=state, since=time.time())
 
     def conclude(self, index: int, conclusion: Conclusion) -> None:
         """Take in a peer's verdict."""
@@ -82,7 +143,8 @@ class DeviceLog:
     def lose_all_but(self, present: Collection[int]) -> None:
         """Count those as dead that are neither `present` nor gone on purpose."""
         for index, report in self._reports.items():
-            if index not in present and report.state in (DeviceState.ALIVE, DeviceState.JOINING):
+            is_outside = time.monotonic() < self._outside_until.get(index, 0.0)
+            if index not in present and not is_outside and report.state in _RUNNING:
                 self._set(index, state=DeviceState.DEAD, since=self._heard.get(index))
 
     def reports(self) -> list[DeviceReport]:
@@ -120,3 +182,33 @@ class DeviceLog:
         pause = REST_INTERVAL if self._reports[index] == before else SAVE_INTERVAL
         due = time.monotonic() + pause
         self._due = due if self._due is None else min(self._due, due)
+
+
+@contextmanager
+def keeping_absences(state: Path) -> Iterator[None]:
+    """Keep who is stopped or dead while the block clears a node's `state` for another plan.
+
+    Those devices cannot say so again. Rounds, scores and fits are of the former plan, and go.
+    """
+    saved = None
+    with suppress(OSError, StateError):
+        saved = SavedDevices.load(state / DEVICES)
+    yield
+    if saved is None or (state / DEVICES).exists():
+        return
+    absent = tuple(
+        DeviceReport(
+            index=report.index,
+            state=DeviceState.LEFT if report.state is DeviceState.FINISHED else report.state,
+            since=report.since,
+            condition=report.condition and ToldCondition(ending=report.condition.ending),
+        )
+        for report in saved.devices
+        if report.state not in _RUNNING
+    )
+    peers = {report.index: saved.peers[report.index] for report in absent}
+    heard = {index: when for index, when in saved.heard.items() if index in peers}
+    if absent:
+        with suppress(OSError):  # the node says so when it cannot write its state
+            state.mkdir(0o700, exist_ok=True)
+            SavedDevices(peers=peers, heard=heard, devices=absent).write(state / DEVICES)

@@ -38,6 +38,10 @@ class Cause(StrEnum):
     """The bootstrap node does not know this member, as after a restored backup."""
     NODE_BEHIND = "node-behind"
     """The bootstrap node serves an earlier generation of the plan than this device has."""
+    PLAN_REFUSED = "plan-refused"
+    """The device cannot follow the changed plan, and waits for other data or another plan."""
+    AWAITS_CONSENT = "awaits-consent"
+    """The plan asks for a use of the table that the owner has not agreed to."""
     TABLE_ABSENT = "table-absent"
     """The device waits for its table to appear."""
     TABLE_REFUSED = "table-refused"
@@ -50,6 +54,31 @@ class Cause(StrEnum):
     """The table has the columns `names`, which the federation's models do not read."""
     COLUMNS_LACKING = "columns-lacking"
     """The table lacks the federation's columns `names`, which count as missing."""
+
+
+BLOCKING = frozenset(
+    {
+        Cause.UNKNOWN_TO_NODE,
+        Cause.NODE_BEHIND,
+        Cause.PLAN_REFUSED,
+        Cause.AWAITS_CONSENT,
+        Cause.TABLE_ABSENT,
+        Cause.TABLE_REFUSED,
+        Cause.TABLE_SHRUNK,
+    }
+)
+"""The causes that can keep a starting device from meeting the others."""
+
+
+class Ending(StrEnum):
+    """How one start of a device has ended."""
+
+    STOPPED = "stopped"
+    """It was asked to stop, or it has finished."""
+    INTERRUPTED = "interrupted"
+    """It should start again by itself, as after a change of the plan. If not, it is dead."""
+    ERROR = "error"
+    DISK_FULL = "disk-full"
 
 
 @dataclass(frozen=True)
@@ -86,6 +115,13 @@ class Condition:
 
     notices: dict[Cause, Notice] = field(default_factory=dict)
     fit: HeldFit | None = None
+    has_begun: bool = False
+    """Whether this start has come as far as the rounds."""
+
+    @property
+    def is_outside(self) -> bool:
+        """Whether something keeps the device from coming as far as the rounds."""
+        return not self.has_begun and not BLOCKING.isdisjoint(self.notices)
 
     def note(
         self, cause: Cause, text: str, *, members: tuple[int, ...] = (), names: tuple[str, ...] = ()

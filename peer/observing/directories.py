@@ -9,10 +9,11 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from peer.errors import StateError, UserError
 from peer.metrics.rows import MetricRow, TopologyRow
+from peer.network.wire.conditions import ToldCondition
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.observing.stored import is_revoked, member_list_in
@@ -44,6 +45,8 @@ class _Life(NamedTuple):
     peer: int
     presence: Presence
     since: float | None
+    condition: ToldCondition | None
+    texts: dict[str, str]
 
 
 class _News(NamedTuple):
@@ -124,21 +127,31 @@ class _Directory:
         try:
             health = json.loads((self.path / HEALTH).read_text(encoding="utf-8"))
             identity = json.loads((self.path / IDENTITY).read_text(encoding="utf-8"))
-            index, heard = int(identity["index"]), float(health["time"])
-            done = bool(health["status"].get("done"))
-            is_silent = is_overdue(health, time.time())
+            # A device that refuses its first plan has not stored its index.
+            index = int(health["index"] if identity.get("index") is None else identity["index"])
+            presence, since = self._presence(health)
+            told = health.get("condition")
+            condition = None if told is None else ToldCondition.model_validate(told)
+            texts = {cause: str(text) for cause, text in health.get("texts", {}).items()}
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return None
+        if condition is not None and condition.ending and health.get("error"):
+            texts[condition.ending] = f"has ended with an error: {health['error']}"
+        return _Life(index, presence, since, condition, texts)
+
+    def _presence(self, health: dict[str, Any]) -> tuple[Presence, float | None]:
+        """Return the state of the peer that has written a health file, and its start."""
+        heard = float(health["time"])
         if (has_left := (self.path / LEFT).exists()) or self._is_revoked:
-            return _Life(index, Presence.WITHDRAWN if has_left else Presence.REVOKED, None)
-        if done:
-            return _Life(index, Presence.FINISHED, None)
+            return Presence.WITHDRAWN if has_left else Presence.REVOKED, None
+        if health["status"].get("done"):
+            return Presence.FINISHED, None
         if health.get("stopped"):
-            return _Life(index, Presence.LEFT, heard)
-        if heard == self._ended_at or is_silent or is_deserted(self.path):
+            return Presence.LEFT, heard
+        if heard == self._ended_at or is_overdue(health, time.time()) or is_deserted(self.path):
             self._ended_at = heard
-            return _Life(index, Presence.DEAD, heard)
-        return _Life(index, Presence.ALIVE if self._latest else Presence.JOINING, None)
+            return Presence.DEAD, heard
+        return Presence.ALIVE if self._latest else Presence.JOINING, None
 
 
 class Directories:
@@ -177,9 +190,11 @@ class Directories:
             for row, choice in news.rows if news.plan.generation == log.plan.generation else ():
                 log.add(row, choice)
             if news.life is not None:
-                log.see(*news.life)
+                log.see(news.life.peer, news.life.presence, news.life.since)
+                log.see_condition(news.life.peer, news.life.condition, news.life.texts)
                 continue
             indices = log.peers if len(found) == 1 else {row.index for row, _ in news.rows}
             for index in filter(log.last, indices):
                 log.see(index, Presence.LEFT if news.has_ended else Presence.ALIVE)
+        log.review()
         log.is_settled = True

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping
 from statistics import fmean
 from typing import Any, NamedTuple
 
+from peer.base.condition import Cause
 from peer.metrics.difference import Overall
 from peer.metrics.formatting import clock_time, peer_names
 from peer.metrics.headline import balanced_beside, headline_of
@@ -19,7 +21,9 @@ from peer.metrics.verdict_figures import (
     verdict_in,
     with_partners,
 )
-from peer.network.wire.devices import AWAITS_CONSENT, DeviceReport
+from peer.network.wire.conditions import ToldCondition, ToldFit
+from peer.network.wire.devices import DeviceReport
+from peer.observing.findings import ENDINGS, WORDS, Finding, findings
 from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text
 from peer.plan import Plan
 
@@ -29,6 +33,8 @@ KEPT = 20_000
 """Rows that are kept, about 7 kB each: of longer runs older rounds become sparser."""
 RENEWALS = 500
 """Verdicts of a peer whose scores are kept for the curves, the newest."""
+CATCHING_UP = 60.0
+"""Seconds after its arrival for which a peer may be far behind the others."""
 _YEARS = 10 * 366 * 86_400.0
 
 
@@ -68,6 +74,8 @@ class FederationLog:
         self._choices: dict[int, TopologyRow] = {}
         self._seen: dict[int, Sighting] = {}
         self._count = 0
+        self._findings: list[Finding] = []
+        self._reviewed = -1  # the version that the findings are of
 
     @property
     def name(self) -> str:
@@ -188,11 +196,49 @@ class FederationLog:
         seen = self._seen.setdefault(index, Sighting())
         self.version += seen.path != report.path
         seen.path = report.path
+        self.see_condition(index, report.condition)
         self._see_overall(report.verdict_round, report.overall)
         if report.verdict is not None and report.verdict_round > seen.verdict_round:
             partners = tuple(j for j in report.partners if j < self.plan.places)
             told = PeerVerdict(index, with_partners(report.verdict, partners), partners)
             self._see_verdict(report.verdict_round, told)
+
+    def see_condition(
+        self, index: int, condition: ToldCondition | None, texts: Mapping[str, str] | None = None
+    ) -> None:
+        """Take in what a peer says of its own learning; see `Sighting`."""
+        if not 0 <= index < self.plan.places:
+            return
+        seen = self._seen.setdefault(index, Sighting())
+        self.version += seen.condition != condition or seen.texts != (texts or {})
+        seen.condition = condition
+        seen.texts = texts or {}
+
+    def review(self) -> None:
+        """Bring the `findings` up to date. An observer does so at each look: waits grow old."""
+        sightings = {index: self.sighting(index) for index in self.peers}
+        found = findings(self.plan, sightings, time.time(), partial=self.partial)
+        self.version += found != self._findings
+        self._findings = found
+        self._reviewed = self.version
+
+    @property
+    def findings(self) -> list[Finding]:
+        """What is awaited, under way, left out or stuck."""
+        if self._reviewed != self.version:
+            self.review()
+        return self._findings
+
+    def fits(self) -> dict[ToldFit, list[int]]:
+        """Return the members that hold each fit, the newest first, with its earliest `since`."""
+        held: dict[tuple[int, tuple[int, ...]], dict[int, ToldFit]] = {}
+        for index in self.members:
+            if (told := self.sighting(index).condition) is not None and told.fit is not None:
+                held.setdefault((told.fit.serial, told.fit.members), {})[index] = told.fit
+        return {
+            min(copies.values(), key=lambda fit: fit.since or math.inf): [*copies]
+            for _, copies in sorted(held.items(), reverse=True)
+        }
 
     def _see_overall(self, t: int, overall: Overall | None) -> None:
         if overall is None:
@@ -212,10 +258,14 @@ class FederationLog:
             self.version += 1
 
     def see_stuck(self, index: int, *, is_stuck: bool, detail: str = "") -> None:
-        """Take in whether a device says that it cannot follow the plan, and in which words."""
+        """Take in whether a device refuses to take part, and in which words."""
         seen = self._seen.setdefault(index, Sighting())
-        seen.is_stuck = is_stuck
-        seen.awaits_consent = is_stuck and detail == AWAITS_CONSENT
+        words = detail.removeprefix("this device ")
+        if not words.startswith("waits for"):
+            words = WORDS[Cause.PLAN_REFUSED]
+        refusal = words if is_stuck else ""
+        self.version += refusal != seen.refusal
+        seen.refusal = refusal
 
     def see_left_out(self, index: int, left_out: Iterable[int]) -> None:
         """Take in whom a peer leaves out of exchanges, because of offences."""
@@ -334,6 +384,8 @@ class FederationLog:
             "healthy": self.is_healthy,
             "finished": self.is_over,
             "trouble": self.trouble,
+            "findings": [found._asdict() for found in self.findings],
+            "fits": [fit.model_dump() | {"held_by": peers} for fit, peers in self.fits().items()],
             "n": plan.n or len(members),
             "rounds": plan.rounds if plan.until == "open" else plan.last,
             "open_rounds": plan.until == "open",
@@ -356,6 +408,8 @@ class FederationLog:
         told: dict[str, Any] = {"index": index, "name": self.plan.name_of(index)}
         told |= {"state": str(seen.presence), "since": seen.since, "wrong": self.wrong(index)}
         told |= {"path": seen.path, "partners": self.partners_of(index)}
+        if seen.condition is not None:
+            told |= seen.condition.model_dump(mode="json", exclude={"is_outside"})
         if self.plan.partition.names:
             told["site"] = self.plan.name_of(index)
         if row is not None:
@@ -375,30 +429,49 @@ class FederationLog:
     @property
     def is_healthy(self) -> bool:
         """Whether nothing is known to be wrong. A finished federation needs no bootstrap node."""
-        return (self.is_over or not self.trouble) and not any(map(self.wrong, self.peers))
+        if any(found.is_stuck for found in self.findings):
+            return False
+        return (self.is_over or not self.trouble) and not any(map(self.fault, self.peers))
 
     def wrong(self, index: int) -> str:
         """Return what is wrong with a peer, empty if nothing is known to be."""
+        stuck = (found.text for found in self.findings if found.is_stuck and index in found.peers)
+        return self.fault(index) or next(stuck, "")
+
+    def fault(self, index: int) -> str:
+        """Return what is wrong with a peer apart from the `findings`; empty if nothing is."""
         seen, row = self.sighting(index), self._last.get(index)
+        if seen.failure is not None:
+            return seen.texts.get(seen.failure) or ENDINGS[seen.failure]
         match seen.presence:
             case Presence.DEAD | Presence.SUSPECT:
                 word = "dead" if seen.presence is Presence.DEAD else "silent"
                 since = "" if seen.since is None else f" since {clock_time(seen.since)}"
                 last = f", last round {seen.round}" if seen.round else ""
                 return f"{word}{since}{last}"
-            case Presence.LEFT if self.plan.n:
+            case Presence.LEFT if self.plan.n and self.plan.until != "open":
                 return "stopped before its last round"
             case Presence.WAITED if row is None:
                 return str(Presence.WAITED)
-            case Presence.ALIVE if row is not None:
-                behind = max(own.t for own in self._last.values()) - seen.round
+            case Presence.ALIVE if row is not None and self._should_keep_up(seen):
+                front = max(own.t for i, own in self._last.items() if self.presence(i) in HERE)
+                behind = front - seen.round
                 if behind > max(5, self.plan.network.history):
                     return f"{behind} rounds behind"
             case Presence.LEFT | Presence.REVOKED | Presence.WITHDRAWN:
                 return ""
-        stuck = "cannot follow the changed plan; its own log has the reason" * seen.is_stuck
-        stuck = AWAITS_CONSENT if seen.awaits_consent else stuck
-        return stuck or ("its training diverged" if row is not None and row.diverged else "")
+        # A refusal is all that is heard where the device or the node is of release 0.4.0.
+        if seen.refusal and not seen.is_outside:
+            return seen.refusal
+        return "its training diverged" if row is not None and row.diverged else ""
+
+    def _should_keep_up(self, seen: Sighting) -> bool:
+        """Tell whether it is a fault if a running peer is many rounds behind the others."""
+        if self.plan.epsilon or self.plan.traits.is_alone:  # such rounds have no exchange
+            return False
+        is_new = seen.since is not None and time.time() < seen.since + CATCHING_UP
+        is_fitting = seen.condition is not None and seen.condition.notice(Cause.FITTING)
+        return not (is_new or is_fitting)
 
     def _has(self, indices: set[int]) -> bool:
         return not indices or (min(indices) >= 0 and max(indices) < self.plan.places)

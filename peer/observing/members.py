@@ -219,6 +219,7 @@ class FederationObserver:
             except _FAILURES as error:
                 log.debug("no rumours: %s", error)
         self._judge()
+        self.log.review()
         self._looks += 1
         # One silence decides nothing.
         self.log.is_settled = self._looks > 1 or not any(
@@ -330,7 +331,7 @@ class FederationObserver:
         if contact.is_revoked:
             return (reported, since) if reported in FORMER else (Presence.REVOKED, None)
         answers = contact.answered is not None and not contact.silences
-        if answers and self.log.sighting(index).is_stuck and self._has_path(index):
+        if answers and self.log.sighting(index).refusal and self._has_path(index):
             reported = Presence.JOINING
         is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
         if reported is not None and is_final and (self._are_reports_current or not answers):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from peer.base.condition import Cause
 from peer.metrics import verdict_text
 from peer.metrics.formatting import (
     clock_time,
@@ -18,6 +19,7 @@ from peer.metrics.formatting import (
 )
 from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
+from peer.observing.findings import PAUSED
 from peer.observing.presence import FORMER, GONE, Presence
 from peer.plan.tables.common import LEAST_MEMBERS
 
@@ -47,13 +49,17 @@ METHODS = {
 """What the usual methods do, as the rest of a sentence."""
 OTHER_METHOD = "decides whose networks a site averages with its own"
 SUMMED = "learns from masked sums over all sites here, so no site chooses partners"
+_ORDER = {state: place for place, state in enumerate(Presence)}
+_PAUSES = (PAUSED, Cause.AWAITS_COMPANY, Cause.AWAITS_COORDINATOR, Cause.AWAITS_START)
 _TITLES = {"balanced": "balanced accuracy", "bag": "partners", "path": "connection"}
 
 
 def state_line(log: FederationLog) -> str:
     """Return how many peers are in which state, and how far they are."""
     plan, counts = log.plan, Counter(map(log.presence, log.peers))
-    states = ", ".join(f"{counts[state]} {state.word}" for state in Presence if counts[state])
+    in_order = sorted(map(log.sighting, log.peers), key=lambda seen: _ORDER[seen.presence])
+    words = Counter(seen.word for seen in in_order)
+    states = ", ".join(f"{count} {word}" for word, count in words.items())
     total = counts.total()
     states = states and f"{total} {titles(log)['peer']}{'s' * (total > 1)} ({states})"
     if log.is_over:
@@ -65,12 +71,24 @@ def state_line(log: FederationLog) -> str:
         return f"{states or 'no device yet'}; {when}"
     since = " since the federation was changed" * (plan.generation > 1)
     pace = f", one every {duration(plan.pace)}" if plan.pace and log.round >= plan.rounds else ""
-    return f"{states}; round {round_of(plan, log.round)}{since}{pace}"
+    return (
+        f"{states}; round {round_of(plan, log.round)}{since}{', paused' if _rests(log) else pace}"
+    )
+
+
+def _rests(log: FederationLog) -> bool:
+    """Tell whether it is known that no member runs rounds now."""
+    pauses = [found for found in log.findings if found.cause in _PAUSES]
+    resting = {index for found in pauses for index in found.peers}
+    return any(not found.peers for found in pauses) or all(
+        index in resting or log.presence(index) in GONE or log.sighting(index).is_outside
+        for index in log.members
+    )
 
 
 def problems(log: FederationLog) -> list[str]:
     """Return a line for each thing that is wrong, deaths first."""
-    wrong = {index: why for index in log.peers if (why := log.wrong(index))}
+    wrong = {index: why for index in log.peers if (why := log.fault(index))}
     missing = [index for index, why in wrong.items() if why == Presence.WAITED]
     others = sorted(wrong.keys() - missing, key=lambda i: (log.presence(i) is not Presence.DEAD, i))
     lines = [log.trouble] if log.trouble and not log.is_over else []
@@ -79,6 +97,14 @@ def problems(log: FederationLog) -> list[str]:
         lines.append(f"and {len(others) - MOST_PROBLEMS} more")
     if missing:
         lines.append(f"{peer_names(log.plan, missing)}: {Presence.WAITED}")
+    return lines + finding_lines(log, are_stuck=True)
+
+
+def finding_lines(log: FederationLog, *, are_stuck: bool) -> list[str]:
+    """Return the findings that make a federation unhealthy, or the others."""
+    lines = [found.line(log.plan) for found in log.findings if found.is_stuck == are_stuck]
+    if len(lines) > MOST_PROBLEMS + 1:
+        lines[MOST_PROBLEMS:] = [f"and {len(lines) - MOST_PROBLEMS} more"]
     return lines
 
 
@@ -88,7 +114,7 @@ def health_cells(log: FederationLog, index: int) -> dict[str, str]:
     is_usable = shows_score(log, index)
     return {
         "peer": site_name(log.plan, index),
-        "state": seen.presence.word,
+        "state": seen.word,
         "since": "-" if seen.since is None else clock_time(seen.since),
         **cells,
         "cluster": "-" if log.plan.partition.names else cells["cluster"],
@@ -158,7 +184,9 @@ def former_lines(log: FederationLog) -> list[str]:
         return []
     who = f"the former member{'s' * (len(former) > 1)} {peer_names(plan, former)}"
     said = f"The models still hold what they learned from {who}"
-    # Nobody reports who took part in a fit, so only a fit that cannot happen is certain.
+    newest = next(iter(log.fits()), None)
+    if newest is not None and not any(index in newest.members for index in former):
+        return [] if plan.epsilon else [f"The networks keep what they learned from {who}."]
     if plan.epsilon:
         return [f"{said}: with epsilon, the models from sums are not fitted again."]
     if plan.has_sums and len(log.members) < LEAST_MEMBERS:
@@ -170,7 +198,9 @@ def former_lines(log: FederationLog) -> list[str]:
 def partner_lines(log: FederationLog) -> list[str]:
     """Return who learns with whom. Peers that all learn with each other share a line."""
     if log.plan.epsilon:  # the rounds have no partners then
-        return [f"The sites learn together by one fit from sums, with epsilon {log.plan.epsilon:g}"]
+        return [f"The plan allows one fit from sums, with epsilon {log.plan.epsilon:g}"]
+    if _rests(log):
+        return []
     groups: dict[frozenset[int], list[int]] = {}
     for index in log.members:
         if log.presence(index) not in GONE and (partners := log.partners_of(index)) is not None:

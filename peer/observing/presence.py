@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from peer.base.condition import Ending
 from peer.metrics.verdict_figures import PeerVerdict
+from peer.network.wire.conditions import ToldCondition
 
 
 class Presence(StrEnum):
@@ -53,8 +56,9 @@ class Sighting:
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
     `round`: its last finished one, with its `score`. `path`: see
     `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
-    model alone, by the round of a verdict. `is_stuck`: it cannot follow the changed plan,
-    maybe because it `awaits_consent` of its owner.
+    model alone, by the round of a verdict. `refusal`: why it takes no part, by its own answer to
+    this observer. `condition`: the last that it has told. `texts`
+    explain its causes and its ending to the owner, and are known only on the device.
     """
 
     presence: Presence = Presence.WAITED
@@ -65,9 +69,30 @@ class Sighting:
     verdict: PeerVerdict | None = None
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()
-    is_stuck: bool = False
-    awaits_consent: bool = False
+    refusal: str = ""
     renewals: dict[int, tuple[float, float]] = field(default_factory=dict)
+    condition: ToldCondition | None = None
+    texts: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def failure(self) -> Ending | None:
+        """The error that has ended a stopped peer; None if the stop was wanted."""
+        ending = None if self.condition is None else self.condition.ending
+        has_failed = self.presence is Presence.LEFT and ending in (Ending.ERROR, Ending.DISK_FULL)
+        return ending if has_failed else None
+
+    @property
+    def is_outside(self) -> bool:
+        """Whether it runs, but something keeps it out of the rounds."""
+        is_running = self.presence in (Presence.ALIVE, Presence.JOINING)
+        return is_running and self.condition is not None and self.condition.is_outside
+
+    @property
+    def word(self) -> str:
+        """The state as people read it."""
+        if self.is_outside:
+            return "waiting"
+        return "failed" if self.failure else self.presence.word
 
 
 def change_text(before: Presence, now: Presence) -> str:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from pathlib import Path
 
+from peer.base.condition import Cause
 from peer.base.names import name_key, shown
 from peer.data.dataset.card import ModelCard
 from peer.errors import ConsentError, PlanChanged, RefusedError, UserError
@@ -35,14 +36,16 @@ class Refusals:
     A device of the `state` that only lacks its owner's consent also waits if it was just started.
     """
 
-    def __init__(self, state: Path) -> None:
-        self._state = state
+    def __init__(self, state: StateDirectory) -> None:
+        self._state = state.path
+        self._condition = state.condition
         self.has_learned = False
         """Whether this process has taken part in rounds, by any plan."""
         self._has_waited = False
         self._tried: str | None = None  # the digest of the plan whose start is under way
         self._refused: str | None = None
         self._reason = ""  # as the others are told it
+        self._explanation = ""  # as the owner is told it
         self._watch: DataWatch | None = None
 
     async def wait_for_remedy(self, plan: Plan, data: str | None, router: Router) -> None:
@@ -50,9 +53,12 @@ class Refusals:
         until the owner agrees. Another plan ends the wait from outside, by `PlanChanged`."""
         if plan.digest == self._refused:
             router.otherwise = self._stay_away
+            cause = Cause.AWAITS_CONSENT if self._reason == AWAITS_CONSENT else Cause.PLAN_REFUSED
+            self._condition.note(cause, self._explanation)
             while self._watch is None or not self._watch.has_changed():  # noqa: ASYNC110
                 await asyncio.sleep(LOOK)
             router.otherwise = refuse_for_now
+            self._condition.clear(cause)
             log.info("the data or the consent have changed; trying the federation's plan again")
         if data is not None and (self.has_learned or Floors.stored(self._state) != Floors()):
             self._watch = DataWatch(data)
@@ -64,16 +70,22 @@ class Refusals:
         self.has_learned = True
         self._tried = None
 
+    def would_outlive(self, error: UserError) -> bool:
+        """Tell whether the peer goes on after an error of its start."""
+        may_wait = self.has_learned or self._has_waited or isinstance(error, ConsentError)
+        return may_wait and self._tried is not None
+
     def outlives(self, error: UserError) -> bool:
         """Tell whether the peer goes on after an error of its start, and log that error if so."""
         lacks_consent = isinstance(error, ConsentError)
         self._has_waited |= lacks_consent
-        self._refused = self._tried if self.has_learned or self._has_waited else None
+        self._refused = self._tried if self.would_outlive(error) else None
         self._tried = None
         if self._refused is None:
             return False
         if lacks_consent and self._watch is not None:
             self._reason = AWAITS_CONSENT
+            self._explanation = AWAITS_CONSENT
             self._watch.await_consent(self._state)
             log.warning("%s", error.message)
             log.warning("it waits and sends nothing of its table; any last model stays in use")
@@ -81,6 +93,8 @@ class Refusals:
             log.warning("%s", error.hint)
             return True
         self._reason = "this device cannot follow the plan"
+        reason = "; ".join(filter(None, (error.message, error.hint)))
+        self._explanation = f"cannot follow the changed plan: {reason}"
         log.error("this device cannot follow the changed plan: %s", error.message)
         if error.hint:
             log.error("hint: %s", error.hint)
@@ -96,6 +110,7 @@ def begin_generation(state: StateDirectory, plan: Plan) -> None:
     """Put the state's model aside for one of a later generation. Raises StateError."""
     before = stored_plan(state.path)
     retire_model(state)
+    state.condition.fit = None
     log.info(
         "the operator has changed the federation, so a new model is learned; predictions and "
         "exports use the last one until round %d", plan.rounds,

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import psutil
 
+from peer.base.condition import Ending, HeldFit
 from peer.base.files.formats import STATE
+from peer.base.names import printable
 from peer.errors import StateError, UserError
 from peer.metrics.rows import MetricRow
+from peer.network.wire.conditions import ToldCondition, ToldFit
 from peer.network.wire.messages import Status
+from peer.network.wire.stuck import stuck_causes
+from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.health_file import HealthSchedule
 from peer.storage.run_directory import HEALTH, read_json
@@ -59,38 +66,91 @@ def stored_status(state: StateDirectory, checkpoint: Checkpoint | None) -> Statu
     return Status(finished=checkpoint.t, done=done)
 
 
-async def report_health(state: StateDirectory, look: Callable[[], Health]) -> None:
-    """Write a health file at intervals: its age tells whether the event loop runs."""
-    process = psutil.Process()
-    schedule = HealthSchedule()
+def stored_fit(state: StateDirectory) -> HeldFit | None:
+    """Return the fit that a peer had at its last start, which also says since when."""
+    try:
+        fit = ToldFit.model_validate(read_json(state.path / HEALTH, STATE)["condition"]["fit"])
+    except (UserError, KeyError, TypeError, ValueError):
+        return None
+    return HeldFit(fit.serial, fit.members, fit.since)
 
-    def facts() -> dict[str, Any]:
-        seen = look()
+
+class HealthFile:
+    """The health file of one start of a peer. Its age tells whether the event loop runs.
+
+    Set `plan` and `index` as soon as the peer has them.
+    """
+
+    def __init__(self, state: StateDirectory, look: Callable[[], Health]) -> None:
+        self.plan: Plan | None = None
+        self.index: int | None = None
+        self.failure: StateError | None = None
+        """Why `run` has failed. The other tasks only see that they are cancelled."""
+        self._state = state
+        self._look = look
+        self._process = psutil.Process()
+        self._schedule = HealthSchedule()
+        self._writing = threading.Lock()
+        self._is_running = False
+
+    async def run(self) -> None:
+        """Keep the file fresh until cancelled. Raises StateError if it cannot be written."""
+        self._is_running = True
+        try:
+            while True:
+                facts = self._facts()
+                if self._schedule.take_turn(facts, time.monotonic()):
+                    # A slow disk must not delay answers to pings.
+                    await asyncio.to_thread(self._write, self._report(facts))
+                await asyncio.sleep(HEALTH_INTERVAL)
+        except StateError as error:
+            self.failure = error
+            raise
+        finally:
+            with self._writing:  # a thread that is late must not replace the last file
+                self._is_running = False
+
+    def _write(self, report: dict[str, Any]) -> None:
+        with self._writing:
+            if self._is_running:
+                self._state.write_json(HEALTH, report)
+
+    def end(self, ending: Ending, error: str = "") -> None:
+        """Write how the start has ended, for whoever asks later."""
+        report = self._report(self._facts(ending))
+        if ending is not Ending.INTERRUPTED:
+            report |= {"stopped": True, "error": printable(error, 500)}
+        try:
+            self._state.write_json(HEALTH, report)
+        except StateError:
+            # A full disk has no room for a new file, but the old one's block can be written over.
+            with suppress(OSError), (self._state.path / HEALTH).open("r+b") as file:
+                file.write(json.dumps(report | {"texts": {}, "stuck": []}).encode())
+                file.truncate()
+
+    def _facts(self, ending: Ending | None = None) -> dict[str, Any]:
+        seen = self._look()
+        condition = replace(self._state.condition)  # other threads go on noting
+        told = ToldCondition.of(condition, ending)
+        stuck = stuck_causes(self.plan, told, time.time(), has_begun=bool(seen.status.finished))
         return {
-            "ready": seen.ready,
+            "index": self.index,
+            "ready": seen.ready and not stuck,
             "known": seen.known,
             "left_out": seen.left_out,
             "status": seen.status.model_dump(),
+            "condition": told.model_dump(mode="json"),
+            "texts": {cause: notice.text for cause, notice in condition.notices.items()},
+            "stuck": stuck,
         }
 
-    def report() -> dict[str, Any]:
+    def _report(self, facts: dict[str, Any]) -> dict[str, Any]:
         return {
             **STATE.fields,
             "time": time.time(),
-            "pause": schedule.pause,
-            **facts(),
+            "pause": self._schedule.pause,
+            **facts,
             "tasks": len(asyncio.all_tasks()),
-            "open_files": process.num_fds(),
-            "memory": process.memory_info().rss,
+            "open_files": self._process.num_fds(),
+            "memory": self._process.memory_info().rss,
         }
-
-    try:
-        while True:
-            if schedule.take_turn(facts(), time.monotonic()):
-                # A slow disk must not delay answers to pings.
-                await asyncio.to_thread(state.write_json, HEALTH, report())
-            await asyncio.sleep(HEALTH_INTERVAL)
-    finally:
-        # Whoever asks later hears how it ended; a full disk has been told of elsewhere.
-        with suppress(StateError):
-            state.write_json(HEALTH, report() | {"stopped": True})

@@ -12,13 +12,14 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, TypeVar
 
 import zmq.asyncio
 
 from peer.base.audit import Audit
+from peer.base.condition import Cause, Ending
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, in_own_task
 from peer.errors import ModelMismatchError, PanmeshError, PlanChanged, UserError
@@ -58,12 +59,13 @@ from peer.runtime.allocator import reuse_memory
 from peer.runtime.changes import ModelRetired, Refusals, begin_generation, tell_of_columns
 from peer.runtime.data_source import prior_of
 from peer.runtime.floors import Floors
-from peer.runtime.health import Health, report_health, stored_status
+from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.last_data import remember_data, spare_of
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
 from peer.runtime.start_checks import check_start, in_common
+from peer.runtime.telling import Teller, ending_by
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.generations import finish_retiring, is_behind
@@ -135,6 +137,7 @@ class Peer:
         self._rounds: GossipRounds | Coordinated | None = None
         self._row: MetricRow | None = None
         self._observed = False
+        self._is_double = False
 
     async def run(self) -> Result:
         """Join, learn to the last round, serve until the others have finished, and leave.
@@ -145,10 +148,11 @@ class Peer:
         self._settings.check_addresses()
         with StateDirectory(self._settings.state) as state, Audit(state.path) as self._audit:
             finish_retiring(state)
-            self._refusals = Refusals(state.path)
+            self._refusals = Refusals(state)
             task = asyncio.current_task()
             assert task is not None
             earlier_stops = task.cancelling()
+            self._is_stopping: Callable[[], bool] = lambda: task.cancelling() > earlier_stops
             while True:
                 try:
                     return await in_own_task(partial(self._run, state), "start")
@@ -160,7 +164,7 @@ class Peer:
                     if not (self._settings.is_invited and self._refusals.outlives(error)):
                         raise
                 await self._in_worker(lambda: None)  # a step of the old plan may still write
-                if task.cancelling() > earlier_stops:
+                if self._is_stopping():
                     # A task group that ends with an error swallows a cancellation.
                     raise asyncio.CancelledError
                 self._on_listening = None
@@ -168,6 +172,8 @@ class Peer:
 
     async def _run(self, state: StateDirectory) -> Result:
         """Listen, get the plan and an index, and take part."""
+        state.condition.clear(*Cause)
+        state.condition.has_begun = False
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
         state.spare = await self._in_worker(spare_of, self._settings)
@@ -176,16 +182,27 @@ class Peer:
         names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()
         before_start = stored_status(state, checkpoint)
+        state.condition.fit = None if checkpoint is None else stored_fit(state)
+        health = HealthFile(state, partial(self._health_so_far, before_start))
         self._counters, transport.router.otherwise = transport.counters, refuse_for_now
         # Whoever asks before there is a plan must know who refuses.
         transport.introduce(sender=joining.identity.peer, plan="")
-        async with joining.connected() as start:
+        async with (
+            self._recording_the_end(health),
+            joining.connected() as start,
+            AsyncExitStack() as entered,
+        ):
             start(transport.versions.run(), "versions")
             # From the start: probes must not kill a peer that waits for a node, or reads data.
-            start(report_health(state, partial(self._health_so_far, before_start)), "health")
+            start(health.run(), "health")
             if self._on_listening is not None:
                 self._on_listening(transport.control)
             plan, index = await joining.place(self._plan, checkpoint)
+            health.plan = plan
+            health.index = index
+            transport.plan = plan.digest  # for its own requests; others are told to come again
+            teller = Teller(transport, joining.settings.bootstrap, plan, state.condition)
+            start_inside = await entered.enter_async_context(self._telling(teller, health))
             if self._make_learner is None:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
@@ -197,13 +214,46 @@ class Peer:
             self._audit.allowed = frozenset(contents_of(plan)) if plan.by_sums else None
             transport.versions.plans = (plan.digest, *former_digests(plan))
             context = await self._prepare(
-                joining, state, plan, index, checkpoint=checkpoint, start=start
+                joining, state, plan, index, checkpoint=checkpoint, start=start_inside
             )
             rounds = await self._in_worker(self._make_rounds, context, joining.settings)
             if checkpoint is not None:
                 _resume(rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds)
+
+    @asynccontextmanager
+    async def _recording_the_end(self, health: HealthFile) -> AsyncIterator[None]:
+        """Put into the health file how the block has ended."""
+        try:
+            yield
+        except BaseException as error:
+            ending = self._ending_by(error)
+            health.end(ending, "" if ending is Ending.STOPPED else str(error) or repr(error))
+            raise
+        health.end(Ending.STOPPED)
+
+    @asynccontextmanager
+    async def _telling(self, teller: Teller, health: HealthFile) -> AsyncIterator[Start]:
+        """Tell the nodes the condition while the block runs, and its ending after its tasks'."""
+        try:
+            async with background() as start:
+                start(teller.run(), "teller")
+                yield start
+        except (Exception, asyncio.CancelledError) as error:
+            if not self._is_double:  # the original goes on
+                await teller.end(self._ending_by(health.failure or error))
+            raise
+        await teller.end(Ending.STOPPED)
+
+    def _ending_by(self, error: BaseException) -> Ending:
+        """Return what it means that a start ends by an exception."""
+        is_passing = isinstance(error, asyncio.CancelledError | PlanChanged)
+        if isinstance(error, UserError) and self._settings.is_invited:
+            is_passing = self._refusals.would_outlive(error)
+        if isinstance(error, KeyboardInterrupt) or (is_passing and self._is_stopping()):
+            return Ending.STOPPED
+        return Ending.INTERRUPTED if is_passing else ending_by(error)
 
     async def _prepare(
         self,
@@ -314,6 +364,7 @@ class Peer:
         assert self._preparation is not None
         self._rounds = rounds
         self._refusals.begin_rounds()
+        context.state.condition.has_begun = True
         self._preparation.contacts.join(swarm)
         swarm.serve()
         rounds.serve()
@@ -327,6 +378,7 @@ class Peer:
                 raise PlanChanged
             return result
         finally:
+            self._is_double = swarm.is_double
             if swarm.is_double:  # a copy of a state keeps the original's ports
                 context.state.keep_identity(joining.identity)
 

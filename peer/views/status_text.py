@@ -17,6 +17,7 @@ from peer.metrics.headline import headline_of
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.observing import overview
 from peer.observing.federation_log import Event, FederationLog
+from peer.observing.fit_text import fit_lines
 from peer.observing.presence import Presence
 from peer.plan import Plan
 from peer.views.terminal import LiveView, cluster_mark, table
@@ -34,6 +35,8 @@ STYLES: Mapping[str, str] = {
     Presence.FINISHED: "green",
     Presence.REVOKED: "dim",
     Presence.WITHDRAWN.word: "dim",
+    "failed": "bold red",
+    "waiting": "yellow",
     "gain": "green",
     "loss": "bold red",
 }
@@ -60,7 +63,7 @@ def _status(log: FederationLog) -> list[RenderableType]:
     parts = problems(log)
     if log.trouble and log.is_over:
         parts.insert(0, Text(log.trouble))
-    parts += [Text(f"{log.name}: {overview.state_line(log)}"), *_gain(log), Text()]
+    parts += [Text(f"{log.name}: {overview.state_line(log)}"), *learning(log), *_gain(log), Text()]
     rows = []
     for index in log.peers:
         cells = overview.health_cells(log, index)
@@ -76,6 +79,12 @@ def _status(log: FederationLog) -> list[RenderableType]:
 def problems(log: FederationLog) -> list[RenderableType]:
     """Return a red line for each thing that is wrong."""
     return [Text(line, "bold red") for line in overview.problems(log)]
+
+
+def learning(log: FederationLog) -> list[RenderableType]:
+    """Return whose rows the models hold, and what is awaited, under way or left out."""
+    notes = overview.finding_lines(log, are_stuck=False)
+    return [*map(Text, fit_lines(log)), *(Text(line, "yellow") for line in notes)]
 
 
 def gain_and_partners(log: FederationLog) -> list[RenderableType]:

@@ -29,7 +29,8 @@ _NAMES = (
 )
 _PROGRESS = (
     "row t cluster precision recall bag_size bag neighbours payload_sent payload_received "
-    "wire_sent wire_received exchanges late missing epsilon overall"
+    "wire_sent wire_received exchanges late missing epsilon overall condition notices cause since "
+    "fit ending is_outside"
 )
 STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS}".split()}
 """The fields that what-leaves.md allows under share = "sums", by what they are part of."""
@@ -79,6 +80,8 @@ class Wiretap:
                 found |= _fields(msgpack.unpackb(Signed.unpack(header, limit=2**16).payload))
             elif way == "zmq":
                 fields = msgpack.unpackb(header)
+                if fields["kind"] == "tell-condition":
+                    fields["condition"] = json.loads(fields["condition"])
                 found |= _fields(fields) | _content(fields["kind"], b"".join(chunks))
         return found - STATED
 

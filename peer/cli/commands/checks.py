@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from peer.base.names import printable
 from peer.base.user_code import import_module
 from peer.cli import table_options as table
 from peer.cli.parsing import Flags
@@ -28,7 +29,8 @@ def health(
     context: typer.Context,
     state: State = None,
     ready: Annotated[
-        bool, typer.Option("--ready", help="Also require that it has found another peer.")
+        bool,
+        typer.Option("--ready", help="Also require that it has found a peer, and is not stuck."),
     ] = False,
     finished: Annotated[
         bool, typer.Option("--finished", help="Count a peer that has finished as healthy.")
@@ -55,12 +57,19 @@ def _health(state: Path, *, ready: bool, finished: bool) -> tuple[bool, str]:
         last, found = report["status"]["finished"], bool(report["ready"])
         done = bool(report["status"].get("done"))
         is_silent = is_overdue(report, time.time())
+        stuck = [str(report["texts"][cause]) for cause in report.get("stuck", ())]
     except (OSError, ValueError, KeyError, TypeError):
         return False, f"no peer has run in {state}"
     # The lock shows the end of a process long before its next file is missed.
     healthy = not (is_silent or (abs(age) >= LATENESS and is_deserted(state)))
     word = "alive" if healthy else "finished and gone" if done else "silent"
-    if healthy and ready:
+    if report.get("stopped") and not done:
+        healthy = False
+        word = f"ended with an error ({report['error']})" if report.get("error") else "stopped"
+    elif healthy and ready and stuck:
+        healthy = False
+        word = f"alive, but stuck ({printable('; '.join(stuck), 1000)})"
+    elif healthy and ready:
         healthy, word = found, "ready" if found else "alive, but it has found no other peer"
     return healthy or (finished and done), f"{word}: heard of {age:.0f} s ago, after round {last}"
 

@@ -12,7 +12,7 @@ _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
     "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share",
     "columns": "description guess",
-    "progress": "observed conclusion",
+    "progress": "observed conclusion tell-condition",
     "model": "model parcel",
     "sketch": "sketches entries",
     "errors": "summary report",
@@ -85,7 +85,7 @@ def _columns(plan: Plan) -> str:
 
 
 def _progress(plan: Plan) -> str:
-    rounds = "its rounds, partners and traffic"
+    rounds = "its rounds, partners and traffic, what it waits for, why it has ended"
     if not plan.hides_scores:
         return f"{rounds}, its scores on its test rows, and its verdict"
     return (

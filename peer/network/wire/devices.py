@@ -10,6 +10,7 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter
 from peer.base.files.checksummed import Checksummed
 from peer.metrics.difference import Overall
 from peer.metrics.verdict import OMITTED_IF_NONE, Score, Verdict
+from peer.network.wire.conditions import ToldCondition
 from peer.network.wire.messages import Index, PeerId, Round
 
 DEVICES: Final = "devices.json"
@@ -43,7 +44,7 @@ class DeviceReport(BaseModel):
     headline metric there. `path`: direct if it can be dialled, relayed if not, empty if that is not
     known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
     Under `share = "sums"` it tells only the `overall` verdict. A revoked device `has_left` if that
-    was its own wish.
+    was its own wish. `condition` is the last that it told; a device of release 0.4.0 tells none.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -61,6 +62,7 @@ class DeviceReport(BaseModel):
     partners: tuple[Index, ...] = ()
     overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
     has_left: Annotated[bool | None, OMITTED_IF_NONE] = None
+    condition: Annotated[ToldCondition | None, OMITTED_IF_NONE] = None
 
 
 REPORTS = TypeAdapter(list[DeviceReport])

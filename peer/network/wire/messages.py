@@ -330,7 +330,7 @@ class PingRequest(Request[Pong]):
 
 
 class Done(Reply):
-    """Reply to `Leave`, `Conclusion` and `Guess`: noted."""
+    """Reply to `Leave`, `Conclusion`, `TellCondition` and `Guess`: noted."""
 
     kind: Literal["done"] = "done"
 
@@ -605,6 +605,17 @@ class Conclusion(Request[Done]):
     verdict: Annotated[Verdict | None, OMITTED_IF_NONE] = None
     partners: Indices = ()
     overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
+
+
+class TellCondition(Request[Done]):
+    """To the bootstrap node: my `condition` as JSON, and the Unix `time` by my clock.
+
+    Release 0.4.0 does not know this kind: see `peer.network.wire.conditions`.
+    """
+
+    kind: Literal["tell-condition"] = "tell-condition"
+    condition: Annotated[str, Field(max_length=24_000)]
+    time: Annotated[float, Field(ge=0, le=1e11)]
 
 
 class Guess(Request[Done]):

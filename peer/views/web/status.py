@@ -8,6 +8,7 @@ from peer.metrics import verdict_text
 from peer.metrics.formatting import columns_of
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
+from peer.observing.fit_text import fit_lines
 from peer.views.web import charts, intervals
 from peer.views.web.parts import Lines, PeerTable, heading, show_chart
 
@@ -29,6 +30,8 @@ class Health:
         self._well = ui.label("Nothing is wrong.")
         self._well.classes("w-full rounded p-3 mb-2 text-base bg-green-800 text-white")
         self._facts = ui.label().classes("text-base").props("role=status")
+        self._fits = Lines("text-base")
+        self._notes = Lines("w-full mt-2 pl-3 text-base border-l-4 border-amber-500")
 
     def draw(self) -> None:
         """Show what the log has now."""
@@ -39,6 +42,8 @@ class Health:
         self._well.visible = log.is_healthy and log.is_settled and not warnings
         line = overview.state_line(log)
         self._facts.text = f"{line[0].upper()}{line[1:]}."
+        self._fits.show([f"{sentence}." for sentence in fit_lines(log)])
+        self._notes.show(overview.finding_lines(log, are_stuck=False))
 
 
 class Peers:

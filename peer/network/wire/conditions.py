@@ -1,0 +1,119 @@
+"""A device's `Condition` as others get it, and the messages that bring it to a bootstrap node.
+
+Earlier nodes count an unknown message as an offence, so a device asks first by `GREETING`. A node
+that takes conditions answers with a receipt: the digest of what it holds of that device. The device
+tells its condition whenever the receipt is another, so a restarted or restored node is mended too.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Annotated, Final
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from peer.base.condition import Cause, Condition, Ending
+from peer.base.names import printable
+from peer.network.wire.messages import Index, Pong
+from peer.plan import Plan
+
+MAX_NAMES: Final = 32
+MAX_MEMBERS: Final = 1024
+RECEIPT_INTERVAL: Final = 30.0
+"""Seconds between two requests for a receipt, while a device's condition stays the same."""
+_RECEIPT: Final = ".condition.invalid:0"
+_NAMING: Final = (Cause.CLASSES_LEFT_OUT, Cause.COLUMNS_LEFT_OUT, Cause.COLUMNS_LACKING)
+_LATEST: Final = 1e11
+
+_Time = Annotated[float, Field(ge=0, le=_LATEST)]
+_Members = Annotated[tuple[Index, ...], Field(max_length=MAX_MEMBERS)]
+_Name = Annotated[str, Field(max_length=64)]
+
+
+class _Told(BaseModel):
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+
+class ToldNotice(_Told):
+    """A `Notice` without its text. The `cause` may be one that only a later release knows."""
+
+    cause: Annotated[str, Field(pattern=r"^[a-z-]{1,40}$")]
+    since: _Time
+    members: _Members = ()
+    names: Annotated[tuple[_Name, ...], Field(max_length=MAX_NAMES)] = ()
+
+
+class ToldFit(_Told):
+    """A `HeldFit`."""
+
+    serial: Annotated[int, Field(ge=0, lt=2**63)]
+    members: _Members
+    since: _Time | None = None
+
+
+class ToldCondition(_Told):
+    """A device's notices and fit, and its `ending` if these are its last words.
+
+    A device `is_outside` while it waits before its rounds, where it gives no other sign of life.
+    """
+
+    notices: Annotated[tuple[ToldNotice, ...], Field(max_length=32)] = ()
+    fit: ToldFit | None = None
+    ending: Ending | None = None
+    is_outside: bool = False
+
+    @classmethod
+    def of(cls, condition: Condition, ending: Ending | None = None) -> ToldCondition:
+        """Return all of a condition but its texts, with long lists and names cut short."""
+        notices = tuple(
+            ToldNotice(
+                cause=cause.value,
+                since=notice.since,
+                members=notice.members[:MAX_MEMBERS],
+                names=tuple(map(printable, notice.names[:MAX_NAMES])),
+            )
+            for cause, notice in sorted(condition.notices.items())
+        )
+        fit = None
+        if (held := condition.fit) is not None:
+            fit = ToldFit(serial=held.serial, members=held.members[:MAX_MEMBERS], since=held.since)
+        return cls(notices=notices, fit=fit, ending=ending, is_outside=condition.is_outside)
+
+    def notice(self, cause: Cause) -> ToldNotice | None:
+        """Return the notice of a cause, if there is one."""
+        return next((notice for notice in self.notices if notice.cause == cause), None)
+
+    def for_others(self, plan: Plan) -> ToldCondition:
+        """Return what may leave the device. Where the plan fixes the encoding, no table's summary
+        is sent, so nothing is said of its classes and columns here either."""
+        tells_names = not (plan.has_noise or plan.encoding.columns or plan.start)
+        notices = tuple(
+            notice if notice.cause in _NAMING else notice.model_copy(update={"names": ()})
+            for notice in self.notices
+            if notice.cause not in _NAMING or (tells_names and notice.names)
+        )
+        return self.model_copy(update={"notices": notices})
+
+    def shifted(self, seconds: float) -> ToldCondition:
+        """Return the same by a clock that is `seconds` ahead of the device's."""
+
+        def later(since: float) -> dict[str, float]:
+            return {"since": min(max(since + seconds, 0.0), _LATEST)}
+
+        notices = tuple(notice.model_copy(update=later(notice.since)) for notice in self.notices)
+        fit = self.fit
+        if fit is not None and fit.since is not None:
+            fit = fit.model_copy(update=later(fit.since))
+        return self.model_copy(update={"notices": notices, "fit": fit})
+
+
+def receipt_for(plan_digest: str, condition: str) -> str:
+    """Return the receipt for the JSON of a condition. It has the form of an address, because
+    `Pong.unanswered` carries it: earlier releases accept that field, and ignore it there."""
+    digest = hashlib.sha256(f"{plan_digest} {condition}".encode()).hexdigest()
+    return f"tcp://{digest[:16]}{_RECEIPT}"
+
+
+def receipt_in(pong: Pong) -> str | None:
+    """Return the receipt in the answer to a `GREETING`; None from a node that takes none."""
+    return next((entry for entry in pong.unanswered if entry.endswith(_RECEIPT)), None)

@@ -1,0 +1,168 @@
+"""What status says of a federation's learning, and which of that makes it unhealthy.
+
+`findings` is pure: it is given all that was heard, and the time. Names are users' text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from peer.base.condition import Cause, Ending
+from peer.base.names import name_key, printable, shown
+from peer.metrics.formatting import clock_time, peer_names
+from peer.network.wire.conditions import ToldNotice
+from peer.network.wire.devices import AWAITS_CONSENT
+from peer.network.wire.stuck import stuck_causes
+from peer.observing.presence import GONE, NO_MEMBER, Presence, Sighting
+from peer.plan import Plan
+from peer.plan.tables.common import LEAST_MEMBERS
+
+PAUSED: Final = "paused"
+"""The cause of the finding that too few members are running."""
+ENDINGS: Final[Mapping[Ending, str]] = {
+    Ending.ERROR: "has ended with an error; its own log has the reason",
+    Ending.DISK_FULL: "has ended because its disk is full; make room, and start it again",
+}
+WORDS: Final[Mapping[str, str]] = {
+    Cause.AWAITS_START: "the rounds begin when more devices are running",
+    Cause.AWAITS_COMPANY: "the rounds are paused, because too few other devices are within reach",
+    Cause.AWAITS_COORDINATOR: "the rounds are paused, because the coordinator does not answer",
+    Cause.AWAITS_THREE: f"a fit of the common models waits until {LEAST_MEMBERS} members are "
+    "running together",
+    Cause.AWAITS_LISTED: "no sum is joined until two of the owner's --members are running",
+    Cause.AWAITS_CONTRIBUTORS: "the next fit waits for {members}, whose rows it would lose; the "
+    "present models stay in use",
+    Cause.FITTING: "a fit of the common models is running",
+    Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",
+    Cause.BUDGET_SPENT: "there is no common model, and too little epsilon is left to fit one; "
+    "bootstrap change --epsilon sets a higher total",
+    Cause.UNKNOWN_TO_NODE: "the bootstrap node does not know this member",
+    Cause.NODE_BEHIND: "the bootstrap node serves an earlier plan than the one in use here",
+    Cause.PLAN_REFUSED: "cannot follow the changed plan; its own log has the reason",
+    Cause.AWAITS_CONSENT: AWAITS_CONSENT,
+    Cause.TABLE_ABSENT: "the table is missing; any last model stays in use",
+    Cause.TABLE_REFUSED: "the changed table is refused, so no new rows are learned; peer status "
+    "--state on the device has the reason",
+    Cause.TABLE_SHRUNK: "the table has lost most of its rows; the model stays until the owner "
+    "restores the table, or confirms it by peer agree",
+    Cause.CLASSES_LEFT_OUT: "the rows of the class {names} are left out, because the models lack "
+    "it; {change} would bring it in",
+    Cause.COLUMNS_LEFT_OUT: "the column {names} is left out; {change} would bring it in",
+    Cause.COLUMNS_LACKING: "the table lacks the column {names}, which counts as missing",
+}
+"""What others are told of each cause. An owner reads the notice's own text instead."""
+_RUNNING: Final = (Presence.ALIVE, Presence.JOINING)
+_ABOUT_ONE: Final = (Cause.PLAN_REFUSED, Cause.AWAITS_CONSENT)
+"""Causes whose words have one device as their subject."""
+
+
+class Finding(NamedTuple):
+    """Something that holds at some `peers`, or of the federation if there are none, `since` a Unix
+    time if that is known. If it `is_stuck`, learning needs a person, and status is unhealthy."""
+
+    cause: str
+    text: str
+    is_stuck: bool
+    peers: tuple[int, ...] = ()
+    since: float | None = None
+
+    def line(self, plan: Plan) -> str:
+        """Return it as people read it."""
+        who = f"{peer_names(plan, self.peers)}: " if self.peers else ""
+        since = "" if self.since is None else f" (since {clock_time(self.since)})"
+        return f"{who}{self.text}{since}"
+
+
+def findings(
+    plan: Plan, sightings: Mapping[int, Sighting], now: float, *, partial: bool
+) -> list[Finding]:
+    """Return what there is to say at `now` Unix seconds; devices that say the same share a finding.
+
+    `partial`: the sightings are of some members only, so nothing follows from the others' absence.
+    """
+    members = {i: seen for i, seen in sorted(sightings.items()) if seen.presence not in NO_MEMBER}
+    pause = None if partial else _pause(plan, members)
+    merged: dict[object, Finding] = {}
+    for found in (*_noticed(plan, members, now, partial=partial), *_columns(plan, members)):
+        if pause is not None and found.cause in (Cause.AWAITS_COMPANY, Cause.AWAITS_START):
+            continue  # the pause says so, and names who is awaited
+        key = (found.text, found.is_stuck, found.peers if found.cause in _ABOUT_ONE else ())
+        if (same := merged.setdefault(key, found)) is not found:
+            since = min(filter(None, (same.since, found.since)), default=None)
+            merged[key] = same._replace(peers=same.peers + found.peers, since=since)
+    return [*([] if pause is None else [pause]), *merged.values()]
+
+
+def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
+    """Return that too few members run for the next round, if that is so. This needs no notice, so
+    it also holds for devices of earlier releases."""
+    absent = [index for index, seen in members.items() if seen.presence in GONE]
+    running = len(members) - len(absent)
+    front = max((seen.round for seen in members.values()), default=0)
+    needed = 1
+    if not front and len(members) >= plan.quorum:
+        needed = plan.quorum
+    elif plan.until == "open" and front >= plan.rounds and _needs_company(plan):
+        needed = min(LEAST_MEMBERS, plan.places) if plan.by_sums else 2
+    if running >= needed or not members:
+        return None
+    why = "no device is running"
+    if running:
+        why = f"it needs {needed} running devices, and has {running}"
+    remedy = f"it waits for {peer_names(plan, absent)}" if absent else "more must join"
+    return Finding(PAUSED, f"learning is paused: {why}; {remedy}", is_stuck=True)
+
+
+def _needs_company(plan: Plan) -> bool:
+    return not (plan.traits.is_alone or plan.traits.is_central or plan.epsilon)
+
+
+def _noticed(
+    plan: Plan, members: Mapping[int, Sighting], now: float, *, partial: bool
+) -> Iterator[Finding]:
+    """Yield a finding for each notice of a running device, but for columns that others tell of."""
+    has_begun = any(seen.round for seen in members.values())
+    has_begun |= not partial and len(members) >= plan.quorum
+    # While one is still reading its table, the others' wait for the start is in order.
+    has_begun &= partial or all(seen.presence is not Presence.JOINING for seen in members.values())
+    for index, seen in members.items():
+        if seen.condition is None or seen.presence not in _RUNNING:
+            continue
+        stuck = stuck_causes(plan, seen.condition, now, has_begun=has_begun)
+        for notice in seen.condition.notices:
+            text = seen.texts.get(notice.cause)
+            if not text and notice.cause != Cause.COLUMNS_LEFT_OUT:
+                text = _words(plan, notice)
+            if text:
+                since = None if notice.names else notice.since
+                is_stuck = notice.cause in stuck
+                yield Finding(notice.cause, printable(text, 1000), is_stuck, (index,), since)
+
+
+def _words(plan: Plan, notice: ToldNotice) -> str:
+    # Only a federation with tickets, whose devices have names, can be changed.
+    change = "bootstrap change" if plan.devices else "a new start with fresh states"
+    return WORDS.get(notice.cause, notice.cause).format(
+        members=peer_names(plan, notice.members), names=shown(notice.names), change=change
+    )
+
+
+def _columns(plan: Plan, members: Mapping[int, Sighting]) -> Iterator[Finding]:
+    """Yield which columns are left out, and whether enough members have them for a change."""
+    cause = Cause.COLUMNS_LEFT_OUT
+    holders: dict[str, dict[int, str]] = {}
+    for index, seen in members.items():
+        notice = None if seen.condition is None else seen.condition.notice(cause)
+        if notice is not None and cause not in seen.texts:
+            for name in notice.names:
+                holders.setdefault(name_key(name), {})[index] = name
+    names_at: dict[tuple[int, ...], list[str]] = {}
+    for spellings in holders.values():
+        names_at.setdefault(tuple(spellings), []).append(spellings[min(spellings)])
+    needed = max(len(members) // 2 + 1, LEAST_MEMBERS if plan.by_sums else 1)
+    for peers, names in names_at.items():
+        text = _words(plan, ToldNotice(cause=cause, since=0, names=tuple(names)))
+        if len(peers) < needed:
+            text = f"the column {shown(names)} is left out; {needed} members must have it first"
+        yield Finding(cause, text, is_stuck=False, peers=peers)

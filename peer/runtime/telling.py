@@ -1,0 +1,93 @@
+"""Brings a device's condition to its bootstrap nodes, and tells them how the device has ended."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import math
+import os
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from peer.base.condition import Condition, Ending
+from peer.errors import PanmeshError, ProtocolError, RefusedError, UnreachableError
+from peer.network.transport.transport import Transport
+from peer.network.wire.address import dial_address
+from peer.network.wire.conditions import RECEIPT_INTERVAL, ToldCondition, receipt_for, receipt_in
+from peer.network.wire.messages import GREETING, Reason, TellCondition
+from peer.plan import Plan
+
+LOOK: Final = 2.0
+"""Seconds between two looks whether the condition has changed."""
+PATIENCE: Final = 10.0
+LAST_WORD: Final = 1.5
+"""Seconds for which an ending device tries to say why it ends."""
+AFTER_REFUSAL: Final = 600.0
+"""Seconds until a node that has refused is asked again: it logs each refusal."""
+
+
+def ending_by(error: BaseException) -> Ending:
+    """Return the ending of a device that an error ends."""
+    # Errors of the disk are passed on in words, from many places.
+    is_full = any(os.strerror(code) in str(error) for code in (errno.ENOSPC, errno.EDQUOT))
+    return Ending.DISK_FULL if is_full else Ending.ERROR
+
+
+class Teller:
+    """Tells the `bootstrap` nodes as much of a condition as the plan lets leave."""
+
+    def __init__(
+        self, transport: Transport, bootstrap: Sequence[str], plan: Plan, condition: Condition
+    ) -> None:
+        self._transport = transport
+        self._nodes = [dial_address(address) for address in bootstrap]
+        self._plan = plan
+        self._condition = condition
+
+    async def run(self) -> None:
+        """Keep the nodes up to date until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            for address in self._nodes:
+                group.create_task(self._keep_told(address), name="tell-condition")
+
+    async def end(self, ending: Ending) -> None:
+        """Try briefly to tell the nodes how the device ends."""
+
+        async def tell(address: str) -> None:
+            with suppress(PanmeshError, TimeoutError):
+                async with asyncio.timeout(LAST_WORD):
+                    await self._tell(address, ending)
+
+        await asyncio.gather(*map(tell, self._nodes))
+
+    async def _keep_told(self, address: str) -> None:
+        condition = self._condition
+        told: object = None
+        due = -math.inf
+        retry = LOOK
+        while True:
+            current = (condition.notices, condition.fit, condition.has_begun)
+            if current != told or time.monotonic() >= due:
+                try:
+                    await self._tell(address)
+                except (UnreachableError, ProtocolError, RefusedError) as error:
+                    if isinstance(error, RefusedError) and error.reason == Reason.BAD_REQUEST:
+                        await asyncio.sleep(AFTER_REFUSAL)
+                    due = time.monotonic() + retry
+                    retry = min(2 * retry, RECEIPT_INTERVAL)
+                else:
+                    due = time.monotonic() + RECEIPT_INTERVAL
+                    retry = LOOK
+                told = current
+            await asyncio.sleep(LOOK)
+
+    async def _tell(self, address: str, ending: Ending | None = None) -> None:
+        """Tell a node the condition if it takes one and lacks it. Raises as a request does."""
+        pong, _ = await self._transport.request(address, GREETING, timeout=PATIENCE)
+        told = ToldCondition.of(self._condition, ending).for_others(self._plan)
+        text = told.model_dump_json(exclude_defaults=True)
+        if receipt_in(pong) not in (None, receipt_for(self._transport.plan, text)):
+            message = TellCondition(condition=text, time=time.time())
+            await self._transport.request(address, message, timeout=PATIENCE)
