@@ -56,6 +56,8 @@ log = logging.getLogger(__name__)
 
 SWEEP = 1.0
 """Seconds between two looks for the lost."""
+OVERSLEPT = 2.0
+"""Seconds by which a look must be late for the node to conclude that it was suspended."""
 HEALTH_INTERVAL = 2.0
 """Seconds between two looks for news that belong into the health file."""
 PREVIEW_PATIENCE = 4.0
@@ -205,7 +207,10 @@ class BootstrapNode:
             start(self._entrance.run(), "entrance")
             start(self._try_addresses(), "try-addresses")
             while not (self._exit_when_done and self._progress.is_concluded):
+                before = time.monotonic()
                 await asyncio.sleep(SWEEP)
+                if time.monotonic() > before + SWEEP + OVERSLEPT:
+                    self._peers.excuse_silence()
                 self._sweep()
 
     @property

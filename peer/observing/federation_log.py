@@ -453,13 +453,15 @@ class FederationLog:
                 return "stopped before its last round"
             case Presence.WAITED if row is None:
                 return str(Presence.WAITED)
-            case Presence.ALIVE if row is not None and self._should_keep_up(seen):
-                front = max(own.t for i, own in self._last.items() if self.presence(i) in HERE)
-                behind = front - seen.round
-                if behind > max(5, self.plan.network.history):
-                    return f"{behind} rounds behind"
             case Presence.LEFT | Presence.REVOKED | Presence.WITHDRAWN:
                 return ""
+        return self._fault_in_rounds(seen, row)
+
+    def _fault_in_rounds(self, seen: Sighting, row: MetricRow | None) -> str:
+        if seen.presence is Presence.ALIVE and row is not None and self._should_keep_up(seen):
+            front = max(last.t for i, last in self._last.items() if self.presence(i) in HERE)
+            if (behind := front - seen.round) > max(5, self.plan.network.history):
+                return f"{behind} rounds behind"
         # A refusal is all that is heard where the device or the node is of release 0.4.0.
         if seen.refusal and not seen.is_outside:
             return seen.refusal

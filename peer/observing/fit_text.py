@@ -11,7 +11,7 @@ def fit_lines(log: FederationLog) -> list[str]:
     """Return a sentence for each fit that members hold, and one about those that have none."""
     plan = log.plan
     fits = log.fits()
-    lines = []
+    lines: list[str] = []
     for fit, holders in fits.items():
         if lines and all(log.presence(index) in GONE for index in holders):
             continue  # they get the newer models when they return

@@ -115,11 +115,16 @@ class HealthFile:
             if self._is_running:
                 self._state.write_json(HEALTH, report)
 
-    def end(self, ending: Ending, error: str = "") -> None:
+    def end(self, ending: Ending, error: BaseException | None = None) -> None:
         """Write how the start has ended, for whoever asks later."""
         report = self._report(self._facts(ending))
         if ending is not Ending.INTERRUPTED:
-            report |= {"stopped": True, "error": printable(error, 500)}
+            report["stopped"] = True
+        if ending in (Ending.ERROR, Ending.DISK_FULL):
+            words = repr(error)
+            if isinstance(error, UserError | StateError):
+                words = "; ".join(filter(None, (error.message, error.hint)))
+            report["error"] = printable(words, 500)
         try:
             self._state.write_json(HEALTH, report)
         except StateError:

@@ -228,8 +228,7 @@ class Peer:
         try:
             yield
         except BaseException as error:
-            ending = self._ending_by(error)
-            health.end(ending, "" if ending is Ending.STOPPED else str(error) or repr(error))
+            health.end(self._ending_by(error), error)
             raise
         health.end(Ending.STOPPED)
 

@@ -21,6 +21,7 @@ _KINDS = {message: kind for kind, messages in _WIRE.items() for message in messa
 _TOPICS = {
     "ready": "presence", "offer": "handshake", "list": "handshake", "part": MASKED,
     "scales": MASKED, "total": "total", "last": "total", "mean": "total", "common": "total",
+    "edition": "presence", "held": "total",
 }  # fmt: skip
 
 

@@ -69,6 +69,7 @@ def site_report(state: Path, data: str | None = None) -> str:
     return _template().render(
         plan=plan, seen=seen, name=records.name_of(state), gain=records.gain(seen),
         is_earlier=folder != state, sent=records.departures(state, stored_plan(state) or plan),
+        is_alone=folder.parent == state / "alone",
         today=time.strftime("%Y-%m-%d %H:%M"), **page,
     )  # fmt: skip
 

@@ -75,7 +75,8 @@ def test_a_death_comes_first_then_gain_then_partners(
 
 @pytest.mark.parametrize("state", ["revoked", "invited", "expired", "left"])
 def test_who_is_not_expected_is_no_fault(state: str) -> None:
-    log = log_of(OPEN, [report(0, "a", "alive", round=50), report(1, "b", state)])
+    learning = [report(0, "a", "alive", round=50), report(2, "c", "alive", round=50)]
+    log = log_of(OPEN, [*learning, report(1, "b", state)])
     assert log.is_healthy
     assert log.summary()["peers"][1]["state"] == state
 
@@ -185,12 +186,12 @@ def test_who_has_left_by_its_own_wish_is_not_called_revoked(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     gone = report(1, "b", "revoked", round=50, has_left=True, verdict=GAIN, verdict_round=40)
-    log = log_of(OPEN, [report(0, "a", "alive", round=50), gone])
+    log = log_of(OPEN, [report(0, "a", "alive", round=50), gone, report(2, "c", "alive", round=50)])
     assert print_status(log, as_json=False)
     text = capsys.readouterr().out
     assert "1 left by its own wish" in text and "revoked" not in text
     assert log.summary()["peers"][1]["state"] == "withdrawn"
-    assert log.members == [0] and not log.verdicts()
+    assert log.members == [0, 2] and not log.verdicts()
 
 
 def test_a_watched_state_starts_anew_with_a_changed_federation(tmp_path: Path) -> None:
