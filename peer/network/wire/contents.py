@@ -4,15 +4,24 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from peer.network.wire.messages import Collect, Message, Posted, Request, Share, Shared
+from peer.network.wire.messages import (
+    Collect,
+    Message,
+    Posted,
+    Request,
+    Share,
+    Shared,
+    TellCondition,
+)
 from peer.plan import Plan
 
 MASKED = "masked-sum"
 _WIRE = {
     "presence": "enrol announce members known ping pong ping-request leave done await reached meet "
-    "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share",
+    "met sync shared refused probe lookup pull consult collect fetch fetch-start describe share "
+    "tell-condition",
     "columns": "description guess",
-    "progress": "observed conclusion tell-condition",
+    "progress": "observed conclusion",
     "model": "model parcel",
     "sketch": "sketches entries",
     "errors": "summary report",
@@ -39,6 +48,8 @@ def kind_of(message: Message, request: Request[Any] | None = None) -> str:
         return _TOPICS.get(request.topic.split()[0], message.kind)
     if isinstance(message, Shared) and isinstance(request, Share):
         return "columns"
+    if isinstance(message, TellCondition) and '"names":' in message.condition:
+        return "columns"  # it names classes or columns that are left out
     return _KINDS.get(message.kind, message.kind)
 
 
@@ -49,7 +60,9 @@ def contents_of(plan: Plan) -> dict[str, Content]:
     score = "" if plan.hides_scores else ", and its score"
     found = {
         "handshake": Content("public keys and signatures", anybody),
-        "presence": Content(f"this device's name, address and round{score}", anybody),
+        "presence": Content(
+            f"this device's name, address, round and what it waits for{score}", anybody
+        ),
         "columns": Content(_columns(plan), anybody),
         "progress": Content(_progress(plan), watchers),
     }
@@ -86,7 +99,7 @@ def _columns(plan: Plan) -> str:
 
 
 def _progress(plan: Plan) -> str:
-    rounds = "its rounds, partners and traffic, what it waits for, why it has ended"
+    rounds = "its rounds, partners and traffic"
     if not plan.hides_scores:
         return f"{rounds}, its scores on its test rows, and its verdict"
     return (

@@ -614,7 +614,7 @@ class TellCondition(Request[Done]):
     """
 
     kind: Literal["tell-condition"] = "tell-condition"
-    condition: Annotated[str, Field(max_length=24_000)]
+    condition: Annotated[str, Field(max_length=24_000)] = "{}"
     time: Annotated[float, Field(ge=0, le=1e11)]
 
 
