@@ -67,6 +67,7 @@ nav:
       - Using the model: guides/using-the-model.md
       - A site's report: guides/site-report.md
       - Changing a federation: guides/changing.md
+      - Behind a web proxy: guides/proxy.md
       - Running as a service: guides/service.md
       - Deployment: guides/deployment.md
       - Extending: guides/extending.md
