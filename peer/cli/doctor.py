@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from peer.base.files.secrets import check_keeps_secrets
 from peer.base.logs import collected_warnings
 from peer.cli import what_leaves
 from peer.cli.process import harmless
@@ -169,6 +170,11 @@ def _disk(settings: PeerSettings) -> Iterator[Finding]:
     if not nearest.is_dir() or not os.access(nearest, os.W_OK | os.X_OK):
         yield Finding("disk", Level.FAILED, f"cannot write to {nearest}", "give another --state")
         return
+    try:
+        check_keeps_secrets(state)
+    except UserError as error:
+        needs_key = settings.is_invited or settings.federation is not None
+        yield Finding("disk", Level.FAILED if needs_key else Level.WARNING, str(error), error.hint)
     try:
         checkpoint = newest_checkpoint(state)
     except StateError as error:

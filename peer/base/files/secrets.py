@@ -8,6 +8,7 @@ nobody inside can change the mode. [choice] On a read-only mount the mode does n
 from __future__ import annotations
 
 import os
+import tempfile
 from contextlib import suppress
 from pathlib import Path
 from typing import IO
@@ -18,6 +19,7 @@ from peer.errors import UserError
 
 MAX_SECRET = 65_536
 """Bytes of a file with a secret that a person wrote."""
+_ELSEWHERE = "another disk (in WSL, your Linux home)"
 
 
 def read_secret_file(path: Path, limit: int) -> bytes:
@@ -32,7 +34,13 @@ def read_secret_file(path: Path, limit: int) -> bytes:
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}") from None
     if exposed:
-        raise UserError(f"{path} holds a secret that others can read", f"chmod 600 {path}")
+        hint = f"chmod 600 {path}"
+        if not _keeps_modes(path.resolve().parent):
+            hint = (
+                f"its file system keeps no modes: move it, or the --state that holds it, to "
+                f"{_ELSEWHERE}, and chmod 600 it there"
+            )
+        raise UserError(f"{path} holds a secret that others can read", hint)
     if len(content) > limit:
         raise UserError(f"{path} is longer than {limit} bytes")
     return content
@@ -43,6 +51,27 @@ def _is_exposed(file: IO[bytes]) -> bool:
     if not os.fstat(file.fileno()).st_mode & 0o077:
         return False
     return not os.fstatvfs(file.fileno()).f_flag & os.ST_RDONLY
+
+
+def check_keeps_secrets(directory: Path) -> None:
+    """Raise UserError if other users could read any file in a directory, which need not exist."""
+    if not _keeps_modes(directory.resolve()):
+        raise UserError(
+            f"no file in {directory} can be private: its file system keeps no modes",
+            f"use a directory on {_ELSEWHERE}, as in --state ~/panmesh-state; tables can stay",
+        )
+
+
+def _keeps_modes(directory: Path) -> bool:
+    """Try mode 0600 on an empty file. FAT, many shares and Windows drives in WSL ignore it."""
+    try:
+        nearest = next(path for path in (directory, *directory.parents) if path.exists())
+        with tempfile.NamedTemporaryFile(dir=nearest, prefix=".mode-") as probe:
+            with suppress(OSError):  # some of them refuse it
+                os.fchmod(probe.fileno(), 0o600)
+            return not _is_exposed(probe)
+    except OSError:
+        return True  # whoever writes there meets the real cause
 
 
 def close_to_group(path: Path) -> None:

@@ -31,7 +31,7 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from peer.base.files.secrets import read_secret_file, write_secret_file
+from peer.base.files.secrets import check_keeps_secrets, read_secret_file, write_secret_file
 from peer.base.files.user_files import without_mark
 from peer.errors import ProtocolError, UserError
 
@@ -198,8 +198,9 @@ class IdentityKey:
     def save(self, path: Path) -> None:
         """Write the secret to a new file of mode 0600, as PKCS#8 in PEM.
 
-        Raises UserError when there is a file already, or none can be written.
+        Raises UserError when there is a file already, or no private one can be written.
         """
+        check_keeps_secrets(path.parent)
         pem = self._secret.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         write_secret_file(path, pem)
 

@@ -9,9 +9,14 @@ from pathlib import Path
 
 import pytest
 
+from bootstrap.tickets.directory import Addresses, FederationDirectory
 from peer.base.files.secrets import MAX_SECRET, read_secret, read_secret_file, write_secret_file
+from peer.cli.doctor import doctor
 from peer.errors import UserError
+from peer.network.security.identity import IdentityKey
 from peer.settings import PeerSettings
+from simulations.running.launcher import free_port
+from tests.support.invited import table_plan
 
 SECRET = "sixteen or more bytes"
 
@@ -56,6 +61,30 @@ def test_what_is_written_can_be_read_by_its_owner_alone(tmp_path: Path) -> None:
     assert read_secret_file(path, 3) == b"key"
     with pytest.raises(UserError, match="exists"):
         write_secret_file(path, b"another")
+
+
+def test_a_drive_without_modes_gets_no_key_and_is_named(tmp_path, monkeypatch, capsys) -> None:
+    plan = table_plan().to_toml()
+    addresses = Addresses(listen=f"127.0.0.1:{free_port()}")
+    ticket = FederationDirectory.found(tmp_path / "node", plan, addresses).invite("north", 60)
+    drive = tmp_path / "drive"
+    drive.mkdir()
+    fchmod = os.fchmod
+    monkeypatch.setattr(os, "fchmod", lambda descriptor, _: fchmod(descriptor, 0o777))
+
+    with pytest.raises(UserError, match="keeps no modes") as caught:
+        IdentityKey.generate().save(drive / "state" / "key")
+    assert "--state ~/" in caught.value.hint
+    with pytest.raises(UserError, match="keeps no modes"):
+        FederationDirectory.found(drive, plan, addresses)
+    for given, level in (([ticket.text()], "failed  "), ([], "warning ")):
+        doctor(PeerSettings(state=drive / "state", bootstrap=given))
+        assert f"{level}disk:         no file in {drive}" in capsys.readouterr().out
+    assert not [*drive.iterdir()]
+
+    with pytest.raises(UserError, match="others can read") as caught:
+        read_secret(written(drive / "secret", mode=0o777))
+    assert "Linux home" in caught.value.hint
 
 
 READ = (
