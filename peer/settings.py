@@ -28,7 +28,7 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
-from peer.base.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREFIX
+from peer.base.files.environment import BOOTSTRAP, CACHE, CONFIG, DATASETS, PREFIX, SUPERVISED
 from peer.base.files.secrets import read_secret
 from peer.base.files.user_files import (
     UserPath,
@@ -475,10 +475,11 @@ def unread(environment: Mapping[str, str]) -> list[str]:
     mine = sorted(name for name in environment if name.upper().startswith(PREFIX))
     if not mine:
         return []
-    known = (CACHE, DATASETS, *settings_variables())
+    of_settings = settings_variables()
+    known = (CACHE, DATASETS, SUPERVISED, *of_settings)
     lines = []
     for name in mine:
-        if name.upper() in known[2:] or name in known:
+        if name.upper() in of_settings or name in known:
             continue
         near = difflib.get_close_matches(name.upper(), known, 1, cutoff=0.8)
         lines.append(f"nobody reads {name}" + (f"; is it {near[0]}?" if near else ""))

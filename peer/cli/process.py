@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 from unicodedata import category
 
+from peer.base.files.environment import SUPERVISED
 from peer.base.logs import with_usage
 from peer.cli.entry_points import is_command
 from peer.errors import StateError, UserError
@@ -30,6 +31,8 @@ log = logging.getLogger(__name__)
 USER_ERROR = 2
 ERROR, HINT = "error: ", "hint: "
 """How the lines begin in which a command tells of a person's mistake."""
+TRY_AGAIN = 75
+"""EX_TEMPFAIL: the disk of a supervised command is full, which may pass without a person."""
 INTERRUPTED = 130
 READER_GONE = 1
 """Whoever read the output has closed it, as `head` does: nobody is left to tell anything."""
@@ -111,7 +114,9 @@ def _fail(message: str, hint: str = "") -> NoReturn:
         print(f"{ERROR}{harmless(message)}", file=sys.stderr)
         if hint:
             print(f"{HINT}{harmless(with_usage(hint))}", file=sys.stderr)
-    sys.exit(USER_ERROR)
+    # Whoever turns an OSError into a message keeps the system's words, but not its number.
+    is_full = any(os.strerror(number) in message for number in (errno.ENOSPC, errno.EDQUOT))
+    sys.exit(TRY_AGAIN if is_full and os.getenv(SUPERVISED) == "1" else USER_ERROR)
 
 
 def harmless(text: str) -> str:

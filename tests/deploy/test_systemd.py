@@ -1,5 +1,7 @@
 """The units of deploy/systemd are valid, and their commands run as the guide sets them up."""
 
+import errno
+import os
 import re
 import shlex
 import shutil
@@ -8,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from peer.cli.process import USER_ERROR
+from peer.cli.process import TRY_AGAIN, USER_ERROR, run_command
+from peer.errors import StateError
 from simulations.running.launcher import free_port
 from tests.support.invited import Terminal, table_plan, write_site
 
@@ -25,6 +28,44 @@ def test_systemd_finds_no_fault_in_the_units():
     assert "panmesh" not in done.stdout + done.stderr  # it only warns of an unknown key
     for unit in UNITS:
         assert f"\nRestartPreventExitStatus={USER_ERROR}\n" in unit.read_text()
+
+
+def variables_of(unit):
+    lines = re.findall("^Environment=(.*)", unit.read_text(), re.M)
+    return dict(pair.split("=") for line in lines for pair in line.split())
+
+
+@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT, errno.EACCES])
+def test_a_unit_is_restarted_after_a_full_disk(monkeypatch, capsys, unit, is_wrapped, number):
+    def write():
+        if is_wrapped:
+            raise StateError(f"cannot write a file: {os.strerror(number)}")
+        raise OSError(number, os.strerror(number), "a file")
+
+    for name, value in variables_of(unit).items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(SystemExit) as ended:
+        run_command(write)
+    assert ended.value.code == (USER_ERROR if number == errno.EACCES else TRY_AGAIN)
+    assert len(capsys.readouterr().err.splitlines()) == 1
+
+
+def test_the_units_start_after_network_mounts():
+    assert all(re.search("^After=.* remote-fs.target", unit.read_text(), re.M) for unit in UNITS)
+
+
+def test_a_command_by_hand_has_the_variables_of_the_service(tmp_path):
+    script = (ROOT / "deploy/systemd/as-panmesh").read_text()
+    script = re.sub("/(var/lib|etc)/panmesh", str(tmp_path), script)
+    script = script.replace("runuser -u panmesh -- ", "")  # there is no such user here
+    (tmp_path / "proxy.env").write_text("HTTPS_PROXY='http://me:a$b c@proxy.test:3128'\n")
+    shown = subprocess.check_output(["/bin/sh", "-c", script, "sh", "env"], env={}, text=True)
+    wanted = variables_of(ROOT / "deploy/systemd/panmesh-peer.service")
+    del wanted["PANMESH_SUPERVISED"]
+    wanted["HTTPS_PROXY"] = "http://me:a$b c@proxy.test:3128"
+    assert {f"{name}={value}" for name, value in wanted.items()} <= {*shown.splitlines()}
 
 
 @pytest.mark.system

@@ -13,6 +13,8 @@ CACHE: Final = "PANMESH_CACHE"
 """Folder of derived files."""
 DATASETS: Final = "PANMESH_DATASETS"
 """Folder in which data sets lie, each in a folder of its name."""
+SUPERVISED: Final = "PANMESH_SUPERVISED"
+"""1 under a service manager that restarts a command after every failure but exit code 2."""
 DATA: Final = "PANMESH_DATA"
 """`peer --data`; a folder is taken for `DATASETS`, as in release f270cb2."""
 BOOTSTRAP: Final = tuple(
