@@ -83,7 +83,8 @@ def _buffer() -> Block | Pipe:
 class Splice:
     """Owns two connected, non-blocking sockets until either ends, and then calls `on_end`.
 
-    Every byte costs a token of each of the `buckets`; an empty one pauses the reading.
+    Every byte costs a token of each of the `buckets`; an empty one pauses the reading. `on_bytes`
+    is told how many bytes have come from `other`.
     """
 
     def __init__(
@@ -97,6 +98,7 @@ class Splice:
         self._sockets = one, other
         self._on_end, self._buckets = on_end, buckets
         self._is_open = True
+        self.on_bytes: Callable[[int], None] | None = None
         self._listen(one, other)
         self._listen(other, one)
 
@@ -131,6 +133,8 @@ class Splice:
         if not size:
             self.close()
             return
+        if self.on_bytes is not None and source is self._sockets[1]:
+            self.on_bytes(size)
         for bucket in self._buckets:
             bucket.take(size, now)
         if rest := buffer.empty(sink, size):

@@ -126,6 +126,8 @@ class Detector:
             if credentials is not None and credentials.version != checked:
                 checked = credentials.version
                 self._membership.expel()
+            for peer in self._slow_members():
+                self._membership.reprieve(peer, time.monotonic())
             resting = self._transport.activity.is_resting
             for target in self._membership.tick(time.monotonic(), resting=resting):
                 start(self._probe(target), f"probe-{target.index}")
@@ -137,6 +139,12 @@ class Detector:
                 await self._rest(start)
             else:
                 await asyncio.sleep(self._membership.tick_interval)
+
+    def _slow_members(self) -> list[str]:
+        """Return the ids of those whose bytes arrive, although their answers are late."""
+        slow = self._transport.arrivals.slow(time.monotonic())
+        living = self._membership.living() if slow else []
+        return [record.peer for record in living if record.control in slow or record.data in slow]
 
     async def _rest(self, start: Start) -> None:
         """Sleep until the rest ends, or until a knock is due, and start that."""
@@ -168,6 +176,11 @@ class Detector:
             await self._probe_data(target)
             self._view.notify()
             return
+        if contact is _Contact.SILENCE and target.peer in self._slow_members():
+            self._membership.ping_ok(target.peer)
+            self._membership.slow(target.peer, target.control)
+            self._membership.slow(target.peer, target.data)
+            return
         self._view.stir()
         if self._membership.rumoured_elsewhere(target.peer) and (
             contact is _Contact.ANOTHER
@@ -184,10 +197,17 @@ class Detector:
         if any(heard):
             self._membership.ping_ok(target.peer)
             self._membership.spoke(target, time.monotonic())
+        elif helpers and self._is_own_link_full(heard):
+            self._membership.ping_ok(target.peer)
         elif helpers:
             answered = any(answer is not None for answer in heard)
             self._membership.helpers_failed(target.peer, time.monotonic(), answered=answered)
         self._view.notify()
+
+    def _is_own_link_full(self, heard: Sequence[bool | None]) -> bool:
+        """Tell whether no helper has answered in time, while a large reply trickles in."""
+        is_alone = all(answer is None for answer in heard)
+        return is_alone and self._transport.arrivals.is_trickling(time.monotonic())
 
     async def _contact(self, target: PeerRecord) -> _Contact:
         """Ping a member where it is, and return what came back."""
@@ -238,7 +258,7 @@ class Detector:
         silent = contact is _Contact.SILENCE
         patience = self._view.settings.probe_timeout
         answer = await self._transport.what_answers(address, patience) if silent else None
-        if answer is Answer.ZEROMQ:
+        if answer is Answer.ZEROMQ or (silent and target.peer in self._slow_members()):
             self._membership.slow(target.peer, address)
         elif silent or contact is _Contact.ANOTHER:
             self._membership.absent(target.peer, address, time.monotonic())

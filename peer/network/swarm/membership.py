@@ -653,6 +653,12 @@ class Membership:
         if member is not None and not member.contact.unreachable:
             member.contact.absent.pop(address, None)
 
+    def reprieve(self, peer: str, now: float) -> None:
+        """Keep a suspect from dying at the next tick: its refutation is on a slow link."""
+        member = self._members.get(self._index.get(peer, -1))
+        if member is not None and member.update.state is State.SUSPECT:
+            member.deadline = max(member.deadline, now + self.tick_interval)
+
     def _not_found(self) -> list[int]:
         """Return a few of those present who were not found at an address, the latest news first."""
         lost = [i for i, m in self._members.items() if m.present and m.contact.absent]

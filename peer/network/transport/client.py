@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import math
 from collections import OrderedDict
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Protocol
 
@@ -26,25 +24,30 @@ from peer.errors import (
     VersionError,
 )
 from peer.network.security.zap import NOT_ADMITTED, complaint, level_of, observe, present
-from peer.network.transport.channel import Channel
+from peer.network.transport.arrivals import LONGEST_QUEUE
 from peer.network.transport.endpoint import FRAME_MARGIN, HANDSHAKE, Endpoint
+from peer.network.transport.link import Link, Pending, Tunnel, most_chunks, time_limit
 from peer.network.wire.address import HostPort, is_key_address, key_of, parse_address, shown_address
 from peer.network.wire.counters import Fault
-from peer.network.wire.messages import CHUNK, Reason, Refused, Reply, Request, decode, encode
+from peer.network.wire.messages import (
+    CHUNK,
+    Ping,
+    PingRequest,
+    Pong,
+    Reason,
+    Refused,
+    Reply,
+    Request,
+    decode,
+    encode,
+)
 
 MAX_LINKS = 512
 """Connections to others that are kept open; the least recently used is closed first."""
 IDLE_LINK = 120.0
 """Seconds after which an unused connection is closed."""
-
-
-class Tunnel(Protocol):
-    """A way to a key address, as the local `url` at which ZeroMQ connects."""
-
-    url: str
-    opened: float
-    ended: asyncio.Event
-    is_broken: bool
+HASTY = 3.0
+"""A request that is given fewer seconds can do without its answer, and gets no more time."""
 
 
 class Dialer(Protocol):
@@ -55,45 +58,6 @@ class Dialer(Protocol):
     async def open(self, address: str) -> Tunnel: ...
 
 
-@dataclass
-class _Pending:
-    """A request without its reply yet; `of` is the id of who must answer, None for anybody."""
-
-    expected: type[Reply]
-    max_payload: int
-    of: str | None
-    reply: asyncio.Future[tuple[Reply, list[memoryview]]]
-
-
-@dataclass(eq=False)
-class _Link:
-    """The connection to one address; `heard` and `used` are the times of its last traffic."""
-
-    address: str
-    channel: Channel
-    used: float
-    monitor: zmq.asyncio.Socket | None = None
-    heard: float = -math.inf
-    pending: dict[int, _Pending] = field(default_factory=dict)
-    tunnel: Tunnel | None = None
-
-    @property
-    def socket(self) -> zmq.Socket[bytes]:
-        """Its DEALER."""
-        return self.channel.socket
-
-    def most_frames(self) -> int:
-        """Return how many frames a reply can have, given what was asked for."""
-        payload = max((pending.max_payload for pending in self.pending.values()), default=0)
-        return 1 + _most_chunks(payload)
-
-    def fail(self, error: Exception) -> None:
-        """Give all who wait on this connection an error."""
-        for pending in self.pending.values():
-            if not pending.reply.done():
-                pending.reply.set_exception(error)
-
-
 class Client:
     """Sends the requests of an endpoint; `dialer` opens the ways to key addresses."""
 
@@ -101,9 +65,11 @@ class Client:
         self._endpoint, self._dialer = endpoint, dialer
         self._ids = itertools.cycle(range(2**32))
         self._opening: dict[str, asyncio.Future[UnreachableError | None]] = {}
-        self._links: OrderedDict[str, _Link] = OrderedDict()
-        self._retired: dict[_Link, None] = {}
+        self._links: OrderedDict[str, Link] = OrderedDict()
+        self._retired: dict[Link, None] = {}
         """Connections that are used no more, and are closed as soon as nobody waits on them."""
+        self._set_aside: dict[str, Link] = {}
+        """Tunnels that fell silent. They may be dead or slow, so an answer brings them back."""
         self._is_closing = False
 
     async def request(
@@ -116,12 +82,20 @@ class Client:
         started = loop.time()
         number = next(self._ids)
         header = encode(request, id=number, sender=self._endpoint.sender, plan=self._endpoint.plan)
-        pending = _Pending(request.reply, max_payload, of, loop.create_future())
+        pending = Pending(request.reply, max_payload, of, loop.create_future())
         # A request that is cancelled when its reply fails leaves an error that nobody looks at.
         pending.reply.add_done_callback(lambda reply: reply.cancelled() or reply.exception())
-        link: _Link | None = None
+        link: Link | None = None
+
+        def is_excused(overdue: float) -> bool:
+            if seconds < HASTY or isinstance(request, Ping | PingRequest):
+                return False
+            if link is not None and link.is_delivering(pending, overdue, loop.time()):
+                return True
+            return overdue < LONGEST_QUEUE and self._endpoint.is_congested
+
         try:
-            async with asyncio.timeout(seconds):
+            async with time_limit(seconds, is_excused):
                 link = await self._link(address)
                 link.pending[number] = pending
                 link.used = started
@@ -132,6 +106,9 @@ class Client:
                     await self._endpoint.send(
                         link.channel, address, request, [header], seconds, until=pending.reply.done
                     )
+                if link.tunnel is not None and link.tunnel.splice is not None:
+                    # Not earlier: the bytes of the handshake belong to no reply.
+                    link.tunnel.splice.on_bytes = partial(self._count_bytes, link)
                 reply, chunks = await pending.reply
                 payload = sum(map(len, chunks))
                 if self._endpoint.shaper and not await self._endpoint.shaper.arrive(
@@ -139,16 +116,10 @@ class Client:
                 ):
                     raise TimeoutError
         except TimeoutError:
-            why, silence = "", f"no answer from {shown_address(address)} within {seconds:.3g} s"
-            if link is not None and link.heard < started:
-                why = self._complaint(link)
-                # On a long way through a relay, a ping ends before the handshake does.
-                if why or link.tunnel is None or loop.time() > link.tunnel.opened + HANDSHAKE:
-                    self._retire(link)
-            if link is not None and link.heard < started and not why:
-                raise SilentError(silence) from None
-            failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
-            raise failure(f"{silence}: {why}" if why else silence) from None
+            silence = f"no answer from {shown_address(address)} within {seconds:.3g} s"
+            if link is None or link.heard >= started:
+                raise UnreachableError(silence) from None
+            raise self._give_up(link, silence) from None
         finally:
             if link is not None:
                 link.pending.pop(number, None)
@@ -160,7 +131,7 @@ class Client:
 
     def forget(self, address: str) -> None:
         """Close the connections to `address`; requests on them become unreachable."""
-        for link in [*self._links.values(), *self._retired]:
+        for link in [*self._links.values(), *self._retired, *self._set_aside.values()]:
             if link.address == address:
                 link.fail(UnreachableError(f"{shown_address(address)} was given up"))
                 self._retire(link)
@@ -172,11 +143,11 @@ class Client:
 
     def close(self) -> None:
         """Fail the requests that wait, and refuse further ones."""
-        for link in [*self._links.values(), *self._retired]:
+        for link in [*self._links.values(), *self._retired, *self._set_aside.values()]:
             link.fail(UnreachableError("the transport is closed"))
         self._is_closing = True
 
-    async def _link(self, address: str) -> _Link:
+    async def _link(self, address: str) -> Link:
         """Return the connection to `address`, made now if need be."""
         if self._is_closing:
             raise UnreachableError("the transport is closed")
@@ -199,7 +170,7 @@ class Client:
         self._links.move_to_end(address)
         return self._links[address]
 
-    def _add_link(self, address: str, url: str) -> _Link:
+    def _add_link(self, address: str, url: str) -> Link:
         while len(self._links) >= MAX_LINKS:
             self._retire(next(iter(self._links.values())))
         link = self._links[address] = self._connect(address, url)
@@ -220,15 +191,18 @@ class Client:
             self._opening[address] = asyncio.get_running_loop().create_future()
             self._endpoint.spawn(self._keep_tunnel(dialer, address), f"tunnel-{address}")
         failure = await asyncio.shield(self._opening[address])
+        if address in self._links:
+            return
         if failure is not None:
             raise type(failure)(str(failure))
-        if address not in self._links:
-            raise UnreachableError(f"the way to {shown_address(address)} broke")
+        raise UnreachableError(f"the way to {shown_address(address)} broke")
 
     async def _keep_tunnel(self, dialer: Dialer, address: str) -> None:
         failure: UnreachableError | None = None
         try:
             tunnel = await dialer.open(address)
+            if address in self._links:  # the former has answered; an unused tunnel ends by itself
+                return
             link = self._add_link(address, tunnel.url)
         except UnreachableError as error:
             failure = error
@@ -237,11 +211,47 @@ class Client:
             self._opening.pop(address).set_result(failure)
         link.tunnel = tunnel
         await tunnel.ended.wait()
-        if tunnel.is_broken:
+        if tunnel.is_broken and not link.socket.closed:
+            self._endpoint.arrivals.forget(address)
             link.fail(UnreachableError(f"the way to {shown_address(address)} broke"))
         self._retire(link)
 
-    def _connect(self, address: str, url: str) -> _Link:
+    def _give_up(self, link: Link, silence: str) -> UnreachableError:
+        """Act on a connection that was silent for a whole request, and return the error."""
+        why = self._complaint(link)
+        if why or link.tunnel is None:
+            self._retire(link)
+        # On a long way through a relay, a ping ends before the handshake does.
+        elif asyncio.get_running_loop().time() > link.tunnel.opened + HANDSHAKE:
+            self._doubt_tunnel(link)
+        if not why:
+            return SilentError(silence)
+        failure = NotAdmittedError if why == NOT_ADMITTED else UnreachableError
+        return failure(f"{silence}: {why}")
+
+    def _doubt_tunnel(self, link: Link) -> None:
+        """Have the next request seek a new way, unless this silent one is known to be slow.
+
+        On a full link a new tunnel would only be slower, with its many round trips.
+        """
+        is_slow = link.address in self._endpoint.arrivals.slow(asyncio.get_running_loop().time())
+        if is_slow or self._links.get(link.address) is not link:
+            return
+        if link.address in self._set_aside:
+            self._retire(link)
+        else:
+            self._set_aside[link.address] = self._links.pop(link.address)
+
+    def _count_bytes(self, link: Link, size: int) -> None:
+        now = asyncio.get_running_loop().time()
+        if link.inflow.add(size, now):
+            self._endpoint.arrivals.note_trickle(link.address, now)
+        if self._set_aside.get(link.address) is link:
+            if link.address in self._links:
+                self._retire(self._links[link.address])
+            self._links[link.address] = self._set_aside.pop(link.address)
+
+    def _connect(self, address: str, url: str) -> Link:
         """Return a new connection. Raises UnreachableError when too many files are open."""
         with ExitStack() as undone:
             try:
@@ -262,18 +272,19 @@ class Client:
         self._endpoint.adopt(monitor)
         dealer.connect(url)
         now = asyncio.get_running_loop().time()
-        return _Link(address, self._endpoint.channels[dealer], used=now, monitor=monitor)
+        return Link(address, self._endpoint.channels[dealer], used=now, monitor=monitor)
 
-    def _collect(self, link: _Link, frames: list[zmq.Frame]) -> None:
+    def _collect(self, link: Link, frames: list[zmq.Frame]) -> None:
         if link.monitor is not None and self._endpoint.credentials is None:
             # It does not encrypt either, and so for good: one socket less.
             link.socket.disable_monitor()
             self._endpoint.close(link.monitor)
             link.monitor = None
         link.heard = asyncio.get_running_loop().time()
+        link.inflow.partial = 0
         self._deliver(link, frames[0].buffer, [chunk.buffer for chunk in frames[1:]])
 
-    def _deliver(self, link: _Link, header: memoryview, chunks: list[memoryview]) -> None:
+    def _deliver(self, link: Link, header: memoryview, chunks: list[memoryview]) -> None:
         """Hand one reply to the request that waits for it."""
         try:
             reply = decode(header)
@@ -301,6 +312,8 @@ class Client:
         pending = link.pending.get(reply.id)
         if pending is None or pending.reply.done():
             self._endpoint.counters.fault(Fault.LATE)
+            if link.tunnel is not None and isinstance(reply, Pong):
+                self._endpoint.arrivals.note_slow(link.address, link.heard)
             return
         if pending.of not in (None, reply.sender):
             pending.reply.set_exception(MisdirectedError(link.address, reply.sender))
@@ -309,7 +322,7 @@ class Client:
             if not isinstance(reply, pending.expected | Refused):
                 raise ProtocolError(f"{reply.kind} instead of {pending.expected.__name__}")
             limit = 0 if isinstance(reply, Refused) else pending.max_payload
-            if payload > limit or len(chunks) > _most_chunks(limit):
+            if payload > limit or len(chunks) > most_chunks(limit):
                 raise ProtocolError(f"{len(chunks)} chunks of {payload} bytes, at most {limit}")
         except ProtocolError as error:
             self._endpoint.counters.fault(Fault.BAD_REPLY)
@@ -317,10 +330,12 @@ class Client:
             return
         pending.reply.set_result((reply, chunks))
 
-    def _retire(self, link: _Link) -> None:
+    def _retire(self, link: Link) -> None:
         """Use `link` no more, and close it once nobody waits on it."""
         if self._links.get(link.address) is link:
             del self._links[link.address]
+        if self._set_aside.get(link.address) is link:
+            del self._set_aside[link.address]
         if link.pending:
             self._retired[link] = None
         else:
@@ -329,7 +344,7 @@ class Client:
             if link.monitor is not None:
                 self._endpoint.close(link.monitor)
 
-    def _complaint(self, link: _Link) -> str:
+    def _complaint(self, link: Link) -> str:
         """Return why nothing was heard on a connection, as far as its handshake tells."""
         why = complaint(link.monitor) if link.monitor is not None else ""
         if why:
@@ -342,11 +357,6 @@ class Client:
         while True:
             await self._endpoint.activity.pause(IDLE_LINK / 4, IDLE_LINK)
             oldest = asyncio.get_running_loop().time() - IDLE_LINK
-            for link in list(self._links.values()):
+            for link in [*self._links.values(), *self._set_aside.values()]:
                 if link.used < oldest and not link.pending:
                     self._retire(link)
-
-
-def _most_chunks(payload: int) -> int:
-    """Return how many chunks may carry `payload` bytes, in two vectors."""
-    return payload // CHUNK + 2 if payload else 0

@@ -15,6 +15,7 @@ import zmq.asyncio
 from peer.base import audit
 from peer.errors import UserError
 from peer.network.transport.activity import Activity
+from peer.network.transport.arrivals import Arrivals
 from peer.network.transport.channel import Channel
 from peer.network.transport.versions import VersionWatch
 from peer.network.wire.address import is_ip, resolve
@@ -74,6 +75,7 @@ class Endpoint:
         self.plan = ""
         self.counters = Counters()
         self.activity = Activity()
+        self.arrivals = Arrivals()
         self.versions = VersionWatch()
         self.judge: Callable[[str, str], None] | None = None
         self.channels: dict[zmq.Socket[Any], Channel] = {}
@@ -86,6 +88,11 @@ class Endpoint:
     def proves_senders(self) -> bool:
         """Whether it is proved who a request is from, and who answers at an address."""
         return self.credentials is not None
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether answers arrive slowly, be it this node's link that is full or another's."""
+        return bool(self.arrivals.slow(asyncio.get_running_loop().time()))
 
     async def __aenter__(self) -> Self:
         self.context = self._shared_context or zmq.asyncio.Context()

@@ -155,6 +155,9 @@ class Transport(Endpoint):
         (NotAdmittedError: this peer is not admitted there; MisdirectedError: another answers),
         RefusedError for a refusal, ProtocolError for an answer that the protocol does not allow,
         and UserError once this peer's own federation file does not admit it.
+
+        Through tunnels, a `timeout` of three seconds or more is put off while replies trickle in,
+        except for pings. `peer.network.transport.arrivals` has the bounds.
         """
         with self.activity.working() if is_work(request) else nullcontext():
             reply, chunks = await self._client.request(address, request, timeout, max_payload, of)

@@ -1,0 +1,114 @@
+"""One connection of the asking side, the requests that wait on it, and for how long they do."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+import zmq
+import zmq.asyncio
+
+from peer.network.transport.arrivals import LEAST_RATE, STALL, Inflow
+from peer.network.transport.channel import Channel
+from peer.network.wire.messages import CHUNK, Reply
+
+LOOK: Final = 1.0
+"""Seconds by which a time limit is put off at a time."""
+
+
+class Metered(Protocol):
+    """What tells how many bytes have come from the far end of a tunnel."""
+
+    on_bytes: Callable[[int], None] | None
+
+
+class Tunnel(Protocol):
+    """A way to a key address, as the local `url` at which ZeroMQ connects."""
+
+    url: str
+    opened: float
+    ended: asyncio.Event
+    is_broken: bool
+
+    @property
+    def splice(self) -> Metered | None: ...
+
+
+@dataclass
+class Pending:
+    """A request without its reply yet; `of` is the id of who must answer, None for anybody."""
+
+    expected: type[Reply]
+    max_payload: int
+    of: str | None
+    reply: asyncio.Future[tuple[Reply, list[memoryview]]]
+
+
+@dataclass(eq=False)
+class Link:
+    """The connection to one address; `heard` and `used` are the times of its last traffic."""
+
+    address: str
+    channel: Channel
+    used: float
+    monitor: zmq.asyncio.Socket | None = None
+    heard: float = -math.inf
+    pending: dict[int, Pending] = field(default_factory=dict)
+    tunnel: Tunnel | None = None
+    inflow: Inflow = field(default_factory=Inflow)
+
+    @property
+    def socket(self) -> zmq.Socket[bytes]:
+        """Its DEALER."""
+        return self.channel.socket
+
+    def most_frames(self) -> int:
+        """Return how many frames a reply can have, given what was asked for."""
+        payload = max((pending.max_payload for pending in self.pending.values()), default=0)
+        return 1 + most_chunks(payload)
+
+    def is_delivering(self, pending: Pending, overdue: float, now: float) -> bool:
+        """Tell whether a reply is arriving, fast enough for a request `overdue` seconds late."""
+        earned = min(self.inflow.partial, pending.max_payload) / LEAST_RATE
+        return overdue < earned and now < self.inflow.last + STALL
+
+    def fail(self, error: Exception) -> None:
+        """Give all who wait on this connection an error."""
+        for pending in self.pending.values():
+            if not pending.reply.done():
+                pending.reply.set_exception(error)
+
+
+def most_chunks(payload: int) -> int:
+    """Return how many chunks may carry `payload` bytes, in two vectors."""
+    return payload // CHUNK + 2 if payload else 0
+
+
+@asynccontextmanager
+async def time_limit(seconds: float, is_excused: Callable[[float], bool]) -> AsyncIterator[None]:
+    """Raise TimeoutError after `seconds`, or once `is_excused(seconds overdue)` no longer holds.
+
+    A limit that ran out while this process slept is put off once: the answer may lie there unread.
+    """
+    loop = asyncio.get_running_loop()
+    end = loop.time() + seconds
+    timer: asyncio.TimerHandle
+
+    def look(*, is_first: bool = False) -> None:
+        nonlocal timer
+        overdue = loop.time() - end
+        if (is_first and overdue > LOOK) or is_excused(overdue):
+            timer = loop.call_later(LOOK, look)
+        else:
+            limit.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as limit:
+        timer = loop.call_at(end, lambda: look(is_first=True))
+        try:
+            yield
+        finally:
+            timer.cancel()
