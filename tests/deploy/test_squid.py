@@ -96,7 +96,7 @@ def test_sites_join_learn_and_leave_through_squid(tmp_path):
         terminal.wait(lambda: all(map(has_learned, sites)))
         proxy = f"the proxy {made.host}:3128 (HTTPS_PROXY)"
         assert f"reaching node.test:443 through {proxy}" in terminal.log("north")
-        assert "south" in run("status", "status")
+        assert run("status", "status").count("relayed") >= len(sites)
         told = run("doctor", "doctor", code=1, password=f"{PASSWORD}-2")
         assert f"{proxy} refuses the user or the password (HTTP 407)" in told
         assert "north has left the federation" in run("leave", "leave", "--yes")
