@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from bootstrap.cli.view import live_table
 from bootstrap.server import BootstrapNode
 from peer.base.files.atomic import hold_directory
+from peer.base.files.looking import pause_since
 from peer.base.tasks import background
 from peer.errors import StateError, UserError
 from peer.network.wire.address import WILDCARDS, HostPort, parse_address
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 LOOK: Final = 0.5
-"""Seconds between two looks at the plan's file. A change counts once it has lasted that long."""
+"""The least seconds between two looks at the plan's file. A change must last that long."""
 
 
 class Page(NamedTuple):
@@ -89,13 +91,16 @@ async def _next_plan(directory: FederationDirectory, file: Path | None, plan: Pl
     from bootstrap.tickets.directory import check_change
 
     seen = tried = None
+    touched = time.monotonic()
     while True:
-        await asyncio.sleep(LOOK)
+        await asyncio.sleep(pause_since(touched, LOOK))
         stamp = None
         with suppress(OSError):
             status = (file or directory.path / PLAN).stat()
             stamp = status.st_mtime_ns, status.st_size
-        if stamp == seen and stamp != tried:
+        if stamp != seen:
+            touched = time.monotonic()
+        elif stamp != tried:
             tried = stamp
             try:
                 if (changed := directory.plan(file)) != plan:

@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -21,6 +22,9 @@ from peer.storage.run_directory import PLAN
 
 if TYPE_CHECKING:
     from bootstrap.tickets.directory import Addresses, FederationDirectory
+
+NODE_PATIENCE: Final = 20.0
+"""Seconds within which a running node must have taken a revocation."""
 
 State = Annotated[
     Path | None,
@@ -216,14 +220,45 @@ def revoke(context: typer.Context, name: Name, state: State = None) -> None:
     """Expel a device, or cancel its ticket. The running node tells all members."""
     from bootstrap.tickets.directory import FederationDirectory
 
-    found = FederationDirectory.find(state or context.obj).invitations.revoke(name)
+    directory = FederationDirectory.find(state or context.obj)
+    found = directory.invitations.revoke(name)
+    is_running = _await_node(directory, found.name)
     if found.revoked:
         print(f"{found.name} was revoked before")
     elif found.card is None:
         print(f"cancelled the ticket for {found.name}")
     else:
-        print(f"revoked {found.name}; the running bootstrap node tells the members")
+        if is_running:
+            print(f"revoked {found.name}; the running bootstrap node tells the members")
+        else:
+            print(f"revoked {found.name}; the members learn of it once the bootstrap node runs")
         print(
             "Their networks keep what they learned from it. Models from sums are fitted again "
             "without its rows, but only if three members remain. With epsilon they are not."
         )
+
+
+def _await_node(directory: FederationDirectory, name: str) -> bool:
+    """Wait until the node has signed the invitations as they are now; tell whether it runs.
+
+    Raises UserError if it runs and does not sign them.
+    """
+    from peer.observing.stored import member_list_in
+    from peer.storage.health_file import is_deserted
+
+    if not (directory.path / "lock").exists() or is_deserted(directory.path):
+        return False
+    serial = directory.invitations.read().serial
+    end = time.monotonic() + NODE_PATIENCE
+    while time.monotonic() < end:
+        signed = member_list_in(directory.path)
+        if signed is not None and signed.serial >= serial:
+            return True
+        time.sleep(0.1)
+    if is_deserted(directory.path):
+        return False
+    raise UserError(
+        f"the revocation of {name} is stored, but the running bootstrap node has not taken it",
+        f"see the node's log, check that its user can read {directory.invitations.path}, and "
+        "restart it",
+    )

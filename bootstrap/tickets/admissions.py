@@ -6,11 +6,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from pydantic import ValidationError
 from safetensors import SafetensorError, safe_open
 
 from bootstrap.registry.device_log import DeviceLog
@@ -18,19 +20,22 @@ from bootstrap.registry.entrance import Entrance
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.guesses import Guesses
 from bootstrap.tickets.invitations import Invitation, with_invitations
+from bootstrap.tickets.recovery import recover
+from peer.base.files.looking import pause_since
 from peer.base.tasks import background
-from peer.errors import DeniedError, RefusedError, StateError, UserError
+from peer.errors import DeniedError, ProtocolError, RefusedError, StateError, UserError
 from peer.network.reach.board import Routes
 from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.gateway import DIAL_BACKS, Visit
 from peer.network.reach.overlay import Listening, Overlay
 from peer.network.reach.relay import RelayLimits
-from peer.network.reach.sealed import answer_sealed
+from peer.network.reach.sealed import answer_sealed, hear_sealed
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.limits import Limiter
-from peer.network.security.member_list import Statement
+from peer.network.security.member_list import MemberList, Statement
 from peer.network.security.membership_file import Card
 from peer.network.transport.transport import Transport
+from peer.network.wire.address import CONTROL, DATA
 from peer.network.wire.counters import Fault
 from peer.network.wire.devices import DeviceReport
 from peer.network.wire.messages import MAX_SHARED, FetchStart, Guess, Reason, Response, shared
@@ -41,7 +46,12 @@ from peer.storage.run_directory import PLAN, START, panmesh_version
 log = logging.getLogger(__name__)
 
 LOOK: Final = 0.2
-"""Seconds between two looks whether a command has changed the invitations."""
+"""Seconds between two looks whether a command has changed the invitations, at least."""
+MAX_LIST: Final = 2 * 1024 * 1024
+"""Bytes of a member list that a device hands back."""
+MAX_REMINDERS: Final = 16
+MAX_REMINDERS_PER_HOST: Final = 2
+"""Lists that are received at a time. Anybody may send one, since any member may be forgotten."""
 
 
 class Admissions(Entrance):
@@ -71,6 +81,9 @@ class Admissions(Entrance):
         self._admission = Admission(node=self._card, addresses=(str(self.addresses.local()),))
         self._previews = Limiter(DIAL_BACKS)
         self._stamp: tuple[int, int] | None = None
+        self._changed = time.monotonic()
+        self._serials: set[str] = set()  # of the lists of which nothing is forgotten
+        self._reminding: Counter[str] = Counter()  # the lists under way, by host
 
     def open(self, **options: Any) -> Transport:
         """Of the `options` only `data` counts: the directory has the addresses and the key."""
@@ -80,7 +93,9 @@ class Admissions(Entrance):
             Verb.REDEEM: self._redeem,
             Verb.CHECK: self._check,
             Verb.LEAVE: self._let_go,
+            Verb.REMIND: self._take_reminder,
         }
+        self.overlay.gateway.screen = self._screen
         self.overlay.transport.router.add(FetchStart, self._send_start)
         return self.overlay.transport
 
@@ -127,7 +142,7 @@ class Admissions(Entrance):
                         await asyncio.to_thread(self._stored().keep, self.directory.path)
                 except StateError as error:
                     self.overlay.transport.blame(Fault.CONTENT, str(error), str(error))
-                await asyncio.sleep(LOOK)
+                await asyncio.sleep(pause_since(self._changed, LOOK))
 
     def index_of(self, peer: str) -> int | None:
         device = self.overlay.credentials.device(peer)
@@ -170,8 +185,46 @@ class Admissions(Entrance):
             return
         self.saved = self.directory.invitations.read()
         self._stamp = stamp
+        self._changed = time.monotonic()
+        self._serials = {*map(str, (*self.saved.signed, self.saved.serial))}
         members = Statement.of(self.saved.member_list(), self._key, SignedPurpose.MEMBERS)
         self.overlay.board.take_members(members)
+
+    def _screen(self, visit: Visit) -> None:
+        """Raise DeniedError for a device that this node has forgotten, or whose list it has."""
+        call = visit.call
+        credentials = self.overlay.credentials
+        opens = call.verb == Verb.OPEN and call.arguments[:1] in ([str(CONTROL)], [str(DATA)])
+        if not opens or credentials.is_revoked(call.caller):
+            return
+        if not credentials.is_member(call.caller):
+            told = f"{visit.host} is no member, so it was refused"
+            self.overlay.transport.blame(Fault.UNLISTED, ("gateway", visit.host, ""), told)
+            # A device of release 0.4.0 would take STRANGER for its revocation, and end.
+            raise DeniedError(Denial.UNLISTED)
+        if not self._serials.issuperset(call.arguments[1:2]):
+            raise DeniedError(Denial.BEHIND)
+
+    async def _take_reminder(self, visit: Visit) -> None:
+        """Take back a member list. This node's own signature vouches for it, whoever brings it."""
+        is_full = self._reminding.total() >= MAX_REMINDERS
+        if is_full or self._reminding[visit.host] >= MAX_REMINDERS_PER_HOST:
+            raise DeniedError(Denial.BUSY)
+        self._reminding[visit.host] += 1
+        try:
+            content = await hear_sealed(self.overlay.gateway, visit, MAX_LIST)
+            lost = MemberList.signed_by(self._key.peer, Statement.model_validate_json(content))
+        except ValidationError:
+            raise ProtocolError("a member list that cannot be read") from None
+        finally:
+            self._reminding -= Counter([visit.host])
+        try:
+            if str(lost.serial) not in self._serials:
+                recover(self.directory, self._plan_file, lost)
+                self._follow()
+        except (UserError, StateError) as error:
+            told = f"this node is behind its devices, and cannot recover: {error}"
+            self.overlay.transport.blame(Fault.CONTENT, told, told)
 
     def _decided(self, visit: Visit, decide: Callable[[], Invitation]) -> Invitation:
         """Return what `decide` does about a ticket, and log a refusal. Raises DeniedError."""
@@ -205,11 +258,13 @@ class Admissions(Entrance):
     async def _let_go(self, visit: Visit) -> None:
         """End the caller's membership. A revoked caller is answered too: it may be trying again."""
         credentials, caller = self.overlay.credentials, visit.call.caller
-        if not (name := credentials.name_of(caller)):
+        name = credentials.name_of(caller)
+        if not (name or credentials.is_revoked(caller)):
             raise DeniedError(Denial.STRANGER)
         if credentials.is_member(caller):
             try:
                 self.directory.invitations.let_go(caller)
+                self._follow()
             except StateError as error:
                 log.error("%s", error)
                 raise DeniedError(Denial.BUSY) from None
@@ -220,8 +275,11 @@ class Admissions(Entrance):
         """Answer `peer doctor`, for a member or a valid ticket: without arguments by its name, with
         one by a preview, and with more by a dial-back."""
         credentials, caller = self.overlay.credentials, visit.call.caller
+        with suppress(StateError):  # `run` tells of it
+            self._follow()
         name = credentials.name_of(caller)
-        if name and not credentials.is_member(caller):
+        is_ticket = any(own.ticket == caller for own in self.saved.invitations) and not name
+        if credentials.is_revoked(caller) and not is_ticket:
             raise DeniedError(Denial.REVOKED, name)
         if not name:
             name = self._decided(visit, lambda: self.directory.invitations.check(caller)).name

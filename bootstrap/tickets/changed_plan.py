@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import tomllib
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -41,6 +43,28 @@ def edited(text: str, keys: Mapping[str, Any]) -> str:
         elif key in (table := document.get(name, {}) if name else document):
             del table[key]
     return tomlkit.dumps(document)
+
+
+def text_for(plan: Plan, text: str) -> str:
+    """Return the TOML of a plan: the operator's `text` with the keys that differ, if that works."""
+    with suppress(UserError, ValueError):
+        before = _dotted(Plan.from_toml(text))
+        after = _dotted(plan)
+        keys = {key: after.get(key) for key in before | after if before.get(key) != after.get(key)}
+        if Plan.from_toml(changed := edited(text, keys)) == plan:
+            return changed
+    return plan.to_toml()
+
+
+def _dotted(plan: Plan) -> dict[str, Any]:
+    """Return a plan's values by the keys that `edited` takes."""
+    values: dict[str, Any] = {}
+    for name, value in tomllib.loads(plan.to_toml()).items():
+        if isinstance(value, dict):
+            values |= {f"{name}.{key}": inner for key, inner in value.items()}
+        else:
+            values[name] = value
+    return values
 
 
 def next_text(text: str, served: Plan | None, change: Change) -> str:

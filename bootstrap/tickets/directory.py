@@ -6,6 +6,7 @@ import shutil
 import socket
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
+from itertools import count
 from pathlib import Path
 from typing import Final, Self
 
@@ -29,6 +30,7 @@ from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
 
 NODE: Final = "node.toml"
+_LOST: Final = "before-restore"
 _VIRTUAL: Final = ("docker", "br-", "veth", "virbr", "cni", "flannel")
 """How the interfaces begin that lead only to containers."""
 _PASSING: Final = 0x01 | 0x20 | 0x08
@@ -201,18 +203,31 @@ class FederationDirectory:
         A run with finished rounds moves to `earlier/` in one step. Any other is removed.
         """
         if (served := self.served()) is None:
+            if front_in(self.run):  # a backup from before the first start was unpacked over it
+                self._put_aside(self.run, _LOST)
             return
-        if not front_in(self.run):
+        ended = self.path / EARLIER / str(served.generation)
+        if ended.exists() and self.run.exists() and plan.generation == served.generation:
+            # A backup was unpacked over a later generation's run, and has mixed the files of both.
+            self._put_aside(self.run, _LOST)
+            self._put_aside(ended, _LOST)
+        elif not front_in(self.run):
             if served.digest != plan.digest:
                 shutil.rmtree(self.run, ignore_errors=True)
         elif plan.generation > served.generation:
-            target = self.path / EARLIER / str(served.generation)
-            try:
-                target.parent.mkdir(0o700, exist_ok=True)
-                self.run.rename(target)
-                sync_directory(self.path)
-            except OSError as error:
-                raise StateError(f"cannot move {self.run} to {target}: {error.strerror}") from None
+            self._put_aside(self.run, ended.name)
+
+    def _put_aside(self, run: Path, name: str) -> None:
+        """Move a run to `earlier/`, by a name that gets a number if it is taken."""
+        names = (name if number == 1 else f"{name}-{number}" for number in count(1))
+        earlier = self.path / EARLIER
+        target = next(earlier / name for name in names if not (earlier / name).exists())
+        try:
+            make_private(earlier)
+            run.rename(target)
+            sync_directory(self.path)
+        except OSError as error:
+            raise StateError(f"cannot move {run} to {target}: {error.strerror}") from None
 
 
 def checked(plan: Plan) -> Plan:

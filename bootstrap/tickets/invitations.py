@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import fcntl
+import hashlib
 import secrets
 import time
 import unicodedata
@@ -16,15 +17,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Final
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, Field
 
 from bootstrap.registry.device_log import DeviceLog
+from peer.base.files.atomic import open_lock
 from peer.base.files.checksummed import Checksummed
 from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
 from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.reach.calls import Denial
-from peer.network.security.member_list import Device, MemberList, ticket_key
+from peer.network.security.member_list import Device, Lineage, MemberList, generation_in, ticket_key
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import SECRET_BYTES, is_ticket
 from peer.network.wire.devices import DeviceReport, DeviceState
@@ -56,22 +58,78 @@ class Invitation(BaseModel):
         """Tell whether its place can go to another device."""
         return self.revoked or (self.card is None and now >= self.expires)
 
+    def ids(self) -> set[str]:
+        """Return the ids that its revocation refuses: those of its ticket and of its device."""
+        return {self.ticket} if self.card is None else {self.ticket, self.card.peer}
+
+
+class ServedPlan(BaseModel):
+    """The TOML of a plan, and its place among the federation's plans."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    text: str
+    lineage: Lineage
+
+    def followed_by(self, text: str, now: float) -> ServedPlan:
+        """Return the plan of a `text` that is served after this one, from a Unix time on."""
+        ids = self.lineage.ids
+        if ids and text == self.text:
+            return self
+        # No time enters the id, so a restored node that takes a step again arrives at the same one.
+        new_id = hashlib.sha256("".join((*ids[-1:], text)).encode()).hexdigest()[:32]
+        is_change = bool(self.text) and generation_in(text) > generation_in(self.text)
+        changed = now if is_change else self.lineage.changed
+        return ServedPlan(text=text, lineage=Lineage(ids=(*ids, new_id), changed=changed))
+
 
 class Saved(Checksummed):
-    """The file: the `plan` that is served, as TOML, and the member list's `serial`."""
+    """The file: the `plan` that is served, as TOML, and the member list's `serial`.
+
+    `MemberList` explains `expelled`, `lineage` and `complete_after`.
+    """
 
     serial: int = 0
     plan: str = ""
     invitations: tuple[Invitation, ...] = ()
+    expelled: tuple[PeerId, ...] = ()
+    lineage: Lineage = Lineage()
+    complete_after: int | None = None
+    signed: tuple[int, ...] = ()
+    """The serials of the earlier lists of which nothing is forgotten."""
+    revoked_names: dict[str, float] = Field(default_factory=dict)
+    """The Unix time at which the operator last revoked a name, by its case-folded form."""
+    recovered: ServedPlan | None = None
+    """A plan that was recovered from the devices, and is not served yet."""
+
+    @property
+    def served(self) -> ServedPlan:
+        """The plan that is served."""
+        return ServedPlan(text=self.plan, lineage=self.lineage)
 
     def member_list(self) -> MemberList:
         """Return what the members are told."""
         devices = tuple(
-            Device(index=own.index, card=own.card, revoked=own.revoked)
+            Device(
+                index=own.index,
+                card=own.card,
+                revoked=own.revoked,
+                ticket=own.ticket,
+                changed=own.changed,
+                has_left=own.has_left,
+            )
             for own in self.invitations
             if own.card is not None
         )
-        return MemberList(serial=self.serial, plan=self.plan, devices=devices)
+        cancelled = (own.ticket for own in self.invitations if own.revoked and own.card is None)
+        return MemberList(
+            serial=self.serial,
+            plan=self.plan,
+            devices=devices,
+            expelled=(*self.expelled, *cancelled),
+            lineage=self.lineage,
+            complete_after=self.complete_after,
+        )
 
     def named(self, name: str) -> Invitation | None:
         """Return the invitation of a name, in any case."""
@@ -127,8 +185,12 @@ class Invitations:
                 hint = f"is it {near[0]}?" if near else f"there are {shown(names) or 'none'}"
                 hint += " That one is revoked already" * bool(near and near[0] not in names)
                 raise UserError(f"no device is called {_checked(name)}", hint)
-            if not found.revoked:
-                self._put(saved, found.model_copy(update={"revoked": True, "changed": time.time()}))
+            now = time.time()
+            # Also for a name that seems revoked: a restored node may have lost its next holder.
+            times = saved.revoked_names | {found.name.casefold(): now}
+            update = {} if found.revoked else {"revoked": True, "changed": now}
+            noted = saved.model_copy(update={"revoked_names": times})
+            self._put(noted, found.model_copy(update=update))
             return found
 
     def let_go(self, peer: str) -> None:
@@ -149,6 +211,8 @@ class Invitations:
             found = _valid(saved, ticket, card)
             if found.card is not None:
                 return found
+            if card.peer in saved.expelled:
+                raise DeniedError(Denial.REVOKED, found.name)
             # A second holder of a key could speak in the first one's name.
             for other in (node, *(own.card for own in saved.invitations if own.card)):
                 if card.public == other.public or card.curve == other.curve:
@@ -162,29 +226,54 @@ class Invitations:
 
     def serve(self, plan: str) -> None:
         """Note the TOML of the plan that is served."""
+
+        def with_plan(saved: Saved) -> Saved:
+            before = saved.served
+            recovered = saved.recovered
+            if recovered and Plan.from_toml(recovered.text).digest == Plan.from_toml(plan).digest:
+                before = recovered
+            lineage = before.followed_by(plan, time.time()).lineage
+            return saved.model_copy(update={"plan": plan, "lineage": lineage, "recovered": None})
+
+        self.update(with_plan)
+
+    def update(self, change: Callable[[Saved], Saved]) -> None:
+        """Replace the content by what `change` makes of it, while no other process can."""
         with self._locked() as saved:
-            if saved.plan != plan:
-                self._write(saved.model_copy(update={"plan": plan}))
+            if (changed := change(saved)) != saved:
+                self._write(changed)
 
     @contextmanager
     def _locked(self) -> Iterator[Saved]:
         try:
-            with self.path.with_suffix(".lock").open("a", encoding="ascii") as lock:
+            with open_lock(self.path.with_suffix(".lock")) as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)
                 yield self.read()
         except OSError as error:
             raise StateError(f"cannot write {self.path}: {error.strerror}") from None
 
     def _put(self, saved: Saved, invitation: Invitation) -> None:
-        places = {own.index: own for own in (*saved.invitations, invitation)}
-        self._write(
-            saved.model_copy(update={"invitations": tuple(map(places.get, sorted(places)))})
-        )
+        places = {own.index: own for own in saved.invitations}
+        expelled = {*saved.expelled}
+        before = places.get(invitation.index)
+        if before is not None and before.revoked and not invitation.revoked:
+            expelled |= before.ids()
+        places[invitation.index] = invitation
+        update = {
+            "invitations": tuple(places[index] for index in sorted(places)),
+            "expelled": tuple(sorted(expelled)),
+        }
+        self._write(saved.model_copy(update=update))
 
     def _write(self, saved: Saved) -> None:
-        # The clock keeps the serial rising after a restore from an older copy.
-        serial = max(saved.serial + 1, time.time_ns() // 1_000_000)
-        saved.model_copy(update={"serial": serial}).write(self.path)
+        signed = sorted({*saved.signed, saved.serial})
+        update = {
+            # By the clock, a restored node does not give a lost list's serial to another list.
+            "serial": max(signed[-1] + 1, time.time_ns() // 1_000_000),
+            "signed": tuple(signed),
+            "complete_after": saved.member_list().horizon,
+        }
+        saved.model_copy(update=update).write(self.path)
 
 
 def _valid(saved: Saved, ticket: str, card: Card | None) -> Invitation:

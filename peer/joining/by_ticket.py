@@ -6,12 +6,13 @@ import asyncio
 import logging
 import threading
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from pydantic import ValidationError
 
+from peer.base.condition import Cause
 from peer.base.tasks import Start, background
 from peer.errors import DeniedError, OtherNodeError, PlanChanged, UnreachableError, UserError
 from peer.joining.enrolment import enrol
@@ -22,6 +23,7 @@ from peer.network.reach.board import News
 from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.overlay import Listening
 from peer.network.reach.relay import RelayLimits
+from peer.network.reach.reminder import keep_reminding, remind
 from peer.network.security.identity import IdentityKey
 from peer.network.security.member_list import revoked_error, ticket_key
 from peer.network.security.membership_file import Card
@@ -30,10 +32,11 @@ from peer.network.swarm.swarm import Swarm
 from peer.network.transport.endpoint import Shaper
 from peer.network.wire.address import BOOTSTRAP_PORT, HostPort, is_loopback, parse_address
 from peer.plan import Plan
-from peer.plan.history import continued
+from peer.plan.history import continued, is_digest_of
 from peer.settings import PeerSettings
 from peer.storage.admission import Admission, key_in
 from peer.storage.checkpoint import Checkpoint
+from peer.storage.generations import end_membership
 from peer.storage.run_directory import holds_rows
 
 if TYPE_CHECKING:
@@ -67,8 +70,9 @@ def refusal_of(error: DeniedError, state: object) -> UserError:
             )
         case Denial.NO_TICKET:
             return UserError(
-                "the bootstrap node does not know this ticket: it was altered or replaced",
-                _NEW_TICKET,
+                "the bootstrap node does not know this ticket: it was altered or replaced, or the "
+                "node was restored from an older backup",
+                f"a device that has joined only needs to be started; otherwise {_NEW_TICKET}",
             )
     return UserError(f"the bootstrap node refuses the ticket: {error.denial}", _NEW_TICKET)
 
@@ -126,7 +130,9 @@ async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admissi
         admission is None or admission.ticket != ticket_key(ticket.secret).peer
     ):
         addresses = node_addresses(settings, ticket.addresses)
+        board = News() if admission is None else admission.board  # it has the revocations
         admission = await _redeemed(ticket, addresses, state)
+        admission = admission.model_copy(update={"board": board})
         admission.keep(state.path)
         log.info(
             "joined as %s; a restart with --state %s needs no ticket", admission.name, state.path
@@ -145,12 +151,31 @@ async def _is_back(ticket: Ticket, settings: PeerSettings) -> bool:
     addresses = node_addresses(settings, ticket.addresses)
     is_back = joins_again(state, ticket)
     if not is_back and admission and admission.ticket != signer.peer:
+        check_state(state, admission, ticket)
+        key = key_in(state)
+        await _await_node(key, ticket.node, addresses)
+        with suppress(UnreachableError):  # a restored node would give the device a second place
+            await remind(admission.overlay(key, None))
         # A device that was off does not know of its revocation.
-        denied = await _denial_of(key_in(state), admission.node.peer, addresses)
+        denied = await _denial_of(key, admission.node.peer, addresses)
         is_back = denied is not None and denied.denial == Denial.REVOKED
     if is_back and (denied := await _denial_of(signer, ticket.node, addresses)) is not None:
         raise refusal_of(denied, state)
     return is_back
+
+
+async def _await_node(key: IdentityKey, node: str, addresses: Sequence[HostPort]) -> None:
+    """Wait until there is any answer at the node's addresses."""
+    told = ""
+    while True:
+        try:
+            with suppress(DeniedError, OtherNodeError):
+                await calls.ask(key, node, addresses, Verb.HELLO)
+            return
+        except UnreachableError as error:
+            if told != (told := str(error)):
+                log.warning("no bootstrap node yet: %s; retrying", error)
+        await asyncio.sleep(RETRY)
 
 
 async def _denial_of(
@@ -210,6 +235,11 @@ class ByTicket(Joining):
             life=identity.incarnation,
         )
         self.overlay = admission.overlay(state.key(), listening, shaper=shaper)
+        # A restored node might let it in. Release 0.4.0 also stored this of a forgotten member.
+        if admission.is_revoked and self.overlay.credentials.members.complete_after is not None:
+            raise revoked_error(admission.name)
+        self._ticket = settings.given_ticket()
+        self._index: int | None = None
         settings = settings.model_copy(update={"bootstrap": [self.overlay.node_address]})
         super().__init__(settings, identity, self.overlay.transport)
 
@@ -220,6 +250,7 @@ class ByTicket(Joining):
                 async with background() as start:
                     start(self.overlay.run(), "overlay")
                     start(self._follow_members(), "follow-member-list")
+                    start(keep_reminding(self.overlay, self._state.condition), "remind-node")
                     start(end_on_leaving(self._state.path), "end-on-leaving")
                     yield start
             except UserError:
@@ -227,7 +258,7 @@ class ByTicket(Joining):
                 # The node's refusal of an outdated plan can come before the list with its new one.
                 if self._served is not None and not self.overlay.dialer.is_revoked:
                     await self.overlay.ask_for_news(FRESH_LIST)
-                    if self._served != self.overlay.credentials.members.plan:
+                    if self._is_outdated():
                         self._store(self.overlay.board.news())
                         raise PlanChanged from None
                 raise
@@ -248,10 +279,15 @@ class ByTicket(Joining):
         while (device := credentials.device(credentials.key.peer)) is None:
             if told != (told := overlay.trouble) and told:
                 log.warning("no bootstrap node yet: %s; retrying", told)
+            await self._redeem_again()
             await overlay.board.changed(RETRY)
         credentials.check()
         if self.settings.index not in (None, device.index):
             raise UserError(f"the ticket is for index {device.index}", "leave out --index")
+        if self.identity.index not in (None, device.index):
+            self._move_to(device.index)
+            raise PlanChanged
+        self._index = device.index
         self._served = credentials.members.plan
         plan = Plan.from_toml(self._served, source="the bootstrap node's plan")
         plan, remembered = plan.model_copy(update={"devices": self.names}), self._remembered()
@@ -260,13 +296,56 @@ class ByTicket(Joining):
             await enrol(self.transport, node, index=device.index, peer_id=self.identity.peer)
         elif remembered is not None:
             plan = continued(plan, remembered, checkpoint.t)
+            is_other = not is_digest_of(checkpoint.plan, plan) and plan.digest != remembered.digest
+            if is_other and plan.generation <= remembered.generation:
+                await self._await_later_plan(remembered.generation)
         return plan, device.index
+
+    async def _redeem_again(self) -> None:
+        """Use the ticket once more if the node was restored before this device got any list."""
+        credentials = self.overlay.credentials
+        if self._ticket is not None and credentials.doubt.cause is Cause.UNKNOWN_TO_NODE:
+            addresses = self.overlay.board.addresses_of(credentials.node.peer)
+            with suppress(UnreachableError):
+                await redeem(self._ticket, addresses, credentials.key)
+
+    def _move_to(self, index: int) -> None:
+        """Begin again by another index; the model in use stays so. Raises StateError."""
+        log.warning(
+            "this device had the place of a member that the restored bootstrap node had forgotten; "
+            "it joins again with index %d, and any model stays in use until there is a new one",
+            index,
+        )
+        self._store(self.overlay.board.news())
+        if self._state.newest() is not None or holds_rows(self._state.path):
+            name = f"{self._admission.ticket[:8]}-{self.identity.index}"
+            end_membership(self._state, name, keeps_key=True)
+        moved = self.identity.model_copy(update={"index": index, "learned": False})
+        self._state.keep_identity(moved)
+
+    async def _await_later_plan(self, generation: int) -> None:
+        """Wait until another plan ends this start, by the `PlanChanged` of `_follow_members`."""
+        text = (
+            f"the bootstrap node's plan does not continue this device's, of generation {generation}"
+            "; the device keeps its model and waits. Ask the operator to run bootstrap change"
+        )
+        log.warning("%s", text)
+        while True:
+            self._state.condition.note(Cause.NODE_BEHIND, text)
+            await self.overlay.board.changed(60.0)
+
+    def _is_outdated(self) -> bool:
+        """Tell whether the list has another plan or index than those that this start goes by."""
+        credentials = self.overlay.credentials
+        device = credentials.device(credentials.key.peer)
+        has_moved = device is not None and self._index not in (None, device.index)
+        return has_moved or self._served not in (None, credentials.members.plan)
 
     async def _follow_members(self) -> None:
         """Store the board whenever it changes; never returns. Raises PlanChanged."""
         board, stored = self.overlay.board, -1
         try:
-            while self._served in (None, self.overlay.credentials.members.plan):
+            while not self._is_outdated():
                 if board.version != stored:
                     stored = board.version
                     await asyncio.to_thread(self._store, board.news())
@@ -285,5 +364,7 @@ class ByTicket(Joining):
             overlay.credentials.key.peer
         )
         update = {"board": news, "port": overlay.gateway.port, "is_revoked": is_revoked}
+        if name := overlay.credentials.name_of(overlay.credentials.key.peer):
+            update["name"] = name
         with self._storing:
             self._admission.model_copy(update=update).keep(self._state.path)

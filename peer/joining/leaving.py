@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, NoReturn
 
 from peer.base.files.atomic import write_atomically
-from peer.errors import StateError, UserError
+from peer.base.files.looking import pause_since
+from peer.errors import DeniedError, StateError, UserError
 from peer.network.reach import calls
 from peer.network.reach.calls import Verb
+from peer.network.reach.reminder import remind
 from peer.network.security.member_list import JOIN_AGAIN, ticket_key
 from peer.network.security.ticket import Ticket
 from peer.network.wire.address import parse_address
@@ -27,7 +31,7 @@ from peer.storage.state import StateDirectory
 log = logging.getLogger(__name__)
 
 LOOK: Final = 1.0
-"""Seconds between two looks of a running peer whether its owner has left."""
+"""Seconds between two looks of a running peer whether its owner has left, at least."""
 
 
 def mark_left(state: Path) -> None:
@@ -43,7 +47,10 @@ def mark_left(state: Path) -> None:
 async def tell_node(state: Path, admission: Admission) -> None:
     """Have the bootstrap node end the membership. Raises UnreachableError or DeniedError."""
     key = key_in(state)
-    known = admission.overlay(key, None).board.addresses_of(admission.node.peer)
+    overlay = admission.overlay(key, None)
+    with suppress(DeniedError):  # a restored node must know the device to let it go
+        await remind(overlay)
+    known = overlay.board.addresses_of(admission.node.peer)
     addresses = [*dict.fromkeys((*map(parse_address, admission.addresses), *known))]
     await calls.ask(key, admission.node.peer, addresses, Verb.LEAVE)
 
@@ -78,6 +85,7 @@ def prepare_to_join_again(state: StateDirectory) -> None:
 
 async def end_on_leaving(state: Path) -> NoReturn:
     """Raise UserError as soon as the state is marked."""
+    started = time.monotonic()
     while True:
         check_not_left(state)
-        await asyncio.sleep(LOOK)
+        await asyncio.sleep(pause_since(started, LOOK))

@@ -15,6 +15,8 @@ from peer.errors import StateError
 Part = bytes | memoryview
 OWNER_ONLY = 0o600
 _LOCK = "lock"
+_MARKS = ("bootstrap.pem", _LOCK)
+"""The files by which the directory of a node or of a device is known. They are never replaced."""
 
 
 def make_private(path: Path) -> None:
@@ -23,7 +25,11 @@ def make_private(path: Path) -> None:
     A directory that has other uses keeps its mode: the current one or one above it, the home
     directory, and one like /tmp. So does a container's volume that belongs to somebody else.
     """
+    is_new = not path.exists()
     path.mkdir(0o700, parents=True, exist_ok=True)
+    if is_new and (owner := _owner_for(path)) is not None:
+        with suppress(OSError):  # some file systems keep no owners
+            os.chown(path, *owner, follow_symlinks=False)
     with suppress(OSError, RuntimeError):
         mode, place = path.stat().st_mode, path.resolve()
         is_shared = any(own.is_relative_to(place) for own in (Path.cwd(), Path.home()))
@@ -36,6 +42,40 @@ def mode_in(directory: Path) -> int:
     return OWNER_ONLY if (directory / _LOCK).exists() else 0o644
 
 
+def _owner_for(path: Path) -> tuple[int, int] | None:
+    """Return the user and group of another's state directory in which root is making `path`.
+
+    The service that runs as that user could not read a file of root's.
+    """
+    if os.geteuid():
+        return None
+    marks = [path.parent / name for name in _MARKS if (path.parent / name).is_file()]
+    if not marks and path.name not in _MARKS:
+        return None
+    folder = path.parent.stat()
+    # A container's volume may be root's, with the user's files in it. In /tmp they prove nothing.
+    candidates = [] if folder.st_mode & stat.S_ISVTX else [folder, *map(Path.lstat, marks)]
+    return next(((own.st_uid, own.st_gid) for own in candidates if own.st_uid), None)
+
+
+def _create(path: Path, flags: int, mode: int, owner: tuple[int, int] | None) -> int:
+    """Return the descriptor of a file to write, which is the `owner`'s. Raises OSError."""
+    if owner is None:
+        return os.open(path, os.O_WRONLY | os.O_CREAT | flags, mode)
+    # A link must not make root give away a file from elsewhere.
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | flags, mode)
+    if os.fstat(descriptor).st_nlink == 1:
+        with suppress(OSError):  # some file systems keep no owners
+            os.fchown(descriptor, *owner)
+    return descriptor
+
+
+def open_lock(path: Path) -> IO[str]:
+    """Open a file that is only there to be locked, and make it if need be. Raises OSError."""
+    descriptor = _create(path, os.O_APPEND, OWNER_ONLY, _owner_for(path))
+    return os.fdopen(descriptor, "a", encoding="ascii")
+
+
 def hold_directory(path: Path) -> IO[str]:
     """Make a state directory and hold it for this process until the returned file is closed.
 
@@ -45,8 +85,7 @@ def hold_directory(path: Path) -> IO[str]:
     try:
         with ExitStack() as opened:
             make_private(path)
-            (path / _LOCK).touch(OWNER_ONLY)
-            lock = opened.enter_context((path / _LOCK).open("a", encoding="ascii"))
+            lock = opened.enter_context(open_lock(path / _LOCK))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             remove_unfinished(path)
             opened.pop_all()
@@ -66,8 +105,9 @@ def write_atomically(
     """Replace `path` by `content` (text as UTF-8, or parts of bytes one after the other): after a
     crash the old or the new file is there.
 
-    The bytes are on the disk before the new name is, and the name before this returns. Raises
-    OSError that names `path`.
+    The bytes are on the disk before the new name is, and the name before this returns. What
+    root writes in another user's state directory belongs to that user.
+    Raises OSError that names `path`.
     """
     if isinstance(content, str):
         content = content.encode()
@@ -79,7 +119,7 @@ def write_atomically(
             # The shared lock tells `remove_unfinished` that the temporary file is not abandoned.
             with suppress(OSError):  # a file system without locks can still be written to
                 fcntl.flock(directory, fcntl.LOCK_SH)
-            descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+            descriptor = _create(temporary, os.O_TRUNC, mode, _owner_for(path))
             with os.fdopen(descriptor, "wb") as file:
                 for part in parts:
                     file.write(part)

@@ -15,6 +15,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Final, NamedTuple
 
+from peer.base.condition import Cause
 from peer.errors import DeniedError, NotAdmittedError, UnreachableError
 from peer.network.reach import calls
 from peer.network.reach.board import Board, Routes
@@ -142,7 +143,14 @@ class Dialer:
     def _failure(self, peer: str, name: str, error: UnreachableError) -> UnreachableError:
         if peer != self._credentials.node.peer:
             return UnreachableError(f"no way to {name}: {error}")
-        if isinstance(error, DeniedError) and error.denial in (Denial.REVOKED, Denial.STRANGER):
+        denial = error.denial if isinstance(error, DeniedError) else None
+        if denial in (Denial.STRANGER, Denial.UNLISTED):
+            self._credentials.doubt.note(Cause.UNKNOWN_TO_NODE)
+            return UnreachableError("the bootstrap node does not know this device")
+        if denial == Denial.BEHIND:
+            self._credentials.doubt.note(Cause.NODE_BEHIND)
+            return UnreachableError("the bootstrap node has lost this device's member list")
+        if denial == Denial.REVOKED:
             self.is_revoked = True
             return NotAdmittedError("the bootstrap node does not admit this device")
         return UnreachableError(str(error))
@@ -167,7 +175,14 @@ class Dialer:
 
     async def _direct(self, peer: str, addresses: list[HostPort], channel: int) -> _Found:
         key = self._credentials.key
-        connection, _ = await calls.call(key, peer, addresses, Verb.OPEN, str(channel))
+        arguments = [str(channel)]
+        # A device has no dealings with a node that is behind it. An observer may still look.
+        names_list = peer == self._credentials.node.peer and bool(self._gateway.port)
+        if names_list and self._credentials.statement is not None:
+            arguments.append(str(self._credentials.members.serial))
+        connection, _ = await calls.call(key, peer, addresses, Verb.OPEN, *arguments)
+        if names_list:
+            self._credentials.doubt.clear()
         return _Found(Way.DIRECT, connection)
 
     async def _relayed(self, peer: str, relay: str, channel: int) -> _Found:

@@ -79,6 +79,8 @@ class Gateway:
             Verb.DIAL_BACK: self.dial_back,
         }
         self.guest_handlers: dict[str, Handler] = {Verb.ECHO: self._echo}
+        self.screen: Callable[[Visit], None] = lambda _: None
+        """Sees a call before `handlers` do, whoever has signed it, and may raise DeniedError."""
         self._credentials, self._blame = credentials, blame
         self._listener: socket.socket | None = None
         self._tasks = Tasks()
@@ -244,11 +246,12 @@ class Gateway:
         caller, verb, credentials = visit.call.caller, visit.call.verb, self._credentials
         if verb in self.guest_handlers:
             return self.guest_handlers[verb]
+        self.screen(visit)
         if not credentials.is_member(caller):
             name = credentials.name_of(caller)
             told = f"{name} is no longer a member" if name else f"{visit.host} is no member"
             self._blame(Fault.UNLISTED, ("gateway", visit.host, name), f"{told}, so it was refused")
-            raise DeniedError(Denial.REVOKED if name else Denial.STRANGER)
+            raise DeniedError(Denial.REVOKED if credentials.is_revoked(caller) else Denial.STRANGER)
         if not self._calls.admits(caller.encode(), asyncio.get_running_loop().time()):
             self._blame(Fault.LIMITED, ("calls", caller), f"{visit.host}: calls too often")
             raise DeniedError(Denial.BUSY)

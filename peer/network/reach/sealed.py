@@ -1,4 +1,4 @@
-"""A long, secret answer of a gateway, for a caller that has no CURVE connection.
+"""A long, secret message from or to a gateway, for a caller that has no CURVE connection.
 
 Call and answer are signed, and each carries an X25519 key that is made for it alone. The content
 follows the answer, encrypted by ChaCha20-Poly1305 under the secret of these two keys.
@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from peer.errors import DeniedError, UnreachableError
+from peer.base import audit
+from peer.errors import DeniedError, ProtocolError, UnreachableError
 from peer.network.reach import calls
 from peer.network.reach.calls import Denial, Verb
 from peer.network.reach.gateway import Gateway, Visit
@@ -26,6 +27,7 @@ from peer.network.wire.address import HostPort
 MAX_SEALED: Final = 64 * 1024 * 1024
 TRANSFER: Final = 60.0
 """Bytes of the content, and seconds for it, at most."""
+_TAG: Final = 16
 _NONCE: Final = bytes(12)  # each key encrypts one message
 
 
@@ -63,3 +65,50 @@ async def ask_sealed(
         raise UnreachableError("the gateway's answer cannot be read") from None
     finally:
         connection.close()
+
+
+async def tell_sealed(
+    key: IdentityKey, node: str, addresses: Iterable[HostPort], verb: Verb, content: bytes
+) -> None:
+    """Send `content` to a gateway's `hear_sealed`, and wait until that has dealt with it.
+
+    Raises as `calls.call`.
+    """
+    own = X25519PrivateKey.generate()
+    public = own.public_key().public_bytes_raw().hex()
+    connection, values = await calls.call(key, node, addresses, verb, public, str(len(content)))
+    loop = asyncio.get_running_loop()
+    try:
+        (other,) = values
+        sealed = _cipher(own, other).encrypt(_NONCE, content, None)
+        audit.record(node, "handshake", len(sealed))
+        async with asyncio.timeout(TRANSFER):
+            await loop.sock_sendall(connection, sealed)
+            await loop.sock_recv(connection, 1)  # the gateway closes the connection
+    except (OSError, ValueError):
+        raise UnreachableError("the gateway broke off the transfer") from None
+    finally:
+        connection.close()
+
+
+async def hear_sealed(gateway: Gateway, visit: Visit, limit: int) -> bytes:
+    """Return the content of `tell_sealed`, of at most `limit` bytes.
+
+    Raises DeniedError before the call is answered, and ProtocolError or OSError after that.
+    """
+    own = X25519PrivateKey.generate()
+    other, announced = visit.arguments(2)
+    try:
+        cipher = _cipher(own, other)
+        size = int(announced)
+    except ValueError:
+        raise DeniedError(Denial.STRANGER) from None
+    if not 0 < size <= limit:
+        raise DeniedError(Denial.UNKNOWN)
+    await gateway.answer(visit, own.public_key().public_bytes_raw().hex())
+    async with asyncio.timeout(TRANSFER):
+        sealed = await calls.read(visit.connection, size + _TAG)
+    try:
+        return cipher.decrypt(_NONCE, sealed, None)
+    except InvalidTag:
+        raise ProtocolError("a sealed message that cannot be opened") from None

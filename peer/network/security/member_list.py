@@ -1,19 +1,23 @@
 """The member list of a federation with tickets: its devices and its plan, signed by its node.
 
 It takes the place of the federation file. Members pass it on, and a higher serial replaces a lower
-one, so an invitation or a revocation reaches everybody without a copied file.
+one, so an invitation or a revocation reaches everybody without a copied file. A device
+takes no list that has forgotten a member, a revocation or a plan, as that of a restored node has.
 """
 
 from __future__ import annotations
 
+import asyncio
+import tomllib
 from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from peer.base.condition import Cause
 from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.security.membership_file import Card, Credentials, MembershipFile
-from peer.network.wire.messages import MAX_PLAN, Index, Proof
+from peer.network.wire.messages import MAX_PLAN, Digest, Index, PeerId, PeerRecord, Proof
 
 JOIN_AGAIN = (
     "any model of it stays usable; to join again, give a new ticket and the same --state, which "
@@ -45,13 +49,42 @@ class Statement(BaseModel):
 
 
 class Device(BaseModel):
-    """A device that has redeemed its ticket; its `card` has its name."""
+    """A device that has redeemed its ticket; its `card` has its name.
+
+    A restored node needs the rest, which release 0.4.0 did not list: the id of the `ticket`, the
+    Unix time at which the device joined or was revoked, and whether it left by its own wish.
+    """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
 
     index: Index
     card: Card
     revoked: bool = False
+    ticket: PeerId | None = None
+    changed: float | None = None
+    has_left: bool | None = None
+
+
+class Lineage(BaseModel):
+    """The `ids` of a plan's predecessors, and last its own. `changed` is the Unix time at which its
+    generation was first served, and 0 for the first generation."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    ids: tuple[Digest, ...] = ()
+    changed: float = 0.0
+
+    def follows(self, other: Lineage) -> bool:
+        """Tell whether the other plan is this one, or one of its predecessors."""
+        return bool(other.ids) and other.ids[-1] in self.ids
+
+
+def generation_in(plan: str) -> int:
+    """Return the generation in the TOML of a plan, also of one that this release cannot follow."""
+    try:
+        return int(tomllib.loads(plan).get("generation", 1))
+    except (ValueError, TypeError):
+        return 1
 
 
 class MemberList(BaseModel):
@@ -62,6 +95,45 @@ class MemberList(BaseModel):
     serial: Annotated[int, Field(ge=0, lt=2**63)] = 0
     plan: Annotated[str, Field(max_length=MAX_PLAN)] = ""
     devices: tuple[Device, ...] = ()
+    expelled: tuple[PeerId, ...] = ()
+    """The ids of the revoked keys and tickets that `devices` does not show."""
+    lineage: Lineage | None = None
+    complete_after: int | None = None
+    """The last serial that release 0.4.0 or an earlier one wrote; None in their own lists."""
+
+    @classmethod
+    def signed_by(cls, node: str, statement: Statement) -> Self:
+        """Return the list in a statement of the node of an id. Raises ProtocolError."""
+        if statement.signer(SignedPurpose.MEMBERS) != node:
+            raise ProtocolError("a member list that the bootstrap node has not signed")
+        try:
+            return cls.model_validate_json(statement.text)
+        except ValidationError:
+            raise ProtocolError("a member list that cannot be read") from None
+
+    @property
+    def horizon(self) -> int:
+        """The serial up to which a revoked device vanished when another was given its place."""
+        return self.serial if self.complete_after is None else self.complete_after
+
+    def revoked_ids(self) -> set[str]:
+        """Return the ids of all revoked keys and tickets."""
+        revoked = [device for device in self.devices if device.revoked]
+        tickets = (device.ticket for device in revoked if device.ticket)
+        return {*self.expelled, *tickets, *(device.card.peer for device in revoked)}
+
+    def keeps_all_of(self, earlier: MemberList) -> bool:
+        """Tell whether this list has forgotten no member, revocation or plan of an earlier one."""
+        if generation_in(self.plan) < generation_in(earlier.plan):
+            return False
+        if earlier.serial <= self.horizon:
+            return True
+        revoked = self.revoked_ids()
+        return (
+            earlier.revoked_ids() <= revoked
+            and earlier.present().keys() <= self.present().keys() | revoked
+            and bool(self.lineage and earlier.lineage and self.lineage.follows(earlier.lineage))
+        )
 
     def present(self) -> dict[str, str]:
         """Return the names of the devices that are not revoked, by their ids."""
@@ -86,6 +158,24 @@ def revoked_error(name: str) -> UserError:
     )
 
 
+class Doubt:
+    """Why a device thinks that its bootstrap node has forgotten something, if it does."""
+
+    def __init__(self) -> None:
+        self.cause: Cause | None = None
+        self.arisen = asyncio.Event()
+
+    def note(self, cause: Cause) -> None:
+        """Begin to doubt, or go on for another cause."""
+        self.cause = cause
+        self.arisen.set()
+
+    def clear(self) -> None:
+        """End the doubt."""
+        self.cause = None
+        self.arisen.clear()
+
+
 class ListedCredentials(Credentials):
     """The credentials of a node that goes by the member list of the bootstrap `node`.
 
@@ -99,6 +189,7 @@ class ListedCredentials(Credentials):
         self.version = 0
         self.members = MemberList()
         self.statement: Statement | None = None
+        self.doubt = Doubt()
         self._list((Card.of(key),), ())
 
     def _list(self, cards: tuple[Card, ...], revoked: tuple[str, ...]) -> None:
@@ -112,21 +203,39 @@ class ListedCredentials(Credentials):
 
     def take(self, statement: Statement) -> bool:
         """Go by a member list if it is newer; return whether it is. Raises ProtocolError."""
-        if statement.signer(SignedPurpose.MEMBERS) != self.node.peer:
-            raise ProtocolError("a member list that the bootstrap node has not signed")
-        try:
-            members = MemberList.model_validate_json(statement.text)
-        except ValidationError:
-            raise ProtocolError("a member list that cannot be read") from None
+        members = MemberList.signed_by(self.node.peer, statement)
         if members.serial <= self.members.serial:
             return False
+        self._check_successor(members)
+        self.doubt.clear()
         self.members, self.statement = members, statement
         self._list(
             tuple(device.card for device in members.devices if not device.revoked),
-            tuple(device.card.peer for device in members.devices if device.revoked),
+            tuple(sorted(members.revoked_ids())),
         )
         self.version += 1
         return True
+
+    def _check_successor(self, members: MemberList) -> None:
+        """Raise ProtocolError for a list that has forgotten what this device knows."""
+        peer = self.key.peer
+        if self.statement is None or peer == self.node.peer or peer in members.revoked_ids():
+            return
+        is_listed = peer in members.present()
+        if not (is_listed and members.keeps_all_of(self.members)):
+            self.doubt.note(Cause.NODE_BEHIND if is_listed else Cause.UNKNOWN_TO_NODE)
+            raise ProtocolError("a member list that lacks what the bootstrap node signed before")
+
+    def is_revoked(self, peer: str) -> bool:
+        """Tell whether the id of a key or a ticket is revoked, rather than merely unknown."""
+        return peer in self._revoked
+
+    def objection(self, record: PeerRecord) -> str:
+        """Also object to a record from before its device was given another index."""
+        device = self.device(record.peer)
+        if device is not None and device.index != record.index:
+            return "the index must be that of the ticket"
+        return super().objection(record)
 
     def device(self, peer: str) -> Device | None:
         """Return the entry of a peer, revoked or not."""

@@ -1,0 +1,174 @@
+"""What a restored node makes of a member list that it signed and has lost. The rules are pure.
+
+After a restore there are two histories: the lost one, and what the operator has done since. The
+merged one has the members and the revocations of both, and a revocation always wins. So the devices
+may call in any order, and an old list that a revoked device brings undoes nothing.
+"""
+
+from __future__ import annotations
+
+from itertools import count
+
+from bootstrap.tickets.invitations import MAX_NAME, Invitation, Saved, ServedPlan
+from peer.network.security.member_list import Device, Lineage, MemberList
+from peer.plan import Plan
+
+
+def merged_members(saved: Saved, lost: MemberList, places: int) -> Saved:
+    """Return the invitations with the members and revocations of a `lost` list.
+
+    Of two members with one index or name, the later one gets another. One for which none of the
+    plan's `places` is left is revoked, since its invitation would have been refused.
+    """
+    known = {entry.card.peer for entry in saved.invitations if entry.card}
+    revoked = saved.member_list().revoked_ids() | _revoked_by(lost, saved)
+    entries = list(saved.invitations)
+    for device in lost.devices:
+        if device.card.peer not in known and device.card.peer not in saved.expelled:
+            entries = _with_device(entries, device, lost, saved, revoked)
+    leavers = {device.card.peer for device in lost.devices if device.has_left}
+    for position, entry in enumerate(entries):
+        if not entry.revoked and entry.ids() & revoked:
+            has_left = bool(entry.ids() & leavers) or None
+            entries[position] = entry.model_copy(update={"revoked": True, "has_left": has_left})
+    seated, unseated = _seated(entries, places)
+    revoked.update(*(entry.ids() for entry in unseated if entry.card or entry.revoked))
+    revoked.difference_update(*(entry.ids() for entry in seated))
+    update = {
+        "invitations": tuple(sorted(seated, key=lambda entry: entry.index)),
+        "expelled": tuple(sorted(revoked)),
+        "complete_after": max(saved.member_list().horizon, lost.horizon),
+    }
+    return saved.model_copy(update=update)
+
+
+def _revoked_by(lost: MemberList, saved: Saved) -> set[str]:
+    """Return the ids that a lost list shows to be revoked."""
+    horizon = saved.member_list().horizon
+    if lost.serial <= horizon:
+        return set()  # release 0.4.0 may have admitted a revoked key again since
+    revoked = lost.revoked_ids()
+    if lost.horizon > horizon:
+        # That release went on after the backup, and dropped the revoked from its lists.
+        members = (entry for entry in saved.invitations if int(entry.changed * 1000) <= horizon)
+        revoked |= {entry.card.peer for entry in members if entry.card} - lost.present().keys()
+    return revoked
+
+
+def _with_device(
+    entries: list[Invitation], device: Device, lost: MemberList, saved: Saved, revoked: set[str]
+) -> list[Invitation]:
+    """Return the entries with a forgotten device, in place of an unused ticket for its name."""
+    name = device.card.name
+    changed = device.changed or lost.serial / 1000
+    ticket = device.ticket or device.card.peer
+    was_dropped = lost.serial <= saved.member_list().horizon and any(
+        entry.index == device.index and entry.changed > changed for entry in saved.invitations
+    )
+    # The operator may have revoked the name while the node knew it by an earlier ticket or key.
+    is_name_revoked = saved.revoked_names.get(name.casefold(), 0.0) > changed
+    is_revoked = bool(
+        device.revoked or was_dropped or is_name_revoked or {ticket, device.card.peer} & revoked
+    )
+    unused = saved.named(name)
+    if unused is not None and unused.card is None and not unused.revoked:
+        is_later = unused.changed > changed
+        if not (is_revoked and is_later):
+            entries = [entry for entry in entries if entry != unused]
+            if is_later or device.ticket is None:
+                ticket = unused.ticket  # the site may have been told to start with it
+    recovered = Invitation(
+        index=device.index,
+        name=name,
+        ticket=ticket,
+        expires=changed,
+        changed=changed,
+        card=device.card,
+        revoked=is_revoked,
+        has_left=device.has_left,
+    )
+    return [*entries, recovered]
+
+
+def _seated(entries: list[Invitation], places: int) -> tuple[list[Invitation], list[Invitation]]:
+    """Return the entries with an index and a name of their own each, and those that are left over.
+
+    Members come first, by seniority, then unused tickets. The revoked only keep what nobody needs.
+    """
+    ranked = sorted(entries, key=lambda entry: (entry.revoked, entry.card is None, entry.changed))
+    # The later an entry's rank, the sooner its index goes to one that must move.
+    ranks = {entry.index: rank for rank, entry in reversed([*enumerate(ranked)])}
+    spare = sorted(range(places), key=lambda index: -ranks.get(index, len(ranked)))
+    all_names = {entry.name.casefold() for entry in entries}
+    seated: dict[int, Invitation] = {}
+    unseated: list[Invitation] = []
+    for entry in ranked:
+        has_namesake = any(own.name.casefold() == entry.name.casefold() for own in seated.values())
+        wanted = [entry.index] if entry.revoked else [entry.index, *spare]
+        index = next((index for index in wanted if index not in seated), None)
+        if index is None or (has_namesake and (entry.revoked or entry.card is None)):
+            unseated.append(entry)
+            continue
+        named = _renamed(entry, all_names) if has_namesake else entry
+        all_names.add(named.name.casefold())
+        seated[index] = named.model_copy(update={"index": index})
+    return [*seated.values()], unseated
+
+
+def _renamed(member: Invitation, taken: set[str]) -> Invitation:
+    assert member.card is not None
+    suffixes = (f"-{number}" for number in count(2))
+    names = (member.name[: MAX_NAME - len(suffix)] + suffix for suffix in suffixes)
+    name = next(name for name in names if name.casefold() not in taken)
+    card = member.card.model_copy(update={"name": name})
+    # Both may have used one ticket, and revoking one of them must not revoke the other.
+    return member.model_copy(update={"name": name, "card": card, "ticket": card.peer})
+
+
+def are_strangers(saved: Saved, lost: MemberList) -> bool:
+    """Tell whether both histories have members, but the lost one knows none of the node's."""
+    members = {entry.card.peer for entry in saved.invitations if entry.card}
+    forgotten = lost.present().keys() - {*saved.expelled}
+    known_there = lost.present().keys() | lost.revoked_ids()
+    return bool(members and forgotten) and members.isdisjoint(known_there)
+
+
+def merged_plan(
+    served: ServedPlan, lost: MemberList, *, has_learned: bool, among_strangers: bool
+) -> ServedPlan:
+    """Return the plan that the devices of both histories can follow. Raises UserError.
+
+    `has_learned`: whether devices have finished rounds by the `served` plan. Where the two
+    histories have different models under one generation, the plan gets the next one.
+    """
+    ours = Plan.from_toml(served.text)
+    theirs = Plan.from_toml(lost.plan)
+    # A list of release 0.4.0 does not say when the plan was changed.
+    lineage = lost.lineage or Lineage(changed=lost.serial / 1000 if theirs.generation > 1 else 0.0)
+    is_same = ours.digest == theirs.digest
+    is_ancestor = served.lineage.follows(lineage)
+    if is_ancestor or lineage.follows(served.lineage):
+        keeps_ours = is_ancestor
+    else:
+        keeps_ours = (is_same and bool(lineage.ids)) or served.lineage.changed > lineage.changed
+    if is_same:
+        times = {served.lineage.changed, lineage.changed} - {0.0}
+        was_changed_twice = bool(lineage.ids) and len(times) > 1
+        models_differ = has_learned and (among_strangers or was_changed_twice)
+    else:
+        models_differ = not is_ancestor if keeps_ours else has_learned
+
+    recovered = ServedPlan(text=lost.plan, lineage=lineage)
+    winner, loser = (served, recovered) if keeps_ours else (recovered, served)
+    plan, other = (ours, theirs) if keeps_ours else (theirs, ours)
+    earlier = [own for own in loser.lineage.ids if own not in winner.lineage.ids]
+    changed = lineage.changed if is_same else winner.lineage.changed
+    merged = ServedPlan(
+        text=winner.text, lineage=Lineage(ids=(*earlier, *winner.lineage.ids), changed=changed)
+    )
+    if plan.generation < other.generation or (
+        models_differ and plan.generation == other.generation
+    ):
+        text = plan.model_copy(update={"generation": other.generation + 1}).to_toml()
+        return merged.followed_by(text, changed)
+    return merged
