@@ -14,6 +14,7 @@ import psutil
 import tomli_w
 from pydantic import BaseModel, ConfigDict, ValidationError
 
+from bootstrap.registry.device_log import keeping_absences
 from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
 from peer.base.files.atomic import OWNER_ONLY, make_private, sync_directory, write_atomically
@@ -211,11 +212,13 @@ class FederationDirectory:
             # A backup was unpacked over a later generation's run, and has mixed the files of both.
             self._put_aside(self.run, _LOST)
             self._put_aside(ended, _LOST)
-        elif not front_in(self.run):
-            if served.digest != plan.digest:
-                shutil.rmtree(self.run, ignore_errors=True)
-        elif plan.generation > served.generation:
-            self._put_aside(self.run, ended.name)
+            return
+        with keeping_absences(self.run):
+            if not front_in(self.run):
+                if served.digest != plan.digest:
+                    shutil.rmtree(self.run, ignore_errors=True)
+            elif plan.generation > served.generation:
+                self._put_aside(self.run, ended.name)
 
     def _put_aside(self, run: Path, name: str) -> None:
         """Move a run to `earlier/`, by a name that gets a number if it is taken."""
