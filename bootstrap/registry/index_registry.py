@@ -12,6 +12,7 @@ from pathlib import Path
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import RefusedError, StateError
+from peer.network.wire.devices import DEVICES
 from peer.network.wire.messages import DISPLACED, Digest, Index, PeerId, PeerRecord, Reason
 
 FILE = "registry.json"
@@ -186,7 +187,8 @@ class Registry:
             saved = _Saved.load(path)
         except FileNotFoundError:
             # It is the first file that a node writes: what a coordinator knows comes after it.
-            if any(directory.glob("*.json*")):
+            # Only the absent devices of the former plan are there before it.
+            if any(file.name != DEVICES for file in directory.glob("*.json*")):
                 raise StateError(
                     f"{directory} holds a run but no {FILE}",
                     "restore it from a copy, or begin anew, every node with another --state",
