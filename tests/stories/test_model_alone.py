@@ -52,7 +52,14 @@ async def test_the_first_site_has_its_own_model_until_the_others_come(tmp_path, 
         others = world.join("b", "c")
         await world.until(lambda: all(site.has_model for site in (first, *others)))
         assert not load_model(first.state).is_made_alone
-        assert not any(models_alone(site.state) for site in others)
+
+
+@simulated
+async def test_sites_that_need_not_wait_make_no_model_alone(tmp_path):
+    async with World(tmp_path) as world:
+        sites = world.join("a", "b")
+        await world.wait(3 * PATIENCE)
+        assert all(site.has_model and not models_alone(site.state) for site in sites)
 
 
 @simulated

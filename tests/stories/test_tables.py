@@ -9,6 +9,7 @@ from peer.storage.owner.known_table import KNOWN_TABLE, confirm_smaller
 from peer.storage.state import SIDES
 from tests.support.simulator import tables
 from tests.support.simulator.seams import simulated
+from tests.support.simulator.status import bootstrap_status, peer_status
 from tests.support.simulator.world import World
 
 NOTICED = 30
@@ -125,6 +126,12 @@ async def test_a_member_that_starts_without_its_table_waits_for_it(tmp_path, tic
         goal = b.round + 3
         await world.until(lambda: b.round >= goal, 90)
         assert stored(a) == before
+        said = [peer_status(a.state)]
+        if tickets:
+            said.append(await world.node.run(bootstrap_status(world.node.state)))
+        for status in said:
+            assert (status.code, "table" in status.text) == (1, True), status.text
+            assert "cannot follow" not in status.text
         a.write(120)
         await says(world, a)
         await world.until(lambda: a.round > goal)
@@ -197,6 +204,9 @@ async def test_a_late_site_may_lack_a_column_and_names_what_is_left_out(tmp_path
         load_model(late.state).export(tmp_path / "late.safetensors", "safetensors")
         for source in (late.state, tmp_path / "late.safetensors"):
             assert len(load_model(source).estimator().predict(rows)) == 120
+        await world.wait(NOTICED)
+        status = await world.node.run(bootstrap_status(world.node.state))
+        assert (status.code, "cured" in status.text) == (0, True), status.text
         world.change()
         await world.until(lambda: late.generation == 2)
         assert Cause.CLASSES_LEFT_OUT not in notices(late)
