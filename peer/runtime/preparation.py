@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from peer.base.condition import Cause
 from peer.base.logs import collected_warnings
 from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
@@ -130,7 +131,10 @@ class Preparation:
             start(contacts.run(), "contacts")
         if summary is not None:
             encode = partial(self._in_worker, source.encode)
-            await encode(await agreement.reach(encode))
+            state.condition.note(Cause.AWAITS_START, "waiting for others, to agree on the columns")
+            encoding = await agreement.reach(encode)
+            state.condition.clear(Cause.AWAITS_START)
+            await encode(encoding)
         dataset, sides = await self._in_worker(source.take)
         learner, card = await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
@@ -158,6 +162,7 @@ class Preparation:
         guess, source = await self._first_reading(self._guess)
         self._look_after(source, start)
         transport.plan = plan.digest
+        self._state.condition.note(Cause.AWAITS_START, "waiting for others, to decide the task")
         await tell_guess(transport, settings.bootstrap[0], guess, plan.quorum)
 
     async def _fetch_start(self) -> StartModel | None:

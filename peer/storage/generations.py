@@ -35,7 +35,7 @@ FORMER = "former"
 """The folder with the models of a device's earlier memberships."""
 _OF_MODEL = (
     CHECKPOINTS, USABLE, MODEL_CARD, CARD_COPY, SIDES, NOTES, run.START, f"{run.MODELS}/*",
-    run.METRICS, run.TOPOLOGY, run.SUMMARY, run.TRAFFIC, run.PLAN,
+    "sums-*.safetensors", run.METRICS, run.TOPOLOGY, run.SUMMARY, run.TRAFFIC, run.PLAN,
 )  # fmt: skip
 """The files of one generation, in the order of their removal. The plan goes last, because it tells
 a restart to which generation the rest belongs."""
