@@ -10,7 +10,7 @@ Who takes part, who is waited for and till when is decided by `bootstrap.coordin
 answers what it must not, again and again, is left out for a while: neither asked nor waited for. A
 round is finished once it is on the disk; only then do peers hear of it, so no peer is ever ahead of
 a coordinator that was started again with its state. One that has lost its state refuses peers that
-are ahead, and says so.
+are ahead, and says so. In a rolling plan it then catches up with them.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from bootstrap.coordinator.ahead import PeersAhead
 from bootstrap.coordinator.decisions import Client, Decisions, OpenExchange, RoundResult
 from bootstrap.coordinator.rows import RoundRows
 from bootstrap.coordinator.store import CoordinatorStore, Layout, Saved
@@ -37,6 +38,7 @@ from bootstrap.methods.exchanges import (
     advance,
     new_method,
 )
+from peer.base.quorum import Quorum
 from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
 from peer.learning.learner import Vector
@@ -63,9 +65,10 @@ from peer.network.wire.messages import (
 from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.live.attendance import quorum_of_round
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.live.pace import Pace
-from peer.rounds.live.snapshots import PATIENCE
+from peer.rounds.live.snapshots import RESTING_PATIENCE
 from peer.rounds.summary_messages import from_wire, to_wire
 
 log = logging.getLogger(__name__)
@@ -129,7 +132,8 @@ class Coordinator:
         self._encoded: dict[int, memoryview] = {}
         self._pulls = asyncio.Semaphore(PULLS_AT_ONCE)
         self._late_pulls = asyncio.Semaphore(1)
-        self._ahead = -math.inf
+        self._ahead = PeersAhead()
+        self._pace = Pace(plan)
         self._changed = asyncio.Event()
         self._waiting = 0
         self._turn = 0
@@ -169,14 +173,20 @@ class Coordinator:
         record, status = request.update.record, request.update.status
         self._agree(request)
         if status.finished > self.finished:
-            self._ahead = self._clock()
+            self._ahead.hear(record.index, status.finished, self._clock())
+            self._pace.hurry_to_renewal(self.finished + 1)
+            self._notify()
+            remedy = "start it with the --state it had, or everybody with a new one"
             self._transport.blame(
                 Fault.CONTENT, "behind",
                 f"peer {record.index} has finished round {status.finished}, this coordinator knows "
-                f"of {self.finished}: its state was lost or is an old one; start it with the "
-                "--state it had, or everybody with a new one",
+                f"of {self.finished}: its state was lost or is an old one; "
+                f"{'it will catch up' if self.plan.rolls else remedy}",
             )  # fmt: skip
             raise RefusedError(Reason.BEHIND, f"round {self.finished} was the last finished here")
+        if not status.finished and record.index not in self._contacts:
+            # A newcomer has no usable model before the next renewal.
+            self._pace.hurry_to_renewal(self.finished + 1)
         self._contacts[record.index] = _Contact(record, self._clock())
         client = Client(record.peer, request.samples, status.finished)
         self._decisions.report(record.index, client)
@@ -329,10 +339,9 @@ class Coordinator:
         async with asyncio.TaskGroup() as self._collectors:
             self._collectors.create_task(self._look_after(), name="look-after")
             await self._begin()
-            pace = Pace(self.plan)
-            pace.hurry(1)
+            self._pace.hurry(1)
             while self.finished < self.plan.last:
-                await pace.rest(self.finished + 1)
+                await self._pace.rest(self.finished + 1)
                 await self._round()
             await self._closed_by_all()
             while True:
@@ -341,21 +350,23 @@ class Coordinator:
     async def _begin(self) -> None:
         """Wait until the federation is there, and settle on its method."""
         if self.method is not None:
-            patience = self._clock() + RETURN
-            while not (there := self._there()) or (
-                not set(self._expected).issubset(there) and self._clock() < patience
+            began = self._clock()
+            quorum = Quorum(0, full=len(self._expected), patience=RETURN)
+            while not quorum.is_met(
+                len({*self._expected} & {*self._there()}), self._clock() - began
             ):
                 await self._change(0.5)
             return
         noted = -math.inf
         # Those who are ahead of a lost state keep what they have: it may be found again.
-        while (
-            len(there := self._there()) < self.plan.quorum
-            or self._layout is None
-            or self._clock() < self._ahead + AHEAD
+        quorum = Quorum(self.plan.quorum, patience=AHEAD)
+        while self._layout is None or not (
+            quorum.is_met(len(self._there()), self._clock() - self._ahead.heard_at) or self._front()
         ):
             if self._clock() >= noted + 15:
-                log.info("waiting for the start: %d of %d present", len(there), self.plan.quorum)
+                log.info(
+                    "waiting for the start: %d of %d present", len(self._there()), quorum.least
+                )
                 noted = self._clock()
             await self._change(1.0)
         layout = self._layout
@@ -363,11 +374,35 @@ class Coordinator:
         await self._save(ClusterAssignment({}))
         self._publish()
 
+    def _front(self) -> int:
+        """Return the round that most peers have finished, if that is one to skip to; else 0."""
+        if not self.plan.rolls:  # too few rounds may be left to make up for old models
+            return 0
+        front = self._ahead.front(self.finished, self._there(), self._clock())
+        return front if front < self.plan.last else 0
+
+    async def _skip_to(self, t: int) -> None:
+        """Go on after round t with the models of an old state, and soon learn what they lack."""
+        assert self.method is not None
+        log.warning("this state is older than the peers'; going on after their round %d", t)
+        self.method.version = min(self.plan.periods.end_of(t), self.plan.last - 1)
+        self._publish()
+        await self._save(ClusterAssignment({}))
+        self._tell(self._decisions.closing_of(ClusterAssignment({}), (), self._clock()))
+        self._pace.hurry(self.finished + 1)
+        await asyncio.sleep(RETURN / 2)  # those who were refused ask again
+
     async def _round(self) -> None:
         """Run the next round with those who are there, if any of them answers."""
-        while not self._count_present():
-            await self._change(1.0)
-        outcome = await self._drive(self._decisions.begin_round())
+        while True:
+            if front := self._front():
+                await self._skip_to(front)
+            self._count_present()
+            if quorum_of_round(self.plan, self.finished + 1).is_met(len(self._decisions.present)):
+                break
+            await self._change(RETURN)
+        with self._transport.activity.working():
+            outcome = await self._drive(self._decisions.begin_round())
         if outcome is None:
             await self._change(0.2)
         else:
@@ -480,7 +515,7 @@ class Coordinator:
     async def _look_after(self) -> None:
         """Find out soon when one that is waited for has ended: nobody listens there then."""
         while True:
-            await asyncio.sleep(1.0)
+            await self._transport.activity.pause(1.0, resting=60.0)
             oldest = self._clock() - SILENCE
             self._count_present()
             waited_for = sorted(self._decisions.waited_for)
@@ -504,7 +539,7 @@ class Coordinator:
             return
         self._waiting += 1
         try:
-            async with asyncio.timeout(min(seconds, PATIENCE)):
+            async with asyncio.timeout(min(seconds, RESTING_PATIENCE)):
                 while self._task_of(record) is None:
                     await self._changed.wait()
         except TimeoutError:

@@ -130,7 +130,9 @@ class CoordinatorStore:
         if not self._plan.traits.sends_updates:
             return self._saved(record, self._models(record), assignment)
         loaded = self._tree.load(record.layout.size, record.layout.trainable)
-        if loaded is None or loaded[1] not in (record.t, record.t - 1):
+        # A crash may come between the two files. Without places, rounds were being skipped.
+        oldest = record.t - 1 if record.places else 0
+        if loaded is None or not oldest <= loaded[1] <= record.t:
             raise StateError(f"the tree beside {path} is lost, or of another round")
         tree, t = loaded
         if t == 0:

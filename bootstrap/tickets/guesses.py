@@ -12,6 +12,7 @@ import tomlkit
 from bootstrap.tickets.changed_plan import edited
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import text_of
+from peer.base.quorum import Quorum
 from peer.errors import UserError
 from peer.joining.agreement.protocol import SETTLE
 from peer.joining.agreement.requests import PRESENT_FOR
@@ -39,7 +40,8 @@ class Guesses:
         if guess.sender not in self._heard:
             self._last_arrival = now
         self._heard[guess.sender] = guess, now
-        if len(self._heard) >= self._plan.quorum and now >= self._last_arrival + SETTLE:
+        quorum = Quorum(self._plan.quorum, patience=SETTLE)
+        if quorum.is_met(len(self._heard), now - self._last_arrival):
             self._is_decided = True
             kind = decided_task([own for own, _ in self._heard.values()])
             log.info("the labels of %d devices suggest the task %s", len(self._heard), kind)

@@ -34,9 +34,10 @@ _PROGRESS = (
 )
 STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS}".split()}
 """The fields that what-leaves.md allows under share = "sums", by what they are part of."""
-_OPAQUE = {"overall", "members", "routes"}
+_OPAQUE = {"overall", "members", "routes", "ids"}
 """The verdict over all sites, and the bootstrap node's signed lists of members and addresses."""
 _OFFER = {"member", "key", "serial", "steps", "history", "before", "missed", "proof"}
+_EDITION = {"edition", "age", "steps", "rows", "dropped", "ids", "lacking", "is_partial"}
 
 
 class Wiretap:
@@ -120,9 +121,14 @@ def _content(kind, content):
 
 
 def _posted(content):
-    """A post is offers, a total, the common models, or bytes that look like noise."""
+    """A post is offers, a total, the common models or their edition, or looks like noise."""
     if content.startswith(b'{"member"'):
         return {key for line in content.splitlines() for key in json.loads(line)} - _OFFER
+    if content == b"{}" or content.startswith((b'{"edition"', b'{"age"')):
+        return _fields(json.loads(content)) - _EDITION
+    if b'"common/fit"' in content[:10_000]:
+        parts = {name.partition("/")[0] for name in safetensors.numpy.load(content)}
+        return parts - {"edition", "common", "paid"}
     if bytes(16) in (content[-16:], content[-48:-32]):  # its masks have cancelled
         return set()
     if b'"fit"' in content[:1000]:

@@ -24,6 +24,7 @@ from typing import TypeVar
 from pydantic import BaseModel, ValidationError
 
 from peer.base.names import shown
+from peer.base.quorum import Quorum
 from peer.base.tasks import wait_and_clear
 from peer.data.encoding.summary import Summary, merge
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
@@ -220,13 +221,11 @@ class Agreement:
         peers = self.contacts.answering().values()
         without = [c.standing for c in peers if c.standing and c.stage is Stage.NO_TABLE]
         count = 1 + followers + len(without)
-        if count >= self._plan.places:
-            return True
         # Where members have no tables, no quorum helps: the swarm says how the schemas differ.
-        if count < self._plan.quorum and not any(standing.binding for standing in without):
-            return False
+        least = 1 if any(standing.binding for standing in without) else self._plan.quorum
         complete = count > len(peers) and not any(c.pending for c in self.contacts.all())
-        return time.monotonic() >= self._last_arrival + (SETTLE if complete else PATIENCE)
+        quorum = Quorum(least, self._plan.places, SETTLE if complete else PATIENCE)
+        return quorum.is_met(count, time.monotonic() - self._last_arrival)
 
     async def _propose(
         self, digests: dict[int, str], peers: dict[int, Contact], check: Check

@@ -156,17 +156,6 @@ class Finishing(Wrapper):
         """What a simulated peer has spent of epsilon, None without noise."""
         return self._spent if self._plan.epsilon else spent_by(self.whole)
 
-    def needs_fit(self, site: Site, newest: Common | None) -> bool:
-        """Tell whether this peer must call for a fit, given the `newest` common models that it can
-        get. Those that are new to it serve for now, also if they were made without it. Others must
-        have been fitted with the very rows of its `site`, unless they have spent the budget."""
-        had, checksum = self.progress.common, self.progress.checksum
-        if self._plan.epsilon:
-            return had is None and newest is None
-        if newest is not None and (had is None or had.serial != newest.serial):
-            return False
-        return had is None or site.member not in had.members or checksum != site.secret
-
     def take(self, common: Common, checksum: int, spent: float = 0.0) -> None:
         """Take over new common models. `checksum` is the secret of the `site` that they go with,
         and `spent` the epsilon that they have cost it in a simulation."""

@@ -14,6 +14,7 @@ from peer.learning.blend.alone import residuals
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.learning.blend.estimators import Boosted, Estimator, Linear, row_weights, scores_of
 from peer.learning.sums.common import Common, common_models
+from peer.learning.sums.paid import Paid
 from peer.learning.sums.personal import linear_forms, tree_forms
 from peer.learning.sums.private import private_models
 from peer.learning.sums.rows import FOLDS, Meeting, Program, Rows, Site
@@ -63,10 +64,11 @@ def common_program(
     serial: int,
     *,
     meeting: Meeting | None = None,
+    paid: Paid | None = None,
 ) -> Program[Common | None]:
     """Fit the plan's common models: see `common_models`, or `private_models` under `epsilon`."""
     if plan.epsilon:
-        return private_models(plan, sites, budgets, members, serial, meeting=meeting)
+        return private_models(plan, sites, budgets, members, serial, meeting=meeting, paid=paid)
     counts_inputs = meeting is None or meeting.counts_inputs
     return common_models(sites, plan.seed, members, serial, counts_inputs=counts_inputs)
 

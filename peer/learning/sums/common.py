@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cached_property
+from hashlib import sha256
 from typing import Self
 
 import numpy as np
@@ -26,12 +28,19 @@ LARGEST = 16 * 2**20
 @dataclass(frozen=True, eq=False)
 class Common:
     """What the `members` have made in the federation's fit number `serial`: the weights
-    [FOLDS, q, inputs + 1] of the `linear` model, and the `trees` if there are any."""
+    [FOLDS, q, inputs + 1] of the `linear` model, and the `trees` if there are any. `rows` is how
+    many rows the trees drew, or 0 if that is not known; it is not among the `tensors`."""
 
     serial: int
     members: tuple[int, ...]
     linear: Numbers
     trees: Trees | None
+    rows: int = 0
+
+    @cached_property
+    def digest(self) -> str:
+        """What members compare. If their processors round differently, one member's bits win."""
+        return digest_of(self.tensors())
 
     def tensors(self) -> dict[str, Numbers]:
         """Return all of it as arrays by name."""
@@ -63,6 +72,12 @@ class Common:
             raise ValueError("common models of an impossible fit")
         trees = Trees(*map(tensors.__getitem__, Trees._fields)) if feature.size else None
         return cls(int(fit[0]), tuple(fit[1:].tolist()), tensors["linear"], trees)
+
+
+def digest_of(tensors: Mapping[str, Numbers]) -> str:
+    """Return 32 hexadecimal digits that stand for some arrays."""
+    parts = (name.encode() + tensors[name].tobytes() for name in sorted(tensors))
+    return sha256(b"".join(parts)).hexdigest()[:32]
 
 
 def can_fit(inputs: int, classes: int) -> bool:
@@ -113,4 +128,4 @@ def _fitted(rows: Rows) -> Program[Common]:
     trees = None
     if rows.classes <= MOST_CLASSES and not rows.sites[0].pretrained:
         trees = yield from boosted_trees(rows, linear)
-    return Common(rows.serial, rows.members, linear, trees)
+    return Common(rows.serial, rows.members, linear, trees, rows.counts.get(rows.members, 0))

@@ -7,24 +7,18 @@ even without the shares of its `colluders`, who know their own noise and could s
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
 
 import numpy as np
 
+from peer.learning.sums.paid import Noisy, Paid, PaidSum
 from peer.learning.sums.rows import LARGEST_GROUP, Meeting, Numbers, Program, Regrouped, Rows, Sum
 from peer.learning.training.budget import SharedBudget
 from peer.plan.tables.common import LEAST_MEMBERS
 
 _LEVELS = 32
 """Members compare what is left of their budgets in so many steps."""
-
-
-class Noisy(NamedTuple):
-    """The `totals` of a sum, and the standard `deviation` of the noise in each."""
-
-    totals: Numbers
-    deviation: float
 
 
 def colluders(group: int) -> int:
@@ -49,15 +43,27 @@ def share_of_noise(members: int, trusted: int | None = None) -> float:
 
 class NoisySums:
     """The sums of some `rows`, whose sites pay for them from their `budgets`, by member. A live
-    member has the `meeting` in which it gives them."""
+    member has the `meeting` in which it gives them.
+
+    The first sums are those that were `paid` for before the fit broke off, and cost nothing again.
+    New ones are added to them. Without budgets, all further sums are lost.
+    """
 
     def __init__(
-        self, rows: Rows, budgets: Mapping[int, SharedBudget], meeting: Meeting | None = None
+        self,
+        rows: Rows,
+        budgets: Mapping[int, SharedBudget],
+        meeting: Meeting | None = None,
+        paid: Paid | None = None,
     ) -> None:
         self._rows = rows
         self._budgets = budgets
         self._meeting = meeting or Meeting()
-        self._level = 1.0  # the part of the whole budget that this fit spends
+        self._paid = paid or Paid()
+        self._to_replay = deque(self._paid.sums)
+        self._members = rows.members  # those that give the new sums
+        self._level = 1.0  # the part of the whole budget that these spend
+        self._replayed = 0.0  # the part of the fit that needs no new sums
 
     def agree(self) -> Program[bool]:
         """Settle how much of the whole budget this fit spends; return False if too few have any.
@@ -74,6 +80,9 @@ class NoisySums:
         counts = (yield from rows.summed(can_pay)).small
         worth = np.where(counts >= LEAST_MEMBERS, levels * counts.astype(float) ** 2, 0)
         self._level = float(levels[worth.argmax()])
+        self._members = rows.members
+        if not worth.any():
+            self._budgets = {}
         return bool(worth.any())
 
     def summed(
@@ -86,6 +95,25 @@ class NoisySums:
         seen it all the same, so it is paid for, and not asked again. Only the very same groups
         repeat a step, with the same noise, which opens the same totals.
         """
+        if self._to_replay:
+            self._replayed += part
+            return self._replay(values(slice(0, 1)).size)
+        if not self._budgets:
+            return None
+        members = self._rows.members
+        opened = yield from self._bought(values, sensitivity, part / (1 - self._replayed))
+        self._paid.add(PaidSum(members, opened))
+        return opened
+
+    def _replay(self, size: int) -> Noisy | None:
+        opened = self._to_replay.popleft().opened
+        # The cuts of the next sum are drawn by the list of its members.
+        self._rows.members = self._to_replay[0].members if self._to_replay else self._members
+        return opened if opened is not None and opened.totals.size == size else None
+
+    def _bought(
+        self, values: Callable[[slice], Numbers], sensitivity: float, part: float
+    ) -> Program[Noisy | None]:
         rows = self._rows
         sigma = next(iter(self._budgets.values())).sigma(part * self._level)
         deviation = sigma * sensitivity * share_of_noise(len(rows.members), self._meeting.trusted)

@@ -19,8 +19,19 @@ import numpy as np
 
 from peer.data.encoding.inputs import Layout
 from peer.learning.sums.common import MOST_CLASSES, Common
-from peer.learning.sums.noise import Noisy, NoisySums
-from peer.learning.sums.rows import FOLDS, LARGEST_W, X_UNIT, Meeting, Numbers, Program, Rows, Site
+from peer.learning.sums.noise import NoisySums
+from peer.learning.sums.paid import Noisy, Paid
+from peer.learning.sums.rows import (
+    FOLDS,
+    LARGEST_W,
+    X_UNIT,
+    Meeting,
+    Numbers,
+    Program,
+    Rows,
+    Site,
+    in_one_place,
+)
 from peer.learning.sums.trees import DEPTH, LEAVES, NEVER, TREES, Trees
 from peer.learning.training.budget import SharedBudget
 from peer.plan import Plan
@@ -78,18 +89,40 @@ def private_models(
     serial: int,
     *,
     meeting: Meeting | None = None,
+    paid: Paid | None = None,
 ) -> Program[Common | None]:
     """Fit the common models of the `members`, of whose `sites` this program has the rows and the
-    `budgets`. Return None if too few of them have any budget left."""
+    `budgets`. It goes on from the sums that were `paid` for. Return None if there are none, and too
+    few members have any budget left."""
     rows = Rows(sites, members, plan.seed, serial)
-    sums = NoisySums(rows, budgets, meeting)
+    sums = NoisySums(rows, budgets, meeting, paid)
+    if (yield from sums.agree()):
+        return (yield from _models(plan, rows, sums))
+    return models_so_far(plan, sites[0], paid) if paid and paid.sums else None
+
+
+def models_so_far(plan: Plan, site: Site, paid: Paid) -> Common:
+    """Return the models of a fit that broke off after the sums `paid` for, at least one. They are
+    the same for every `site`, which only gives them their shape."""
+    rows = Rows([site], paid.sums[-1].members, plan.seed, serial=1)
+    return in_one_place(_models(plan, rows, NoisySums(rows, {}, paid=paid)))
+
+
+def sums_of(site: Site) -> int:
+    """Return how many noisy sums a whole fit takes of rows like those of a site."""
+    return STEPS + ROUNDS * _has_trees(site)
+
+
+def _has_trees(site: Site) -> bool:
+    return site.classes <= MOST_CLASSES and not site.pretrained
+
+
+def _models(plan: Plan, rows: Rows, sums: NoisySums) -> Program[Common]:
     inputs = Inputs.of(plan.encoding, rows.x.shape[1])
-    if not (yield from sums.agree()):
-        return None
-    has_trees = rows.classes <= MOST_CLASSES and not sites[0].pretrained
+    has_trees = _has_trees(rows.sites[0])
     w = yield from _linear(rows, sums, inputs, 1 - FOR_TREES * has_trees)
     trees = (yield from _trees(rows, sums, inputs, w)) if has_trees else None
-    return Common(serial, rows.members, _for_folds(w, 0), trees)
+    return Common(rows.serial, rows.members, _for_folds(w, 0), trees)
 
 
 def _for_folds(values: Numbers, axis: int) -> Numbers:

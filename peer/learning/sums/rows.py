@@ -109,6 +109,7 @@ class Rows:
         self.members = tuple(members)
         self.sites = sites
         self.serial = serial
+        self.counts: dict[tuple[int, ...], int] = {}  # the drawn rows of a list of members
         self._seed = seed
         self.x = np.concatenate([site.x for site in sites])
         self.sizes = np.array([len(site.y) for site in sites])

@@ -69,6 +69,7 @@ def boosted_trees(rows: Rows, linear: Numbers) -> Program[Trees | None]:
     cuts, count = _quantiles(totals.small.reshape(rows.x.shape[1], -1))
     if not len(cuts.feature):
         return None
+    rows.counts[rows.members] = min(count, 2**31 - 1)
     start, mean = START * linear, totals.large / (_UNIT * count)
     if rows.classes > 1:
         mean = mean.clip(1e-4, 1 - 1e-4)

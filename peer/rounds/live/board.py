@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from statistics import median_low
 
 from peer.base.tasks import wait_at_most
 from peer.errors import ProtocolError, RefusedError, UnreachableError
@@ -17,16 +18,23 @@ from peer.rounds.sums.session import LIST, OFFER, Post, Read
 
 _KEPT = 6
 """Posts that stay, beside the lists of a meeting. Nobody is more than a step behind."""
+_SLOWEST = 3000.0
+"""[choice] Bytes a second that a sum may travel at: 128 kbit/s, shared by a few members."""
+_LAG = 0.5
+"""[choice] A member lags if it takes three times as long as most, and so many seconds more."""
 
 
 class Board:
     """Posts by topic. `lookup(request)` answers a topic that is not posted: it returns a content,
     None if one may still come, or raises RefusedError. `sent` counts the bytes given out. `mean` is
-    the number of the mean that this peer is at, on a board for the sums of rounds."""
+    the number of the mean that this peer is at, on a board for the sums of rounds. `laggards` were
+    far slower than the rest in the last read."""
 
     def __init__(self, plan: Plan, swarm: Swarm, lookup: Callable[[Collect], bytes | None]) -> None:
         self._swarm, self._lookup = swarm, lookup
         self._patience = plan.network.request_timeout
+        self._longest = plan.network.round_timeout
+        self.laggards: list[int] = []
         self._posts: dict[str, bytes] = {}
         self._lists: dict[str, bytes] = {}
         self._changed, self._waiters = asyncio.Event(), 0
@@ -75,17 +83,27 @@ class Board:
     async def read(self, read: Read) -> dict[int, bytes | None]:
         """Answer a `Read`."""
         found: dict[int, bytes | None] = dict.fromkeys(read.topics)
+        now = asyncio.get_running_loop().time
+        began = now()
+        taken: dict[int, float] = {}
+        patience = self._patience
+        if not any(topic.startswith((OFFER, LIST)) for topic in read.topics.values()):
+            patience += min(self._longest, read.size / _SLOWEST)
 
         async def ask(member: int) -> None:
-            if (content := await self._ask(member, read.topics[member], read.size)) is None:
+            content = await self._ask(member, read.topics[member], read.size, patience)
+            if content is None:
                 del found[member]
             else:
                 found[member] = content
+                taken[member] = now() - began
 
         with suppress(TimeoutError), self._noting_leader(read):
-            async with asyncio.timeout(read.turns * self._patience), asyncio.TaskGroup() as group:
+            async with asyncio.timeout(read.turns * patience), asyncio.TaskGroup() as group:
                 for member in read.topics:
                     group.create_task(ask(member), name=f"collect-{member}")
+        usual = median_low(taken.values() or [0.0])
+        self.laggards = [member for member, seconds in taken.items() if seconds > 3 * usual + _LAG]
         return found
 
     @contextmanager
@@ -102,7 +120,7 @@ class Board:
         finally:
             self._follows_later_leader = False
 
-    async def _ask(self, index: int, topic: str, size: int) -> bytes | None:
+    async def _ask(self, index: int, topic: str, size: int, patience: float) -> bytes | None:
         """Return a member's post, however long that takes; None if it will never come."""
         swarm = self._swarm
         request = Collect(topic=topic, wait=min(PATIENCE, self._patience / 2), mean=self.mean)
@@ -113,7 +131,7 @@ class Board:
                 record = member.record
                 try:
                     _, chunks = await swarm.transport.request(
-                        record.data, request, timeout=self._patience, max_payload=size,
+                        record.data, request, timeout=patience, max_payload=size,
                         of=record.peer,
                     )  # fmt: skip
                     return b"".join(chunks)

@@ -71,12 +71,12 @@ class LiveCompany:
         self._members = context.members
         self.look()
 
-    def session(self, member: int, serial: int, *, counts_inputs: bool = False) -> Session:
+    def session(self, member: int, serial: int, **options: Any) -> Session:
         """Return this peer's `Session`, in which only the members of its floor count."""
         is_trusted = None
         if self._members:
             is_trusted = partial(is_listed, keys=self._keys, plan=self._plan, members=self._members)
-        return Session(member, self, serial, is_trusted=is_trusted, counts_inputs=counts_inputs)
+        return Session(member, self, serial, is_trusted=is_trusted, **options)
 
     def look(self) -> None:
         """Note what the swarm believes now. It is called on the loop."""

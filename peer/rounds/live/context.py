@@ -21,6 +21,9 @@ from peer.storage.state import StateDirectory
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
 
+LOOK = 60.0
+"""Seconds between two looks at the members when nothing happens: a ban ends without an event."""
+
 
 @dataclass(frozen=True)
 class PeerContext:
@@ -53,6 +56,7 @@ class LiveRounds:
         self.plan, self.index, self.learner = context.plan, context.index, context.learner
         self.state, self.swarm = context.state, context.swarm
         self._recorder, self._in_worker = context.recorder, context.in_worker
+        self._context = context
         self._newer_learner = context.newer_learner
         self._scores = UNTESTED
 

@@ -11,7 +11,9 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from peer.base.condition import Cause
 from peer.base.rng import Purpose, generator
+from peer.base.tasks import background
 from peer.errors import (
     ModelMismatchError,
     NotAdmittedError,
@@ -44,8 +46,9 @@ from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
 from peer.rounds.final_step import final_model
+from peer.rounds.live.attendance import watch_attendance
 from peer.rounds.live.context import LiveRounds, PeerContext
-from peer.rounds.live.snapshots import PATIENCE
+from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
 from peer.rounds.live.sums import LiveSums
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
@@ -133,21 +136,25 @@ class Coordinated(LiveRounds):
             self._scores = await self._in_worker(self.learner.evaluate, self._model)
             self._advance(self.status.finished, self._scores)
             patience = min(patience, self.plan.network.request_timeout)
-        while self.status.finished < self.plan.last:
-            task = await self._next_task()
-            if task is None:
-                continue
-            try:
-                await self._do(task)
-            except ProtocolError as error:
-                await self._blame(error)
-            except RefusedError as refusal:  # of another version by now
-                log.debug("the coordinator refuses: %s", refusal)
-                await self._rest()
-            except UnreachableError as error:
-                await self._miss(error)
+        async with background() as start:
+            start(watch_attendance(self._context, lambda: None), "attendance")
+            while self.status.finished < self.plan.last:
+                if (task := await self._next_task()) is not None:
+                    await self._try(task)
         await self._finish(patience)
         return self._outcome(self.status.finished, self._model, self._assignment.bag(self.index))
+
+    async def _try(self, task: Task) -> None:
+        try:
+            with self._transport.activity.working():
+                await self._do(task)
+        except ProtocolError as error:
+            await self._blame(error)
+        except RefusedError as refusal:  # of another version by now
+            log.debug("the coordinator refuses: %s", refusal)
+            await self._rest()
+        except UnreachableError as error:
+            await self._miss(error)
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
@@ -166,6 +173,7 @@ class Coordinated(LiveRounds):
             current = self._p
             self._p, self._other_p, self._p_is_former = self._other_p(), lambda: current, True
         self._recorder.resume(checkpoint)
+        self.sums.resume(checkpoint.t)
         self._model = checkpoint.exported
         self._advance(checkpoint.t, None)
         if checkpoint.t < self.plan.last:
@@ -185,8 +193,11 @@ class Coordinated(LiveRounds):
         """
         loop = asyncio.get_running_loop()
         asked = loop.time()
+        wait = min(PATIENCE, self.plan.network.request_timeout / 2)
+        if self._transport.activity.is_resting and not self._lost:
+            wait = RESTING_PATIENCE
         try:
-            task = await self._report(min(PATIENCE, self.plan.network.request_timeout / 2))
+            task = await self._report(wait)
         except UnreachableError as error:
             await self._miss(error)
             return None
@@ -199,6 +210,13 @@ class Coordinated(LiveRounds):
         if self._lost:
             log.info("the coordinator %s is back", shown_address(self._coordinator))
         self._accepted, self._lost, self._pause = True, False, QUICK
+        self.state.condition.clear(Cause.AWAITS_COORDINATOR)
+        if task is None and self._result is None and not self.status.finished:
+            self.state.condition.note(
+                Cause.AWAITS_START, "waiting for the coordinator's first task"
+            )
+        else:
+            self.state.condition.clear(Cause.AWAITS_START)
         if task is None or (self._result is not None and task == self._result.task):
             if loop.time() < asked + IDLE:
                 await asyncio.sleep(IDLE)
@@ -224,7 +242,7 @@ class Coordinated(LiveRounds):
                 wait=marked_wait(self.plan, wait),
                 **to_wire(summary_of(self.learner), last_reply),
             ),
-            timeout=self.plan.network.request_timeout,
+            timeout=self.plan.network.request_timeout + (wait if wait > PATIENCE else 0),
             max_payload=8 * self.plan.places,
         )
         data = HostPort(parse_address(self._coordinator).host, reply.data_port)
@@ -260,6 +278,7 @@ class Coordinated(LiveRounds):
             where = shown_address(self._coordinator)
             log.log(level, "the coordinator %s is lost (%s); waiting", where, error)
         self._lost = True
+        self.state.condition.note(Cause.AWAITS_COORDINATOR, "the coordinator does not answer")
         await self._rest()
 
     async def _blame(self, error: ProtocolError) -> None:
@@ -284,14 +303,16 @@ class Coordinated(LiveRounds):
                 "model, input shape and number of classes must be the same at every peer",
             )
         if refusal.reason == Reason.BEHIND:
+            remedy = "it will catch up" if self.plan.rolls else "start it with the --state it had"
             detail = (
                 f"the coordinator does not know of round {self.status.finished}, which this peer "
-                f"has finished ({refusal.detail}): start it with the --state it had; waiting"
+                f"has finished ({refusal.detail}): {remedy}; waiting"
             )
         else:
             detail = f"the coordinator refuses: {refusal}; waiting"
         if refusal.reason not in (Reason.BUSY, Reason.NOT_YET):
             self._transport.blame(Fault.CONTENT, ("refusal", refusal.reason), detail)
+            self.state.condition.note(Cause.AWAITS_COORDINATOR, detail)
         await self._rest()
 
     async def _rest(self) -> None:

@@ -17,7 +17,10 @@ from typing import Any
 
 import numpy as np
 
+from peer.base.condition import Cause
 from peer.base.files.offload import Offloaded, is_large, offload
+from peer.base.quorum import Quorum
+from peer.base.tasks import background
 from peer.errors import StateError, UserError
 from peer.learning.blend.access import as_finished_by, summary_of
 from peer.learning.learner import Vector
@@ -25,11 +28,10 @@ from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Status
-from peer.plan.periods import OPEN
-from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds import program, rules
 from peer.rounds.hooks import Hooks
-from peer.rounds.live.context import LiveRounds, PeerContext
+from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attendance
+from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.live.means import LiveMeans
 from peer.rounds.live.pace import Pace
@@ -44,8 +46,6 @@ log = logging.getLogger(__name__)
 
 WAITING_UNTOLD = 2.0
 """Seconds of waiting for the others that nothing is said of."""
-ACQUAINTANCE = 3.0
-"""Seconds in which a peer that comes to a running federation surely hears of all its members."""
 
 
 class GossipRounds(LiveRounds):
@@ -73,7 +73,7 @@ class GossipRounds(LiveRounds):
             credentials=context.credentials,
         )
         self._means = LiveMeans(context, self._pace.asked_for)
-        self.sums = LiveSums(context, lambda: self.learner, self._means)
+        self.sums = LiveSums(context, lambda: self.learner, self._means, self._renew_soon)
         self._notes: dict[str, Any] = {}
 
     @property
@@ -92,6 +92,7 @@ class GossipRounds(LiveRounds):
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
         self._recorder.resume(checkpoint)
+        self.sums.resume(checkpoint.t)
         try:
             self._work.restore(checkpoint)
         except ValueError as error:
@@ -103,25 +104,38 @@ class GossipRounds(LiveRounds):
 
     async def run(self) -> Result:
         """Run from the first or next round to the plan's last, then serve the others."""
-        t = await self._begin()
+        async with background() as start:
+            start(watch_attendance(self._context, self._pace.look), "attendance")
+            await self._run_rounds(await self._begin())
+        await self._finish()
+        return self._outcome(self.status.finished, self._exported, self._matcher.bag)
+
+    async def _run_rounds(self, t: int) -> None:
         if not self.state.has_usable:
             # Rounds that it makes up from the others' history are not rounds with them.
             front = rules.typical(status.finished for status in self._living())
             self._pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
         await self._pace.rest(t)
+        if not has_company(self._context, t):
+            t = await self._next_round(t)
         while t <= self.plan.last:
-            self.learner = self._work.learner = await self._refreshed(self.learner)
-            self.exchange.samples = self.learner.samples
-            await self.sums.before(self._work.state.t, t)
-            await self._round(t)
+            with self._context.transport.activity.working():
+                self.learner = self._work.learner = await self._refreshed(self.learner)
+                self.exchange.samples = self.learner.samples
+                await self.sums.before(self._work.state.t, t)
+                await self._round(t)
             t += 1
             if t <= self.plan.last:
                 await self._pace.rest(t, partial(self._is_begun, t))
-                await self._await_company(t)
-            if self.plan.network.staleness != "async":  # those may be any number of rounds apart
-                t = await self._keep_up(t)
-        await self._finish()
-        return self._outcome(self.status.finished, self._exported, self._matcher.bag)
+            t = await self._next_round(t)
+
+    async def _next_round(self, t: int) -> int:
+        """Wait for the company that round t needs, and return the round to run with it."""
+        while not has_company(self._context, t):
+            await self.swarm.changed(LOOK)
+        if self.plan.network.staleness == "async":  # those may be any number of rounds apart
+            return t
+        return await self._keep_up(t)
 
     async def _begin(self) -> int:
         """Wait until the federation has begun, and return the round to run next."""
@@ -134,33 +148,21 @@ class GossipRounds(LiveRounds):
             self._scores = await self._in_worker(self.learner.evaluate, self._exported)
             return finished + 1
         await self._gather_quorum(restarted=restarted)
+        self.state.condition.clear(Cause.AWAITS_START)
         return await self._keep_up(finished + 1)
 
     def _living(self) -> list[Status]:
         """Return the status of every live peer."""
         return self._statuses(self.swarm.known(self.plan.horizon))
 
-    async def _await_company(self, t: int) -> None:
-        """Return once another peer is present, if round t is an open one after round T.
-
-        [choice] Such rounds fade: a device that is offline for a night would replace all that it
-        has learned with others by what it can learn alone.
-        """
-        needed = LEAST_MEMBERS - 1 if self.plan.by_sums and self.plan.n != 2 else 1
-        is_fading = self.plan.until == OPEN and t > self.plan.rounds and not self._alone
-        if not is_fading or len(self._living()) >= needed:
-            return
-        if needed > 1:
-            log.info("sums need %d devices; resting until so many are present", LEAST_MEMBERS)
-        else:
-            log.info("no other device is present; resting until one is")
-        while len(self._living()) < needed:
-            await self.swarm.changed(1.0)
-
     def _is_begun(self, t: int) -> bool:
-        """Tell whether another peer has begun round t, and needs this one for it."""
-        waits = self.plan.network.staleness != "async"
-        return waits and any(status.published >= t for status in self._living())
+        """Tell whether another peer has begun round t or a later one, and needs this one for it."""
+        waits = self.plan.network.staleness != "async" and not self._alone
+        return waits and any(status.reached >= t for status in self._living())
+
+    def _renew_soon(self) -> None:
+        """Hurry to a renewal that has not begun yet."""
+        self._pace.hurry_to_renewal(self.sums.round + 1)
 
     def _statuses(self, indices: Iterable[int]) -> list[Status]:
         members = map(self.swarm.member, indices)
@@ -176,40 +178,50 @@ class GossipRounds(LiveRounds):
         does not wait for ever: the others may be gone. Raises UserError at a new peer when they
         have finished and gone.
         """
-        loop = asyncio.get_running_loop()
-        started = loop.time()
-        noted = started + WAITING_UNTOLD
-        begun = math.inf
+        now = asyncio.get_running_loop().time
+        started = now()
+        told_at = started + WAITING_UNTOLD
+        begun_at = math.inf
         # Without n, min_peers is for the first start: some of those may have left since.
-        quorum = 2 if restarted and not self.plan.n else self._quorum
+        needed = 2 if restarted and not self.plan.n else self._quorum
+        alone_after = 3 * self.plan.network.request_timeout if restarted else math.inf
         while True:
-            living, now = self._living(), loop.time()
             met = self._statuses(self.swarm.met(self.plan.horizon))
-            # Without n, the first to answer may be newcomers, too, while others have long begun.
-            knows_all = self.plan.n or len(met) >= len(living) or now >= started + ACQUAINTANCE
-            if len(met) + 1 >= quorum and knows_all:
-                return
             if any(status.published or status.done for status in met):
-                begun = min(begun, now)
-            if now >= begun + ACQUAINTANCE or (
-                now >= begun and len(self.swarm.members()) + 1 >= quorum and knows_all
-            ):
+                begun_at = min(begun_at, now())
+            if self._may_begin(needed, len(met) + 1, now() - started, now() - begun_at):
                 return
-            over = not living and any(member.status.done for member in self.swarm.members())
-            if over and self._alone:
+            if self._is_over() and self._alone:
                 return
-            if over and not restarted:
+            if self._is_over() and not restarted:
                 raise UserError(
                     f"the federation {self.plan.name} has finished: its peers are done and gone",
                     'raise its rounds, or set them to "open", and start the others again',
                 )
-            if restarted and now >= started + 3 * self.plan.network.request_timeout:
+            if now() >= started + alone_after:
                 log.warning("no other peer of this federation found; continuing alone")
                 return
-            if now >= noted:
-                log.info("waiting for the start: %d of %d present", len(met) + 1, quorum)
-                noted = now + 15
+            if now() >= told_at:
+                text = f"waiting for the start: {len(met) + 1} of {needed} present"
+                self.state.condition.note(Cause.AWAITS_START, text)
+                log.info("%s", text)
+                told_at = now() + 15
             await self.swarm.changed(1.0)
+
+    def _may_begin(self, needed: int, met: int, waited: float, since_begun: float) -> bool:
+        """Tell whether this peer begins with the devices that it has `met`, itself included. It has
+        `waited` so many seconds, and has known that others have begun for `since_begun` of them."""
+        # Without n, the first to answer may be newcomers, too, while others have long begun.
+        everyone = 1 if self.plan.n else len(self._living()) + 1
+        if not Quorum(1, everyone, ACQUAINTANCE).is_met(met, waited):
+            return False
+        heard_of = len(self.swarm.members()) + 1
+        is_late = since_begun >= 0 and Quorum(1, needed, ACQUAINTANCE).is_met(heard_of, since_begun)
+        return is_late or Quorum(needed).is_met(met)
+
+    def _is_over(self) -> bool:
+        """Tell whether the others have finished and gone."""
+        return not self._living() and any(member.status.done for member in self.swarm.members())
 
     async def _keep_up(self, t: int) -> int:
         """Answer `program.keep_up`, and return the round to run next."""

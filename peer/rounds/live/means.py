@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 
+from peer.base.quorum import Quorum
 from peer.errors import RefusedError
 from peer.learning.learner import Vector
 from peer.network.wire.messages import Collect, Reason, Response
@@ -61,7 +62,8 @@ class LiveMeans:
             return None
         self._stand_at(request.number, is_adding=True)
         try:
-            if len(ready := await self._ready(request.t)) + 1 >= LEAST_MEMBERS:
+            ready = await self._ready(request.t)
+            if Quorum(LEAST_MEMBERS).is_met(len(ready) + 1):
                 company = LiveCompany(self._context, among=ready)
                 session = company.session(index, request.number % (2**31 - 1) + 1)
                 steps = session.run(lambda members, _: mean_of({index: part}, members))

@@ -5,13 +5,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Final
 
-from peer.base.tasks import wait_at_most
+from peer.base.tasks import wait_and_clear
 from peer.plan import Plan
-
-LOOK: Final = 0.25
-"""Seconds between two looks at the others while a peer rests."""
 
 
 class Pace:
@@ -27,25 +23,36 @@ class Pace:
         self._began = -math.inf
         self._hurried_until = 0
         self._next = 0
-        self._is_asked = asyncio.Event()
+        self._is_asked = False
+        self._news = asyncio.Event()
 
     def hurry(self, t: int) -> None:
         """Do not rest in the T rounds from round t on, nor before the end of their last period."""
+        self.hurry_to_renewal(t + self._plan.rounds - 1)
+
+    def hurry_to_renewal(self, t: int) -> None:
+        """Do not rest before the end of the period of round t."""
         if self._plan.rolls:
-            self._hurried_until = self._plan.periods.end_of(t + self._plan.rounds - 1)
+            self._hurried_until = max(self._hurried_until, self._plan.periods.end_of(t))
+            self.look()
 
     def asked_for(self, t: int) -> None:
         """Note that another peer waits for this peer's snapshot of round t."""
         if t == self._next and self._plan.network.staleness != "async":
-            self._is_asked.set()
+            self._is_asked = True
+            self.look()
+
+    def look(self) -> None:
+        """Let a rest look again whether it is over."""
+        self._news.set()
 
     async def rest(self, t: int, is_begun: Callable[[], bool] = lambda: False) -> None:
-        """Return when round t is due, or `is_begun` by others."""
+        """Return when round t is due, or `is_begun` by others at a `look`."""
         loop = asyncio.get_running_loop()
         self._next = t
-        self._is_asked.clear()
+        self._is_asked = False
         while t > self._hurried_until and (left := self._began + self._plan.pace - loop.time()) > 0:
-            if self._is_asked.is_set() or is_begun():
+            if self._is_asked or is_begun():
                 break
-            await wait_at_most(self._is_asked, min(left, LOOK))
+            await wait_and_clear(self._news, left)
         self._began = loop.time()

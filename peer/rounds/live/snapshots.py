@@ -16,6 +16,8 @@ from peer.rounds.directory import Entry
 
 PATIENCE = 5.0
 """Longest wait, in seconds, that a request asks of the other side before it asks again."""
+RESTING_PATIENCE = 15.0
+"""The same for a report to a coordinator between two rounds."""
 
 MAX_WAITERS = 128
 """Most requests that wait at one peer for its next round; further ones are answered at once."""

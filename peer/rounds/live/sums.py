@@ -1,258 +1,382 @@
 """How a live peer comes by its common models: it fetches them, or fits them with the others.
 
 A fit needs only the rows, so it runs beside the rounds. The first member that needs one asks for
-the list, and thereby wakes all others, wherever they are in their rounds.
+the list, and thereby wakes all others, wherever they are in their rounds. What is lost is tried
+again. `peer.learning.sums.editions` has the rules, and this module does the waiting.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
+import math
+import time
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from enum import Enum, auto
 
-import safetensors.numpy
-from safetensors import SafetensorError
-
+from peer.base.condition import Cause
 from peer.base.logs import warn_once
-from peer.errors import RefusedError
-from peer.learning.blend.access import at_finishing
-from peer.learning.blend.finishing import Finishing
-from peer.learning.blend.summed import common_program
+from peer.base.quorum import Quorum
+from peer.base.tasks import background, wait_and_clear, wait_at_most
+from peer.errors import RefusedError, UnreachableError
 from peer.learning.learner import Learner
-from peer.learning.sums.common import LARGEST, Common
+from peer.learning.sums.editions import GROWN
 from peer.learning.sums.rows import Site
-from peer.learning.training.budget import SharedBudget
-from peer.metrics.formatting import human_bytes
-from peer.network.security.member_list import ListedCredentials
-from peer.network.security.offences import Offence
+from peer.metrics.formatting import peer_names
+from peer.network.security.limits import TokenBucket
 from peer.network.wire.messages import Collect, Reason, Response
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
-from peer.rounds.live.company import LiveCompany, answered, lacks_listed
-from peer.rounds.live.context import PeerContext
+from peer.rounds.live.common.fitting import Fitting, Outcome
+from peer.rounds.live.common.holding import Holding
+from peer.rounds.live.common.retries import Retries
+from peer.rounds.live.common.spreading import COMMON, EDITION, HELD, Position, Spreading
+from peer.rounds.live.company import lacks_listed
+from peer.rounds.live.context import LOOK, PeerContext
 from peer.rounds.live.means import LiveMeans
-from peer.rounds.sums.session import LIST, OFFER, Post, Read
+from peer.rounds.sums.session import LIST, OFFER, Post
 
 log = logging.getLogger(__name__)
 
-COMMON = "common"
-_ASKED = 3
-"""[choice] Members that are asked for newer common models."""
 _QUORUM_WAIT = 10.0
 """[choice] Seconds for which a peer waits at most to hear of the quorum."""
-_TOLD_EVERY = 15.0
-"""Seconds between two lines on a long fit."""
+_FOLLOW = 3.0
+"""Seconds between two looks at a fit that runs without this peer."""
+_JOINS = 6
+_JOIN_EVERY = 30.0
+"""[choice] A member joins so many fits in a row, and then one in so many seconds and one in each
+round, so that nobody makes it fit forever."""
+_WAITS = (Cause.AWAITS_THREE, Cause.AWAITS_CONTRIBUTORS, Cause.BUDGET_SPENT)
+
+
+class Phase(Enum):
+    """What a peer does about its common models. From any phase but the first and the last, another
+    member's call leads to FITTING."""
+
+    STARTING = auto()  # it reads its state
+    RESTING = auto()  # it needs no fit
+    ASKING = auto()  # it compares its models with those of other members
+    WAITING = auto()  # it needs a fit, for which members are missing
+    FOLLOWING = auto()  # it needs a fit, but others are in the midst of one
+    PAUSING = auto()  # it needs a fit, but has just lost one
+    FITTING = auto()
+    ENDED = auto()  # its last round has begun, or its data get no common models
 
 
 class LiveSums:
     """The common models of the peer of a `context`, whose current learner `learner()` returns.
-    `means` answers for the sums of the rounds, where the plan has any."""
+
+    `means` answers for the sums of the rounds, where the plan has any. `on_outdated` is called when
+    the peer gets models of other members than those that its usable model was made with.
+    """
 
     def __init__(
-        self, context: PeerContext, learner: Callable[[], Learner], means: LiveMeans | None = None
+        self,
+        context: PeerContext,
+        learner: Callable[[], Learner],
+        means: LiveMeans | None = None,
+        on_outdated: Callable[[], None] = lambda: None,
     ) -> None:
-        self._context, self._learner, self._means = context, learner, means
-        self._plan, self._swarm = context.plan, context.swarm
+        self.phase = Phase.STARTING
+        self.holding = Holding(context, learner)
+        self._context = context
+        self._plan = context.plan
+        self._swarm = context.swarm
+        self._condition = context.state.condition
+        self._means = means
+        self._on_outdated = on_outdated
         self._board = Board(context.plan, context.swarm, self._lookup)
-        self._woken, self._idle = asyncio.Event(), asyncio.Event()
-        self._idle.set()
-        self._newest: tuple[Common, int] | None = None
-        self._round, self._may_join, self._has_fitted = 0, True, False
-        self._givers: dict[int, str] = {}
-        self._warned_of = 0
-        self._quorum_deadline: float | None = None
+        self._spreading = Spreading(context, self.holding)
+        self._retries = Retries()
+        self._joins = TokenBucket(1 / _JOIN_EVERY, _JOINS, time.monotonic())
+        self._fitting: Fitting | None = None  # while the phase is FITTING
+        self.round = 0  # the last that has begun
+        self._had_finished = False  # before a restart
+        self._may_call = False  # whether the rounds have come to need common models
+        self._is_renewal_due = False  # whether they wait for a look at the rows
+        self._blended: object = None  # the `_origin` at the last renewal
+        self._quorum_awaited_since: float | None = None
+        self._news = asyncio.Event()  # for `run`
+        self._moved = asyncio.Event()  # for `before`
 
     def serve(self) -> None:
         """Answer the other members from now on."""
         self._context.transport.router.add(Collect, self._answer)
 
-    async def _answer(self, request: Collect) -> Response:
-        if request.mean is not None and self._means is not None:
-            return await self._means.answer(request)
-        return await self._board.answer(request)
-
-    async def run(self) -> None:
-        """Take part in a fit whenever this peer or another one needs it; never returns."""
-        while True:
-            await self._woken.wait()
-            try:
-                await self._fit()
-            finally:
-                # [choice] A member joins one fit a round, so that nobody makes it fit forever.
-                self._may_join = False
-                self._woken.clear()
-                self._idle.set()
-                self._board.post(Post("", {OFFER: None}))
+    def resume(self, t: int) -> None:
+        """Note, before `run`, that round t was finished before a restart."""
+        self.round = t
+        self._had_finished = t >= self._plan.last
+        self._may_call = t >= self._plan.rounds or t > self._plan.validated_until
 
     async def before(self, after: int, t: int) -> None:
         """Bring the common models up to date if they are due in round t; see `Plan.renews_sums`."""
-        is_new, self._round = t > self._round, t
-        self._may_join |= is_new
-        self._note_givers()
-        if not is_new or not self._plan.renews_sums(after, t) or (own := self._finishing) is None:
+        if t <= self.round:
             return
-        if (site := await self._context.in_worker(own.site)) is None:
-            return
-        await self._hear_of_quorum()
-        await self._idle.wait()
-        await self._fetch(site)
-        await self._idle.wait()
-        if own.needs_fit(site, self._common) or self._has_revoked_rows():
-            if len(self._swarm.trusted(self._plan.horizon)) + 1 >= LEAST_MEMBERS:
-                self._wake()
-                await self._idle.wait()
-                await self._fetch(site)
-            elif self._common is None:
-                log.info(
-                    "no common trees or linear model yet: these need %d devices", LEAST_MEMBERS
-                )
-            elif self._has_revoked_rows() and self._warned_of != self._common.serial:
-                self._warned_of = self._common.serial
-                log.warning(
-                    "the common models still hold a revoked member's rows; they are fitted again "
-                    "as soon as %d members are present", LEAST_MEMBERS,
-                )  # fmt: skip
-        if self._newest is not None:
-            newest, self._newest = self._newest, None
-            own.progress.common = newest[0]  # others may ask for it at any moment
-            self._givers.clear()
-            self._note_givers()
-            await self._context.in_worker(own.take, *newest)
-        self._may_join &= t < self._plan.last
+        self.round = t
+        self._joins.take(-1, time.monotonic())
+        if self._plan.renews_sums(after, t) and self.phase is not Phase.ENDED:
+            await self._hear_of_quorum()
+            self._may_call = self._is_renewal_due = True
+            self._blended = None
+            self._news.set()
+            began = time.monotonic()
+            while self._holds_up(time.monotonic() - began):
+                await wait_and_clear(self._moved, 1.0)
+            self._blended = self._origin
+            if t >= self._plan.last:
+                self._enter(Phase.ENDED)
+                self._news.set()
+        await self.holding.hand_to_learner()
+
+    def _holds_up(self, waited: float) -> bool:
+        """Tell whether a renewal that has `waited` so many seconds waits further."""
+        if self.phase is Phase.ENDED:
+            return False
+        network = self._plan.network
+        edition = self.holding.edition
+        has_models = edition is not None and not edition.is_partial
+        if has_models and self.round < self._plan.last:
+            # The others' rounds wait for this one, and the next renewal can take the result.
+            is_troubled = self._fitting is not None and self._fitting.meetings > 1
+            if is_troubled or waited > 2 * network.request_timeout:
+                return False
+        if self.phase is Phase.FITTING and self._retries.losses <= _JOINS:
+            return True
+        if waited > network.round_timeout:
+            return False
+        if self._is_renewal_due or self.phase in (Phase.ASKING, Phase.FOLLOWING):
+            return True
+        # A member that has restarted in the midst of the fit is soon back.
+        return not has_models and time.monotonic() < self._retries.lost_at + network.request_timeout
 
     async def _hear_of_quorum(self) -> None:
         """Wait, once and briefly, until this peer has heard of the quorum, dead members included.
         A coordinator can lead through the first rounds faster than news of the members spreads."""
-        now = asyncio.get_running_loop().time
         patience = min(_QUORUM_WAIT, self._plan.network.request_timeout / 2)
-        end = self._quorum_deadline = self._quorum_deadline or now() + patience
-        while len(self._swarm.members()) + 1 < self._plan.quorum and now() < end:
+        quorum = Quorum(least=1, full=self._plan.quorum, patience=patience)
+        since = self._quorum_awaited_since = self._quorum_awaited_since or time.monotonic()
+        while not quorum.is_met(len(self._swarm.members()) + 1, time.monotonic() - since):
             await self._swarm.changed(0.2)
 
-    @property
-    def _finishing(self) -> Finishing | None:
-        return at_finishing(self._learner(), lambda own: own)
+    # The phases.
 
-    @property
-    def _common(self) -> Common | None:
-        if self._newest is not None:
-            return self._newest[0]
-        return None if (own := self._finishing) is None else own.progress.common
+    async def run(self) -> None:
+        """Keep the common models up to date until the last round has begun."""
+        if self._plan.has_sums and (site := await self.holding.site()) is not None:
+            await self.holding.load(site)
+            if self._may_call and not self._is_renewal_due:
+                self._blended = self._origin
+            self._enter(Phase.ENDED if self._had_finished else Phase.RESTING)
+            async with background() as start:
+                start(self._watch_members(), "sums-members")
+                while self.phase is not Phase.ENDED:
+                    site = await self._step(site)
+        self._enter(Phase.ENDED)
+        self._condition.clear(*_WAITS, Cause.FIT_FAILED)
 
-    def _note_givers(self) -> None:
-        """Note the ids of the peers whose rows the common models in use have. The swarm forgets a
-        revoked peer, and its index may go to another one."""
-        if (own := self._finishing) is None or (common := own.progress.common) is None:
+    async def _watch_members(self) -> None:
+        while True:
+            await self._swarm.changed(LOOK)
+            self._news.set()
+
+    async def _step(self, site: Site) -> Site:
+        """Do what is due, or wait for news. `site` has this peer's rows as they were at the last
+        renewal or fit; return those that count from now on."""
+        self._news.clear()
+        if self._blended not in (None, self._origin):
+            self._blended = None
+            self._on_outdated()
+        if self._fitting is not None:
+            return await self._fit(self._fitting, await self.holding.site() or site)
+        if self._is_renewal_due:
+            self._enter(Phase.ASKING)
+            self._is_renewal_due = False
+            self._retries.hurry(time.monotonic())
+            site = await self.holding.site() or site
+            await self._compare(site)
+        elif self._spreading.is_due or self._due_phase(site) in (Phase.FITTING, Phase.FOLLOWING):
+            await self._compare(site)
+        self._enter(self._due_phase(site))
+        if self.phase not in (Phase.FITTING, Phase.ENDED):
+            now = time.monotonic()
+            ends = {Phase.FOLLOWING: now + _FOLLOW, Phase.PAUSING: self._retries.due_at}
+            end = min(now + LOOK, self._spreading.again_at, ends.get(self.phase, math.inf))
+            await wait_at_most(self._news, end - now)
+        return site
+
+    def _enter(self, phase: Phase) -> None:
+        """Go to a phase. Nothing follows ENDED, and a fit is not broken off."""
+        if self.phase is Phase.ENDED or (self._fitting is not None and phase is not Phase.ENDED):
             return
-        keys = self._context.credentials
-        listed = keys.members.devices if isinstance(keys, ListedCredentials) else ()
-        known = {member.record.index: member.record.peer for member in self._swarm.members()}
-        known |= {device.index: device.card.peer for device in listed}
-        self._givers = {i: known[i] for i in common.members if i in known} | self._givers
+        self.phase = phase
+        if phase is Phase.FITTING:
+            self._fitting = Fitting(self._context, self._board, self.holding)
+            self._news.set()
+        self._moved.set()
 
-    def _has_revoked_rows(self) -> bool:
-        """Tell whether the common models in use have a revoked member's rows, and no others have
-        come. [choice] The rows of a member that is merely absent still serve the others."""
-        if self._newest is not None or (keys := self._context.credentials) is None:
-            return False
-        return not all(map(keys.is_member, self._givers.values()))
+    def _due_phase(self, site: Site) -> Phase:
+        """Return the phase that this peer's models and company ask for, and note what it awaits."""
+        rules = self.holding.rules
+        held = self.holding.edition
+        has_new_rows = site.secret != self.holding.given.checksum
+        if not (self._may_call and rules.needs_fit(held, site.member, has_new_rows=has_new_rows)):
+            self._retries.forget_losses()
+            self._condition.clear(*_WAITS, Cause.FIT_FAILED)
+            return Phase.RESTING
+        present = self._present()
+        self._retries.see(present, time.monotonic())
+        if (waiting := self._wait_for_members(site, present)) is not None:
+            return waiting
+        self._condition.clear(*_WAITS)
+        if time.monotonic() < self._retries.due_at:
+            return Phase.PAUSING
+        return Phase.FOLLOWING if self._spreading.others_fit else Phase.FITTING
 
-    def _wake(self) -> None:
-        self._idle.clear()
-        self._woken.set()
+    def _wait_for_members(self, site: Site, present: frozenset[int]) -> Phase | None:
+        """Return WAITING, and note why, if a fit needs others than those `present`."""
+        held = self.holding.edition
+        if not Quorum(LEAST_MEMBERS).is_met(len(present)):
+            return self._await_three()
+        if lacks_listed(self._context):
+            self._condition.clear(*_WAITS, Cause.FIT_FAILED)
+            warn_once("this device joins no fit while fewer than two of its --members are present")
+            return Phase.WAITING
+        is_untried = not present <= self._retries.futile_among
+        if self._plan.epsilon and not is_untried:
+            text = "no fit of the common models: it needs 3 members with epsilon left"
+            return self._await(Cause.BUDGET_SPENT, text, level=logging.WARNING)
+        is_newcomer = held is not None and site.member not in held.members
+        has_grown = len(site.y) >= GROWN * max(self.holding.given.rows, self._retries.futile_rows)
+        brings_rows = has_grown or (is_newcomer and is_untried)
+        if absent := self.holding.rules.awaited(held, present, brings_rows=brings_rows):
+            names = peer_names(self._context.recorder.plan, absent)
+            text = f"the common models stay: a new fit waits for {names}, whose rows they hold"
+            return self._await(Cause.AWAITS_CONTRIBUTORS, text, members=absent)
+        return None
+
+    def _await_three(self) -> Phase:
+        held = self.holding.edition
+        if held is None:
+            text = f"no common trees or linear model yet: these need {LEAST_MEMBERS} devices"
+        elif self.holding.rules.has_revoked_rows(held):
+            text = (
+                "the common models still hold a revoked member's rows; they are fitted again as "
+                f"soon as {LEAST_MEMBERS} members are present"
+            )
+            return self._await(Cause.AWAITS_THREE, text, level=logging.WARNING)
+        else:
+            text = f"the fit of the common models waits until {LEAST_MEMBERS} members are present"
+        return self._await(Cause.AWAITS_THREE, text)
+
+    def _await(
+        self, cause: Cause, text: str, *, members: tuple[int, ...] = (), level: int = logging.INFO
+    ) -> Phase:
+        self._condition.clear(Cause.FIT_FAILED, *(other for other in _WAITS if other is not cause))
+        if self._condition.note(cause, text, members=members):
+            log.log(level, "%s", text)
+        return Phase.WAITING
+
+    def _present(self) -> frozenset[int]:
+        """Return the members that a fit can have now, this one included."""
+        others = map(self._swarm.member, self._swarm.trusted(self._plan.horizon))
+        learning = (other.record.index for other in others if other and not other.status.done)
+        return frozenset([self._context.index, *learning])
+
+    @property
+    def _origin(self) -> object:
+        """Whose rows and which sums the held models are of."""
+        held = self.holding.edition
+        return () if held is None else (held.members, held.dropped, held.lacking)
+
+    async def _compare(self, site: Site) -> None:
+        self._enter(Phase.ASKING)
+        models = await self._spreading.compare(site)
+        if models is not None and self.phase is not Phase.ENDED:
+            await self.holding.take(models)
+            log.info("got the common models of %d members", len(models.common.members))
+            self._news.set()
+
+    async def _fit(self, fitting: Fitting, site: Site) -> Site:
+        self._condition.clear(*_WAITS)
+        self._condition.note(Cause.FITTING, "the common models are being fitted")
+        await self._hear_of_quorum()
+        if self._plan.epsilon:  # all must go on from the same sums
+            await self._compare(site)
+        held = self.holding.edition
+        last = max(self._spreading.last_serial, 0 if held is None else held.serial)
+        is_first = not (last or self._retries.has_given) and self._plan.generation == 1
+        outcome = Outcome.TAKEN
+        if not self._has_paid:
+            with self._context.transport.activity.working():
+                outcome = await fitting.run(site, last, is_first=is_first)
+        self._fitting = None
+        self._enter(Phase.ASKING)
+        self._board.post(Post("", {OFFER: None}))
+        self._condition.clear(Cause.FITTING)
+        self._spreading.again_at = now = time.monotonic()
+        self._retries.end(outcome, self._present(), len(site.y), now)
+        if outcome in (Outcome.LOST, Outcome.INFERIOR):
+            text = (
+                f"no fit of the common models with this peer; it ended after {fitting.steps} sums"
+            )
+            self._condition.note(Cause.FIT_FAILED, text)
+            if outcome is Outcome.LOST:
+                log.warning("%s, and is tried again if it is still needed", text)
+        return site
+
+    @property
+    def _has_paid(self) -> bool:
+        """Whether the one fit that epsilon pays for is over."""
+        held = self.holding.edition
+        return bool(self._plan.epsilon) and held is not None and not held.is_partial
+
+    # What the others ask.
+
+    async def _answer(self, request: Collect) -> Response:
+        if request.mean is not None and self._means is not None:
+            return await self._means.answer(request)
+        if request.topic.startswith((OFFER, LIST)) and self._may_join():
+            is_fresh = await self._is_fresh(self._swarm.index_of(request.sender))
+            if is_fresh and self._may_join():
+                self._joins.take(1, time.monotonic())
+                self._enter(Phase.FITTING)
+        return await self._board.answer(request)
+
+    def _may_join(self) -> bool:
+        is_free = self.phase not in (Phase.STARTING, Phase.FITTING, Phase.ENDED)
+        is_willing = not (self._has_paid or lacks_listed(self._context))
+        return is_free and is_willing and self._joins.tokens(time.monotonic()) >= 1
+
+    async def _is_fresh(self, caller: int | None) -> bool:
+        """Tell whether a member calls to a new fit. One that has slept still calls to the last, and
+        would cause a needless one. A fit that has totals already has no place for this peer."""
+        position = None
+        with suppress(UnreachableError):
+            position = None if caller is None else await self._spreading.position_of(caller)
+        if position is None:
+            return True
+        rested = time.monotonic() - self._retries.ended_at
+        return position.age is not None and position.age < rested and not position.steps
 
     def _lookup(self, request: Collect) -> bytes | None:
         """Answer a topic that is not on the board: see `Board`."""
         kind, *words = request.topic.split()
-        is_fitting = not self._idle.is_set()
-        if kind == COMMON and words:
-            if is_fitting:
-                return None
-            if (common := self._common) is not None and common.serial > int(words[0], 16):
-                return safetensors.numpy.save(common.tensors())
-        elif kind in (OFFER, LIST) and (is_fitting or self._may_join):
-            self._wake()
+        fitting = self._fitting
+        if self.phase is Phase.STARTING:
+            raise RefusedError(Reason.NOT_YET, "starting")
+        if kind == EDITION and words:
+            self._spreading.hear(self._swarm.index_of(request.sender), words[0])
+            self._news.set()
+            age = None if fitting is None else time.monotonic() - fitting.began
+            steps = 0 if fitting is None else fitting.steps
+            position = Position(edition=self.holding.edition, age=age, steps=steps)
+            return position.model_dump_json(exclude_defaults=True).encode()
+        if fitting is not None and (
+            kind in (OFFER, LIST, COMMON) or words[:1] == [self._board.key]
+        ):
             return None
-        elif words[:1] == [self._board.key]:
-            return None
+        if kind in (HELD, COMMON):
+            return self._spreading.content(kind, *words[:1])
         raise RefusedError(Reason.GONE, f"no such {kind}")
-
-    async def _fetch(self, site: Site) -> None:
-        """Ask a few members for newer common models, and wait for a fit that they are in."""
-        others = sorted(
-            self._swarm.trusted(self._plan.horizon), key=lambda other: (other < site.member, other)
-        )
-        turns = round(self._plan.network.round_timeout / self._plan.network.request_timeout) or 1
-        for member in others[:_ASKED]:
-            serial = 0 if self._common is None else self._common.serial
-            read = Read({member: f"{COMMON} {serial:x}"}, LARGEST, turns)
-            content = (await self._board.read(read)).get(member)
-            await self._idle.wait()  # the answer may be of a fit that this peer is just finishing
-            if self._newest is not None:
-                return
-            if not content:
-                continue
-            try:
-                common = Common.of(safetensors.numpy.load(content), site.x.shape[1], site.classes)
-            except (SafetensorError, ValueError, KeyError, TypeError):
-                self._swarm.misbehaved(member, "common models that fit nothing", Offence.MALFORMED)
-                continue
-            log.info("got the common models of %d members", len(common.members))
-            self._newest = common, site.secret
-            return
-
-    async def _fit(self) -> None:
-        own, loop = self._finishing, asyncio.get_running_loop()
-        if own is None or (site := await asyncio.to_thread(own.site)) is None:
-            return
-        await self._hear_of_quorum()
-        if lacks_listed(self._context):
-            warn_once("this device joins no fit while fewer than two of its --members are present")
-            return
-        last = 0 if self._common is None else self._common.serial
-        company = LiveCompany(self._context)
-        session = company.session(
-            site.member, last % (2**31 - 1) + 1, counts_inputs=not self._plan.epsilon
-        )
-        # Only a first fit is repeatable. If a later one drew the same rows, the difference of two
-        # totals would be exactly the new rows of another member.
-        is_first = not (last or self._has_fitted) and self._plan.generation == 1
-        self._has_fitted = True
-        drawn = site if is_first else site._replace(secret=secrets.randbits(63))
-        budget = self._context.budget
-        budgets = {site.member: budget} if isinstance(budget, SharedBudget) else {}
-        steps = session.run(
-            partial(common_program, self._plan, [drawn], budgets, meeting=session.meeting)
-        )
-        sent, told = self._board.sent, loop.time()
-        log.info("meeting the other members to fit the common models (trees and a linear model)")
-
-        def watch(request: Post | Read) -> None:
-            nonlocal told
-            if isinstance(request, Post) and request.contents.get(OFFER) and session.steps:
-                log.info("a sum of the fit was lost; the members meet again")
-            if loop.time() > told + _TOLD_EVERY:
-                log.info("fitting the common models: %d sums so far", session.steps)
-                told = loop.time()
-
-        if (common := await answered(steps, self._board, company, watch)) is None:
-            log.warning(
-                "no fit of the common models with this peer; it ended after %d sums; it needs 3 "
-                "members%s, of which none waits for absent --members",
-                session.steps, " with epsilon left" * bool(budgets),
-            )  # fmt: skip
-            return
-        self._newest = common, site.secret
-        log.info(
-            "fitted the common models among %d members, in %d masked sums; %s sent",
-            len(common.members), session.steps, human_bytes(self._board.sent - sent),
-        )  # fmt: skip
-        if not (session.meeting.counts_inputs or budgets or site.pretrained):
-            log.warning(
-                "a member runs release 0.4.0, so this fit could not hide the categories and gaps "
-                "that only one or two sites have; upgrade all devices"
-            )
-        for paid in budgets.values():
-            log.info("%.2f of epsilon = %g is spent", paid.epsilon, self._plan.epsilon)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from hashlib import sha256
 from typing import Annotated, NamedTuple, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from peer.base.quorum import Quorum
 from peer.errors import ProtocolError
 from peer.learning.sums.common import MOST_MEMBERS
 from peer.learning.sums.rows import LARGEST_GROUP
@@ -101,7 +102,7 @@ class Roster(NamedTuple):
 def is_enough(listed: int, present: int) -> bool:
     """Tell whether so many members may fit, of so many that are present. They must be the majority,
     or a leader could put one member among a few of its own friends."""
-    return listed >= LEAST_MEMBERS and 2 * listed > present
+    return Quorum(max(LEAST_MEMBERS, present // 2 + 1)).is_met(listed)
 
 
 def groups_of(members: Sequence[int], digest: bytes) -> list[list[int]]:
@@ -111,13 +112,17 @@ def groups_of(members: Sequence[int], digest: bytes) -> list[list[int]]:
     return [drawn[first::count] for first in range(count)]
 
 
-def collectors_of(groups: Sequence[Sequence[int]], step: int) -> dict[int, int]:
+def collectors_of(
+    groups: Sequence[Sequence[int]], step: int, spared: Collection[int] = ()
+) -> dict[int, int]:
     """Return who collects from each member in a step.
 
-    The members of a group take turns. One of the groups' collectors also collects from the other
-    collectors; it alone is not among the keys.
+    The members of a group take turns, but for the `spared`: a collector moves everybody's bytes.
+    One of the groups' collectors also collects from the other collectors; it alone is not among
+    the keys.
     """
-    turns = [group[step % len(group)] for group in groups]
+    able = [[member for member in group if member not in spared] or group for group in groups]
+    turns = [group[step % len(group)] for group in able]
     top = turns[step % len(turns)]
     found = {member: turn for group, turn in zip(groups, turns, strict=True) for member in group}
     return {member: top if member in turns else found[member] for member in found if member != top}

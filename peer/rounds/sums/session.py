@@ -11,7 +11,7 @@ member that has gone to the next meeting is told at once, and follows.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from hashlib import sha256
 from statistics import median_high
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -94,7 +94,9 @@ class Session:
 
     `is_trusted` tells whether the owner's floor lists the maker of an offer. With it, the member
     gives only to groups with three such members. A member that `counts_inputs` says so to the
-    others, and `meeting` tells its program whether all do.
+    others, and `meeting` tells its program whether all do. Only members that have the same
+    `resumes`, the digest of what an earlier session has left, meet. `laggards()` returns those
+    that were far slower than the rest in the last `Read`.
     """
 
     def __init__(
@@ -105,6 +107,8 @@ class Session:
         *,
         is_trusted: Callable[[Offer], bool] | None = None,
         counts_inputs: bool = False,
+        resumes: bytes = b"",
+        laggards: Callable[[], Collection[int]] = tuple,
     ) -> None:
         self._member = member
         self._company = company
@@ -113,10 +117,12 @@ class Session:
         self.meeting = Meeting()
         self.steps = 0  # totals so far
         self._total = b""  # the last of them
-        self._history = sha256(b"panmesh").digest()
+        self._history = sha256(b"panmesh" + resumes).digest()
         self._before = COUNTS_INPUTS if counts_inputs else bytes(32)
         self._missed: set[int] = set()
         self._key = ""
+        self._laggards = laggards
+        self._spared: set[int] = set()  # slow members, which do not collect
 
     def run(self, begin: Callable[[tuple[int, ...], int], Program[Item]]) -> Steps[Item | None]:
         """Return the result of the program that `begin(members, serial)` makes. Return None if too
@@ -128,6 +134,7 @@ class Session:
         while fruitless < MEETINGS and (met := (yield from self._meet())) is not None:
             roster, masks, trusted = met
             fruitless += 1
+            self._spared = set()
             members = tuple(roster.offers)
             ahead = max(roster.offers.values(), key=lambda offer: offer.steps)
             groups = groups_of(members, roster.digest)
@@ -259,7 +266,7 @@ class Session:
         self, roster: Roster, groups: list[list[int]], masks: Masks, question: Sum
     ) -> Steps[bytes | None]:
         """Return the sum of all members' masked answers; None if one is missing."""
-        collectors = collectors_of(groups, self.steps)
+        collectors = collectors_of(groups, self.steps, self._spared)
         below = [member for member, own in collectors.items() if own == self._member]
         above = collectors.get(self._member)
         content = masks.masked(words_of(question), self.steps, self._history)
@@ -272,16 +279,24 @@ class Session:
         for part in parts:
             words += np.frombuffer(part, "<u4")
         total = words.tobytes()
+        # A total comes with one byte for each member, which says whether it is spared from now on.
+        # Only the collector of a single group sees all, and release 0.4.0 knows no such bytes.
+        marked = groups[0] if len(groups) == 1 and self.meeting.counts_inputs else []
+        slow = self._spared.union(self._laggards())
+        marks = bytes(member in slow for member in marked)
         if above is not None:
             yield Post(self._key, {f"part {self._key} {self.steps:x}": total})
-            size = len(total) + len(roster.digest)
+            size = len(marks) + len(total) + len(roster.digest)
             parts = yield from self._read(roster, [above], "total", size, 3 if below else 4)
             # The collector may have joined another list with the same key, and so add up others.
             if parts is None or not parts[0].endswith(roster.digest):
                 return None
-            total = parts[0][: len(total)]
+            marks = parts[0][: len(marks)]
+            total = parts[0][len(marks) : len(marks) + len(total)]
+        self._spared = {member for member, mark in zip(marked, marks, strict=True) if mark}
         if below:
-            yield Post(self._key, {f"total {self._key} {self.steps:x}": total + roster.digest})
+            topic = f"total {self._key} {self.steps:x}"
+            yield Post(self._key, {topic: marks + total + roster.digest})
         return total
 
     def _read(

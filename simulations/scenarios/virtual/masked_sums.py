@@ -15,6 +15,7 @@ from typing import Any
 from peer.learning.blend.access import at_finishing, common_of
 from peer.learning.blend.summed import common_program
 from peer.learning.sums.common import Common
+from peer.learning.sums.editions import Edition, Succession
 from peer.learning.sums.rows import Regrouped, Site, Sum, in_one_place
 from peer.plan import Plan
 from peer.rounds.program import resume
@@ -41,6 +42,7 @@ class VirtualSums:
         self._plan, self._world, self._wire = plan, world, wire
         self._backlog, self._peers = backlog, peers
         self._newest: Common | None = None
+        self._rules = Succession(is_private=bool(plan.epsilon))
         self._checksums: dict[int, int] = {}
         self._lives: dict[int, int] = {}  # of the members of the fit that runs
         self._waiting: list[Callable[[], None]] = []
@@ -53,10 +55,19 @@ class VirtualSums:
         self._waiting.append(partial(self._take, site, self._world.incarnation[i], then))
         if self._lives:
             return None
-        learner = self._backlog.learning.learners[i]
-        if not at_finishing(learner, methodcaller("needs_fit", site, self._newest)):
+        held = self._edition
+        present = [j for j in self._alive() if j == i or self._world.reaches(i, j)]
+        has_new_rows = self._checksums.get(i) != site.secret
+        is_needed = self._rules.needs_fit(held, i, has_new_rows=has_new_rows)
+        if not is_needed or self._rules.awaited(
+            held, present, brings_rows=i not in self._checksums
+        ):
             return self._end()
-        return self._begin([j for j in self._alive() if j == i or self._world.reaches(i, j)])
+        return self._begin(present)
+
+    @property
+    def _edition(self) -> Edition | None:
+        return None if self._newest is None else Edition.of(self._newest)
 
     def _alive(self) -> list[int]:
         return [j for j in range(self._plan.n) if self._world.alive[j]]
@@ -80,7 +91,10 @@ class VirtualSums:
     def _answer(self, answer: Sum | Regrouped | None) -> None:
         """Resume the program, and send its next sum on its way."""
         request = resume(self._program, answer)
-        if isinstance(request, Common):
+        held = self._edition
+        if isinstance(request, Common) and (
+            held is None or self._rules.may_replace(Edition.of(request), held)
+        ):
             self._newest = request
             self._checksums = {s.member: s.secret for s in self._sites if s.member in self._lives}
         if not isinstance(request, Sum):

@@ -1,0 +1,71 @@
+"""Whether enough other devices are present for a peer's rounds, and its notices if not."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+
+from peer.base.condition import Cause
+from peer.base.quorum import Quorum
+from peer.plan import Plan
+from peer.plan.periods import OPEN
+from peer.plan.tables.common import LEAST_MEMBERS
+from peer.rounds.live.company import lacks_listed
+from peer.rounds.live.context import LOOK, PeerContext
+
+log = logging.getLogger(__name__)
+
+ACQUAINTANCE = 3.0
+"""Seconds in which a peer that comes to a running federation surely hears of all its members."""
+
+
+def quorum_of_round(plan: Plan, t: int) -> Quorum:
+    """Return the devices that round t needs, once the federation has begun.
+
+    [choice] Open rounds after round T fade: a device that is offline for a night would replace all
+    that it has learned with others by what it can learn alone.
+    """
+    if plan.until != OPEN or t <= plan.rounds or plan.epsilon or plan.traits.is_alone:
+        return Quorum(1)
+    return Quorum(LEAST_MEMBERS if plan.by_sums and plan.n != 2 else 2)
+
+
+def has_company(context: PeerContext, t: int) -> bool:
+    """Tell whether enough devices are present for a peer's round t."""
+    present = len(context.swarm.known(context.plan.horizon)) + 1
+    return quorum_of_round(context.plan, t).is_met(present)
+
+
+async def watch_attendance(context: PeerContext, on_change: Callable[[], None]) -> None:
+    """Keep a peer's notices true, also in the pause between two rounds; never returns."""
+    acquainted_at = time.monotonic() + ACQUAINTANCE
+    while True:
+        if (left := acquainted_at - time.monotonic()) <= 0:
+            _note_company(context)
+            _note_listed(context)
+        await context.swarm.changed(left if left > 0 else LOOK)
+        on_change()
+
+
+def _note_company(context: PeerContext) -> None:
+    condition = context.state.condition
+    t = context.swarm.own.status.finished + 1
+    if has_company(context, t):
+        condition.clear(Cause.AWAITS_COMPANY)
+        return
+    text = "no other device is present; resting until one is"
+    if quorum_of_round(context.plan, t).least == LEAST_MEMBERS:
+        text = f"sums need {LEAST_MEMBERS} devices; resting until so many are present"
+    if condition.note(Cause.AWAITS_COMPANY, text):
+        log.info("%s", text)
+
+
+def _note_listed(context: PeerContext) -> None:
+    condition = context.state.condition
+    has_paid = context.plan.epsilon and condition.fit is not None
+    if has_paid or context.swarm.own.status.done or not lacks_listed(context):
+        condition.clear(Cause.AWAITS_LISTED)
+    else:
+        text = "this device gives to no sum until two of its --members are present"
+        condition.note(Cause.AWAITS_LISTED, text)
