@@ -18,6 +18,7 @@ from peer.learning.training.tasks import output_count, task_of
 from peer.plan import Plan
 from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.run_directory import PLAN, read_metrics
+from peer.storage.sums import HELD, stored_sums
 
 _COMMON = "peer export --common writes the federation's common model alone"
 
@@ -42,7 +43,8 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     card = replace(card, lacking=())
     blank = rebuild(card)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
-    if stored := within(f"{MAKING}common/", checkpoint.local):
+    newest = within("common/", stored_sums(state / HELD, plan.digest))
+    if stored := newest or within(f"{MAKING}common/", checkpoint.local):
         k = output_count(task_of(card.task), card.schema.classes)
         common = Common.of(stored, card.schema.shape[0], k)
         name = "common-linear" if common.trees is None else "common-trees"
