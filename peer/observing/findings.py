@@ -13,7 +13,7 @@ from peer.base.names import name_key, printable, shown
 from peer.metrics.formatting import clock_time, peer_names
 from peer.network.wire.conditions import ToldNotice
 from peer.network.wire.devices import AWAITS_CONSENT
-from peer.network.wire.stuck import stuck_causes
+from peer.network.wire.stuck import MEETING, stuck_causes
 from peer.observing.presence import GONE, NO_MEMBER, Presence, Sighting
 from peer.plan import Plan
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -115,7 +115,7 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
 
 
 def _needs_company(plan: Plan) -> bool:
-    return not (plan.traits.is_alone or plan.traits.is_central or plan.epsilon)
+    return not (plan.traits.is_alone or plan.epsilon)
 
 
 def _noticed(
@@ -124,8 +124,8 @@ def _noticed(
     """Yield a finding for each notice of a running device, but for columns that others tell of."""
     has_begun = any(seen.round for seen in members.values())
     has_begun |= not partial and len(members) >= plan.quorum
-    # While one is still reading its table, the others' wait for the start is in order.
-    has_begun &= partial or all(seen.presence is not Presence.JOINING for seen in members.values())
+    # The others may have waited for long, but the awaited device needs a moment to meet them.
+    has_begun &= partial or not any(_is_arriving(seen, now) for seen in members.values())
     for index, seen in members.items():
         if seen.condition is None or seen.presence not in _RUNNING:
             continue
@@ -138,6 +138,11 @@ def _noticed(
                 since = None if notice.names else notice.since
                 is_stuck = notice.cause in stuck
                 yield Finding(notice.cause, printable(text, 1000), is_stuck, (index,), since)
+
+
+def _is_arriving(seen: Sighting, now: float) -> bool:
+    is_new = seen.since is not None and now < seen.since + MEETING
+    return seen.presence is Presence.JOINING or (seen.presence is Presence.ALIVE and is_new)
 
 
 def _words(plan: Plan, notice: ToldNotice) -> str:

@@ -8,6 +8,7 @@ import pytest
 from peer.base.condition import Cause
 from peer.cli.commands.checks import _health
 from peer.storage import state as state_module
+from tests.support.simulator import tables
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import bootstrap_status, peer_status, status_by_address
 from tests.support.simulator.world import World
@@ -44,6 +45,9 @@ async def test_a_stop_is_a_fault_only_when_it_pauses_the_others(tmp_path, ticket
         assert "learning is paused: it needs 3 running devices, and has 2" in said.text
         assert "learn together" not in said.text
         assert "one every" not in said.text
+        await world.wait(10)
+        assert peer_status(a.state).code == 1
+        assert probe(a)[1].startswith("alive, but stuck")
         await a.stop()
         await b.stop()
         said = await status_of(world)
@@ -119,11 +123,101 @@ async def test_a_condition_is_told_once_and_again_to_a_restored_node(tmp_path):
         backup = world.node.back_up()
         sent = []
         world.network.rules.append(lambda _, header: sent.append(header))
-        a.rounds.state.condition.note(Cause.BUDGET_SPENT, "for the owner alone")
+        a.rounds.state.condition.note(Cause.CLASSES_LEFT_OUT, "for the owner", names=("rare",))
         await world.wait(200)
         assert [header["kind"] for header in sent].count("tell-condition") == 1
         assert "for the owner" not in str(sent)
         await world.node.restore(backup)
         world.node.start()
         await world.wait(45)
-        assert "a: there is no common model" in (await status_of(world)).text
+        assert "a: the rows of the class rare" in (await status_of(world)).text
+
+
+@pytest.mark.parametrize("words", ["the changed table is refused", "the table has lost most"])
+@simulated
+async def test_a_broken_table_is_a_fault_until_it_is_mended(tmp_path, words):
+    async with World(tmp_path, keys={"pace": 30}) as world:
+        a, _ = await learning(world, "ab")
+        a.write(a.table.read_text()[:-12] if "refused" in words else 25)
+        for _ in ("while it runs", "after a restart"):
+            await world.wait(100)
+            said = await status_of(world)
+            assert said.code == peer_status(a.state).code == 1
+            assert f"a: {words}" in said.text
+            assert "cannot follow" not in said.text
+            assert not probe(a)[0]
+            await a.stop()
+            a.start()
+        a.write(120)
+        await world.wait(60)
+        assert (await status_of(world)).code == peer_status(a.state).code == 0
+        assert probe(a)[0]
+
+
+@simulated
+async def test_the_advised_change_brings_in_a_class_and_a_column(tmp_path):
+    async with World(tmp_path) as world:
+        await learning(world, "ab")
+        for name in "cde":
+            rows = [row | {"height": row["age"] % 7} for row in tables.rows_of(name, 120)]
+            for row in rows[:20] if name == "c" else ():
+                row[tables.LABEL] = "grave"
+            world.join(name, rows=rows)
+        await world.wait(60)
+        said = await status_of(world)
+        assert said.code == 0
+        assert "c: the rows of the class grave are left out" in said.text
+        assert "c, d, e: the column height is left out; bootstrap change would" in said.text
+        world.change()
+        await world.wait(60)
+        said = await status_of(world)
+        assert said.code == 0
+        assert "left out" not in said.text
+        assert "a, b: the table lacks the column height" in said.text
+
+
+@simulated
+async def test_a_stopped_device_stays_stopped_across_a_change(tmp_path):
+    async with World(tmp_path) as world:
+        *_, c = await learning(world, "abc")
+        await c.stop()
+        world.change()
+        for seconds in (2, 2, 5, 20, 100):
+            await world.wait(seconds)
+            said = await status_of(world)
+            assert said.code == 0, said.text
+            assert said.summary["peers"][2]["state"] == "left"
+
+
+@simulated
+async def test_late_sites_under_epsilon_are_no_fault_but_gave_no_rows(tmp_path):
+    async with World(tmp_path, epsilon=4.0) as world:
+        for name in "abcde":
+            world.join(name)
+            for seconds in (1, 4, 60):
+                await world.wait(seconds)
+                said = await status_of(world)
+                assert said.code == 0, said.text
+        assert said.fits == dict.fromkeys(range(5), (0, 1, 2))
+        assert "hold the rows of a, b, c since " in said.text
+        assert "d, e gave no rows" in said.text
+        late = world.sites["e"]
+        before = peer_status(late.state).summary["fits"]
+        await late.stop()
+        late.start()
+        await world.wait(30)
+        assert peer_status(late.state).summary["fits"] == before
+
+
+@simulated
+async def test_a_night_off_is_said_and_is_no_fault(tmp_path):
+    async with World(tmp_path, keys={"pace": 30, "min_peers": 4}) as world:
+        (large,) = world.join("large", rows=600)
+        a, *_ = await learning(world, "abc")
+        await large.stop()
+        a.write(130)
+        await world.wait(400)
+        said = await status_of(world)
+        assert said.code == peer_status(a.state).code == 0
+        assert "hold the rows of large, a, b, c since " in said.text
+        assert "the next fit waits for large" in said.text
