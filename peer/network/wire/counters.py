@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
@@ -93,8 +93,10 @@ class Counters:
         """Return {"sent" and "received": {kind: {messages, wire_bytes, payload_bytes}}, "faults":
         {reason: count}}, ready for JSON."""
         return {
-            "sent": {kind: asdict(count) for kind, count in sorted(self._sent.items())},
-            "received": {kind: asdict(count) for kind, count in sorted(self._received.items())},
+            "sent": {kind: vars(count).copy() for kind, count in sorted(self._sent.items())},
+            "received": {
+                kind: vars(count).copy() for kind, count in sorted(self._received.items())
+            },
             "faults": {str(fault): count for fault, count in sorted(self._faults.items())},
         }
 
