@@ -42,7 +42,7 @@ class Edition(BaseModel):
     serial: _Count
     members: _Indices
     digest: _Hex
-    rows: _Count = 0
+    rows: Annotated[int, Field(ge=0, lt=2**53)] = 0
     dropped: _Indices = ()
     ids: dict[int, _Hex] = Field(default_factory=dict, max_length=MOST_MEMBERS)
     lacking: _Count = 0

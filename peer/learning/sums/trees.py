@@ -69,7 +69,7 @@ def boosted_trees(rows: Rows, linear: Numbers) -> Program[Trees | None]:
     cuts, count = _quantiles(totals.small.reshape(rows.x.shape[1], -1))
     if not len(cuts.feature):
         return None
-    rows.counts[rows.members] = min(count, 2**31 - 1)
+    rows.counts[rows.members] = count
     start, mean = START * linear, totals.large / (_UNIT * count)
     if rows.classes > 1:
         mean = mean.clip(1e-4, 1 - 1e-4)
@@ -80,6 +80,9 @@ def boosted_trees(rows: Rows, linear: Numbers) -> Program[Trees | None]:
     errors: list[int] = []
     for t in range(DEPTH + ROUNDS + 1):
         totals = yield from rows.summed(partial(growth.question, t))
+        # After a dropout, the rows that remain are estimated from those that reach a root.
+        estimate = growth.rows_at_root(totals) / (1 - 1 / FOLDS) * max(1, count / CUT_ROWS)
+        rows.counts.setdefault(rows.members, int(np.clip(estimate, 0, count)))
         if t >= DEPTH:
             errors.append(int(totals.large[-1]))  # of the rounds before this one
             if np.argmin(errors) + PATIENCE < len(errors):
@@ -162,6 +165,11 @@ class _Growth:
                     leaves += [np.bincount(leaf, own, LEAVES) for own in both]
         large = np.concatenate([*leaves, [rows.error(z)]])
         return Sum(np.concatenate(left).ravel(), large.astype(np.int64))
+
+    def rows_at_root(self, totals: Sum) -> int:
+        """Return how many rows have chosen the cuts of the first fold, by a round's `totals`."""
+        sums_of_node = (self._rows.q + 1) * self._tried.feature.shape[-1]
+        return int(totals.small[sums_of_node - 1])
 
     def _drawn_cuts(self, t: int) -> _Cuts:
         """Return the cuts [FOLDS, TREES, c] of a round. The last has all rows on its left."""

@@ -2,7 +2,7 @@
 
 import sklearn.ensemble
 
-from peer.learning.sums import linear, trees
+from peer.learning.sums import common, linear, personal, private, trees
 
 _FOREST = 4
 
@@ -10,6 +10,9 @@ _FOREST = 4
 def lighten(patch):
     """Fit fewer trees, alone and in common, and try fewer penalties."""
     patch.setattr(trees, "ROUNDS", 2)
+    for module in (trees, common, personal, private):
+        patch.setattr(module, "TREES", 1)
+    patch.setitem(sklearn._config._get_threadlocal_config(), "skip_parameter_validation", True)
     patch.setattr(linear, "PENALTIES", (10.0,))
     patch.setattr(linear, "STEPS", 4)
     for name in ("ExtraTreesClassifier", "ExtraTreesRegressor"):

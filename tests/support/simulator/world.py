@@ -270,7 +270,7 @@ class World(logging.Handler):
 
     async def __aexit__(self, _, error, __):
         if error is not None:
-            error.add_note("\n".join(line for _, line in list(self.log)[-120:]))
+            error.add_note("\n".join(line for _, line in list(self.log)[-300:]))
         try:
             await asyncio.gather(*(machine.stop() for machine in self.machines))
         finally:
@@ -315,8 +315,8 @@ class World(logging.Handler):
 
     def revoke(self, site):
         self.note(f"{site} is revoked")
-        site.may_exit = True
         self.node.directory.invitations.revoke(site.name)
+        site.may_exit = True
 
     def change(self, **options):
         """Run `bootstrap change`."""

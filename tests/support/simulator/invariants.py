@@ -1,0 +1,126 @@
+"""The promises that must hold at every moment of a story. They watch, and change nothing."""
+
+from collections import defaultdict
+
+from peer.learning.blend.finishing import Finishing
+from peer.learning.sums.paid import Paid
+from peer.learning.training.budget import SharedBudget
+from peer.network.security.member_list import ListedCredentials
+from peer.rounds.live.common.holding import Holding
+from peer.rounds.sums.masks import Masks
+from peer.storage.checkpoint import usable_checkpoint
+from peer.storage.generations import model_directory
+from tests.support.simulator.loop import PROCESS
+
+
+class Invariants:
+    """Collects in `broken` what goes against them while some `events` happen.
+
+    What a device remembers is judged by its *life*, which a restored backup ends.
+    """
+
+    def __init__(self, events):
+        self.broken = []
+        self.opened = defaultdict(
+            int
+        )  # the noisy sums that a life has seen, with the plan's digest
+        self.revocations = defaultdict(set)  # the names that a life has heard of
+        self._events = events
+        self._world = events.world
+        self._spent = defaultdict(float)
+        self._indices = {}
+        self._have_models = set()
+        self._before(Masks, "masked", self._sum_has_three)
+        self._before(Holding, "take", self._no_worse_models)
+        self._before(Finishing, "fit", self._no_stump)
+        self._before(Finishing, "site", self._no_stump)
+        self._after(SharedBudget, "__init__", self._spent_stays)
+        self._after(SharedBudget, "pay", self._spent_stays)
+        self._after(Paid, "add", self._count_opened)
+        self._after(ListedCredentials, "take", self._revocations_stay)
+
+    def life_of(self, site):
+        return site.name, self._events.restores[site.name]
+
+    def _before(self, kind, name, check):
+        method = getattr(kind, name)
+
+        def watched(*arguments, **named):
+            self._run(check, *arguments)
+            return method(*arguments, **named)
+
+        self._world.patch.setattr(kind, name, watched)
+
+    def _after(self, kind, name, check):
+        method = getattr(kind, name)
+
+        def watched(*arguments, **named):
+            result = method(*arguments, **named)
+            self._run(check, arguments[0])
+            return result
+
+        self._world.patch.setattr(kind, name, watched)
+
+    def _run(self, check, *arguments):
+        process = PROCESS.get()
+        site = self._world.sites.get(process.host.name)
+        if site is not None and process is site.process and not process.is_killed:
+            self._note(site, check(site, *arguments))
+
+    def _note(self, site, complaint):
+        if complaint:
+            self._world.note(f"BROKEN: {site} {complaint}")
+            self.broken.append(f"{site} {complaint}")
+
+    def look_at_models(self):
+        """Note a site that had a model to predict with, and has none now."""
+        for site in self._world.sites.values():
+            if site.state.exists() and usable_checkpoint(model_directory(site.state)) is not None:
+                self._have_models.add(self.life_of(site))
+            elif self.life_of(site) in self._have_models:
+                self._note(site, "has lost its model")
+
+    def _sum_has_three(self, _, masks, *__):
+        return len(masks._secrets) < 2 and "gives to a sum of fewer than three"
+
+    def _no_worse_models(self, _, holding, models, *__):
+        """All tables follow one rule, so models are worse if they have clearly fewer rows."""
+        if (held := holding.edition) is None:
+            return None
+        if self._world.plan.epsilon:
+            return models.edition.lacking > held.lacking and "takes models of fewer sums"
+        before = {self._indices.get(index) for index in held.members}
+        after = {self._indices.get(index) for index in models.edition.members}
+        has_revoked = self._events.ended.intersection(map(self._indices.get, held.contributors))
+        rows_before = sum(self._events.least_rows[name] for name in before)
+        rows_after = sum(self._events.most_rows[name] for name in after)
+        is_worse = not has_revoked and rows_after < 0.8 * rows_before
+        return is_worse and f"replaces the models of {sorted(before)} by those of {sorted(after)}"
+
+    def _no_stump(self, site, finishing, *_):
+        if site.rounds is not None:
+            self._indices[site.rounds.index] = site.name
+        rows = len(finishing._data.train_y) + len(finishing._data.test_y)
+        return 2 * rows < self._events.least_rows[site.name] and f"learns from {rows} rows"
+
+    def _spent_stays(self, site, budget):
+        before = self._spent[site.name]
+        self._spent[site.name] = budget._used
+        if budget._used < before - 1e-9:
+            return "has forgotten spent epsilon"
+        return budget._used > before + 1e-9 and budget.left < 0 and "has spent more than epsilon"
+
+    def _count_opened(self, site, paid):
+        if site.rounds is not None:
+            key = self.life_of(site), site.rounds.plan.digest
+            self.opened[key] = max(self.opened[key], len(paid.opened))
+
+    def _revocations_stay(self, site, credentials):
+        devices = credentials.members.devices
+        revoked = {device.card.name for device in devices if device.revoked}
+        known = self.revocations[self.life_of(site)]
+        known |= revoked
+        if forgotten := known.intersection(credentials.members.present().values()):
+            return f"has forgotten the revocation of {sorted(forgotten)}"
+        unasked = revoked - self._events.ended
+        return unasked and f"expels {sorted(unasked)} without a revocation"

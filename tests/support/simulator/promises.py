@@ -1,0 +1,203 @@
+"""Runs a story, and checks the promises of reliability.md: during it, and once it has settled."""
+
+import asyncio
+
+from panmesh import load_model
+from peer.base.tasks import background
+from peer.learning.sums.paid import MOST_SUMS
+from peer.storage.admission import Admission
+from tests.support.simulator.events import NEW_CLASS, Events
+from tests.support.simulator.invariants import Invariants
+from tests.support.simulator.seams import simulate
+from tests.support.simulator.status import bootstrap_status, peer_status, status_by_address
+from tests.support.simulator.world import World
+
+SETTLING = 300
+"""Seconds after the last fault within which all promises hold, beside the time of one fit."""
+FIT = 30
+SLOW_FIT = 240
+_LOOK = 15
+
+
+def check(story, folder, *, show_log=False):
+    """Run a story, and return the hash of its traffic. A failure has the story among its notes."""
+
+    async def main():
+        async with World(folder, tickets=story.tickets, keys=story.keys, **story.wishes) as world:
+            try:
+                await Promises(Events(world, story)).hold()
+            finally:
+                if show_log:
+                    print("\n".join(line for _, line in world.log))
+            return world.network.trace.hexdigest()
+
+    try:
+        return simulate(main, story.seed)
+    except Exception as error:
+        error.add_note(f"{story}\nreplay it: python -m tests.support.simulator --log {story.seed}")
+        raise
+
+
+class Promises:
+    def __init__(self, events):
+        self._events = events
+        self._world = events.world
+        self._invariants = Invariants(events)
+
+    async def hold(self):
+        async with background() as start:
+            start(self._watch(), "watch")
+            await self._events.run()
+            self._world.note("the last fault is over")
+            await self._settle()
+            # What has settled must also go on, and stay so.
+            if self._can_learn:
+                rounds = {site: site.round for site in self._learning}
+                patience = self._world.plan.pace + 2 * FIT
+                await self._world.until(lambda: all(s.round != rounds[s] for s in rounds), patience)
+                await self._settle()
+        assert not self._invariants.broken, self._invariants.broken
+
+    async def _watch(self):
+        while True:
+            await self._world.wait(_LOOK)
+            self._invariants.look_at_models()
+            assert not self._invariants.broken, self._invariants.broken
+
+    async def _settle(self):
+        is_slow = any(site.host.bandwidth for site in self._world.sites.values())
+        deadline = self._world.now + SETTLING + (SLOW_FIT if is_slow else FIT)
+        while True:
+            await asyncio.sleep(_LOOK)
+            try:
+                self._members_are_right()
+                self._common_models_are_the_same()
+                self._all_have_models()
+                await self._status_is_true()
+            except AssertionError:
+                if self._world.now + _LOOK > deadline:
+                    raise
+            else:
+                return
+
+    @property
+    def _running(self):
+        return [site for site in self._world.sites.values() if site.is_running]
+
+    @property
+    def _learning(self):
+        """The running sites, but for those that have started with an unfit table."""
+        unfit = self._events.unfit
+        return [site for site in self._running if site.name not in unfit or site.rounds]
+
+    @property
+    def _plan(self):
+        return self._world.node.serving.plan
+
+    @property
+    def _can_learn(self):
+        return len(self._learning) >= self._plan.quorum
+
+    def _members_are_right(self):
+        if not self._world.has_tickets:
+            return
+        invitations = self._world.node.directory.invitations.read().invitations
+        at_node = {invitation.name for invitation in invitations if not invitation.revoked}
+        revoked = self._events.revoked
+        if self._events.restores["node"]:  # only the running devices can remind it
+            lives = map(self._invariants.life_of, self._running)
+            revoked = set().union(*(self._invariants.revocations[life] for life in lives))
+        assert not revoked & at_node, f"the node has forgotten a revocation of {revoked}"
+        for site in self._running:
+            assert site.name not in revoked, f"{site} runs on after its revocation"
+            assert site.name in at_node, f"the node does not know {site}"
+            assert Admission.of(site.state), f"{site} has not joined"
+        for site in self._learning:
+            if site.rounds:
+                assert site.rounds.plan.digest == self._plan.digest, f"{site} has another plan"
+                members = site.rounds.swarm.transport.credentials.members.present().values()
+                assert not revoked.intersection(members), f"{site} admits one of {revoked}"
+
+    def _all_have_models(self):
+        for site in self._learning:
+            assert site.has_model or not self._can_learn, f"{site} has no model of the federation"
+        for site in self._running:
+            try:
+                load_model(site.state)
+            except Exception as error:
+                raise AssertionError(f"{site} has no model: {error}") from None
+
+    def _common_models_are_the_same(self):
+        sites = [site for site in self._learning if site.rounds or self._can_learn]
+        held = {site: site.common and (site.common.members, site.common.digest) for site in sites}
+        assert len(set(held.values())) <= 1, f"the common models differ: {held}"
+        assert all(site.rounds for site in sites), "a site has not come to its rounds"
+        for site in sites:
+            edition = site.rounds.sums.holding.edition
+            opened = self._invariants.opened[self._invariants.life_of(site), self._plan.digest]
+            used = 0 if edition is None else MOST_SUMS - edition.lacking
+            assert used >= opened, f"{site} uses {used} of the {opened} sums that it has paid for"
+        if len(sites) >= 3 and not self._lacks_epsilon:
+            self._common_models_are_whole(sites)
+
+    def _common_models_are_whole(self, sites):
+        edition = sites[0].rounds.sums.holding.edition
+        assert edition is not None, "there are no common models"
+        assert not edition.is_partial, "the private fit has not gone on"
+        if self._plan.epsilon:
+            return
+        present = {site.rounds.index for site in sites}
+        assert not set(edition.members) < present, f"only {edition.members} of {present} count"
+        if self._world.has_tickets:
+            devices = sites[0].rounds.swarm.transport.credentials.members.devices
+            revoked = {device.card.peer for device in devices if device.revoked}
+            assert revoked.isdisjoint(edition.ids.values()), "the models hold revoked rows"
+
+    @property
+    def _lacks_epsilon(self):
+        """Whether there are no private models, and fewer than three can pay for any."""
+        if not self._plan.epsilon or any(site.common for site in self._learning):
+            return False
+        budgets = [site.rounds._context.budget for site in self._learning if site.rounds]
+        return sum(budget.left >= 1 / 32 for budget in budgets) < 3
+
+    async def _status_is_true(self):
+        node = self._world.node
+        if self._world.has_tickets:
+            said = await node.run(bootstrap_status(node.state))
+        else:
+            said = await node.run(status_by_address(node.address))
+        assert said.code in self._exit_codes(), f"status exits with {said.code}: {said.text}"
+        for site in self._running:
+            if site.name in self._events.unfit:
+                assert peer_status(site.state).code == 1, f"{site} does not tell of its table"
+            if not site.common:
+                continue
+            contributors = site.rounds.sums.holding.edition.contributors
+            assert said.fits.get(site.rounds.index) == contributors, f"of {site}: {said.text}"
+            if site.rounds.index not in contributors and not self._plan.epsilon:
+                assert " waits " in said.text, f"{site} waits untold: {said.text}"
+            if self._leaves_out_class(site):
+                assert NEW_CLASS in said.text, f"a class of {site} is left out: {said.text}"
+
+    def _leaves_out_class(self, site):
+        has_it = site.name in self._events.widened - self._events.unfit
+        is_unknown = NEW_CLASS not in site.rounds._recorder._schema.class_names
+        return has_it and is_unknown and self._can_learn and not self._plan.epsilon
+
+    def _exit_codes(self):
+        """Return the exit codes that status may have: one, unless the story leaves it open."""
+        events = self._events
+        absent = {site.name for site in self._world.sites.values() if not site.is_running}
+        has_begun = any(site.round and site.rounds for site in self._learning)
+        if any(site.name in events.unfit and site.rounds for site in self._running):
+            return {1}
+        if has_begun and not self._can_learn and not self._plan.epsilon:
+            return {1} if all(site.has_model for site in self._learning) else {0, 1}
+        if self._can_learn and self._lacks_epsilon:
+            return {1}
+        # The node takes a device for dead whose goodbye it has missed, or has lost with a restore.
+        node_was_away = any(e.who == "node" or e.kind == "split" for e in events.story.events)
+        may_seem_dead = absent if node_was_away else events.killed - events.revoked
+        is_unfit = len(self._learning) < len(self._running)
+        return {0, 1} if may_seem_dead or is_unfit or not self._can_learn else {0}

@@ -1,0 +1,114 @@
+"""A story, drawn from a seed: a federation, and what happens to it. `events` acts it out."""
+
+import random
+from typing import NamedTuple
+
+NAMES = "abcdefghijkl"
+NODE = "node"
+FOR_GOOD = None
+"""The duration of what is never undone."""
+
+_SIZES = {2: 3, 3: 12, 4: 14, 5: 6, 6: 3, 8: 1, 12: 0.5}
+_OF_MACHINES = {
+    "stop": 4,
+    "kill": 4,
+    "sleep": 3,
+    "hibernate": 2,
+    "cut": 3,
+    "reset": 1,
+    "restore": 3,
+}
+_OF_SITES = {"split": 1, "slow": 1, "delay": 2, "grow": 3, "shrink": 2, "spoil": 1, "widen": 1}
+_WITH_TICKETS = {"leave": 1, "revoke": 3, "change": 2}
+_CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow")
+_STEPS = ("meet", "share", "list", "offer", "part", "total", "edition", "announce")
+"""Kinds and topics of messages, which mark the steps of the protocols."""
+
+
+class Arrival(NamedTuple):
+    name: str
+    at: float
+    rows: int
+    latency: float
+    work: float
+    is_hidden: bool
+
+
+class Event(NamedTuple):
+    """What happens to `who` for some `seconds`. It begins `at` a time, or sooner when `who` sends
+    its message number `count` of a `step`. `detail` picks among the variants of a kind."""
+
+    at: float
+    kind: str
+    who: str
+    seconds: float | None = FOR_GOOD
+    step: str = ""
+    count: int = 1
+    detail: int = 0
+
+
+class Story(NamedTuple):
+    """`wishes`, `keys` and `tickets` are the arguments of its `World`."""
+
+    seed: int
+    tickets: bool
+    wishes: dict
+    keys: dict
+    arrivals: list[Arrival]
+    events: list[Event]
+
+    def __str__(self):
+        way = "tickets" if self.tickets else "addresses"
+        lines = [f"story {self.seed}: by {way}, {self.wishes | self.keys}"]
+        lines += [f"  {part}" for part in sorted(self.arrivals + self.events, key=lambda p: p.at)]
+        return "\n".join(lines)
+
+
+def draw(seed):
+    """Return the story of a seed."""
+    rng = random.Random(f"story {seed}")
+    names = NAMES[: _weighted(rng, _SIZES)]
+    tickets = rng.random() < 0.7
+    wishes = rng.choice([{}, {}, {"share": "sums"}, {"epsilon": 4.0}])
+    method = "auto" if wishes else rng.choice(["auto", "panm-loss", "panm-grad", "cfl", "cfl"])
+    if tickets and "epsilon" not in wishes and rng.random() < 0.2:
+        wishes["task"] = None  # the first devices decide
+    keys = {"method": method, "pace": _weighted(rng, {60: 6, 120: 6, 600: 1}), "renew": 2}
+    arrivals = [
+        Arrival(
+            name,
+            at=round(rng.uniform(0, _weighted(rng, {2: 7, 15: 1, 120: 2})), 1),
+            rows=_weighted(rng, {80: 3, 120: 2, 600: 1}),
+            latency=rng.choice([0.001, 0.01, 0.05]),
+            work=rng.choice([0.002, 0.02, 0.1]),
+            is_hidden=tickets and rng.random() < 0.3,
+        )
+        for name in names
+    ]
+    kinds = _OF_MACHINES | _OF_SITES | (_WITH_TICKETS if tickets else {})
+    events = [_event(rng, _weighted(rng, kinds), names) for _ in range(rng.randint(2, 7))]
+    return Story(seed, tickets, wishes, keys, arrivals, events)
+
+
+def step_of(detail):
+    return _STEPS[detail % len(_STEPS)]
+
+
+def _event(rng, kind, names):
+    who = rng.choice(names)
+    at_node = {"change": 1, "restore": 0.7}.get(kind, 0.2 * (kind in _OF_MACHINES))
+    if rng.random() < at_node:
+        who = NODE
+    seconds = rng.choice([1, 5, 20, 20, 60, 150])
+    if kind in _CAN_LAST and who != NODE and rng.random() < 0.25:
+        seconds = FOR_GOOD
+    at = round(rng.uniform(0, rng.choice([20, 150, 150])), 1)
+    event = Event(at, kind, who, seconds, detail=rng.randrange(1000))
+    if who == NODE or rng.random() < 0.6:
+        return event
+    step = rng.choice([*_STEPS, "part", "total", "total"])
+    return event._replace(step=step, count=rng.randint(1, 25 if step in ("part", "total") else 3))
+
+
+def _weighted(rng, weights):
+    return rng.choices(list(weights), weights.values())[0]
