@@ -188,6 +188,7 @@ class Site(Machine):
         self.settings = {"data": str(self.table)}
         self.peer = None
         self.row = None
+        self.verdict = None  # of its last renewal
         self.generation = 0
         self.write(rows)
 
@@ -204,6 +205,7 @@ class Site(Machine):
     def _on_round(self, plan, row):
         self.generation = plan.generation
         self.row = row
+        self.verdict = row.verdict or self.verdict
 
     @property
     def round(self):

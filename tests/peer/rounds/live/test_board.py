@@ -9,6 +9,7 @@ from peer.network.wire.messages import State
 from peer.plan import Plan
 from peer.rounds.live.board import Board
 from peer.rounds.sums.session import Post, Read
+from tests.support.simulator.seams import simulated
 
 
 def two_boards():
@@ -24,7 +25,7 @@ def two_boards():
             own=member(index), member=member, transport=transport, is_unreachable=lambda _: False
         )
 
-    plan = Plan(n=3, network={"request_timeout": 2})
+    plan = Plan(n=3)
     boards = [Board(plan, swarm(index), lambda _: None) for index in range(2)]
     return boards
 
@@ -36,6 +37,7 @@ async def ask_for_list(board, leader, key):
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+@simulated
 async def test_a_leader_that_has_gone_on_to_the_next_one_says_so(order):
     boards = two_boards()
     reading = {own: await ask_for_list(boards[own], 1 - own, own) for own in order}

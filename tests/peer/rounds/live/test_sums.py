@@ -2,8 +2,6 @@
 
 import asyncio
 import logging
-import math
-import time
 
 import numpy as np
 import pytest
@@ -11,20 +9,15 @@ import torch
 from safetensors.numpy import load_file
 
 from peer import load_model
-from peer.errors import UserError
 from peer.learning.blend.candidates import FROM_SUMS
-from peer.network.swarm.swarm import Swarm
-from peer.rounds.live.board import Board
-from peer.rounds.live.sums import LiveSums
 from peer.storage.run_directory import read_metrics
 from simulations.running.maker import ComputeOptions, PopulationMaker
-from simulations.running.run import changed, run_population
+from simulations.running.run import run_population
 from tests.support.bootstrapped import federate, power_cut
 from tests.support.invited import HIDDEN, federation
 from tests.support.summed import frame, summed_plan
 
-FITTED, GOT = "fitted the common models among", "got the common models of"
-HELD = "the common models still hold a revoked member's rows"
+FITTED = "fitted the common models among"
 
 
 @pytest.fixture
@@ -80,30 +73,6 @@ def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path
 
 
 @pytest.mark.system
-def test_a_coordinated_peer_first_learns_of_the_others(tmp_path, said, monkeypatch):
-    plan, before, heard = summed_plan(method="fedavg"), LiveSums.before, math.inf
-
-    async def timed(sums, after, t):
-        nonlocal heard
-        if plan.renews_sums(after, t):
-            heard = min(heard, time.monotonic() + 1)
-        await before(sums, after, t)
-
-    def delayed(method):
-        def view(swarm, *arguments):
-            is_early = swarm.own.record.index == 0 and time.monotonic() < heard
-            return [] if is_early else method(swarm, *arguments)
-
-        return view
-
-    monkeypatch.setattr(LiveSums, "before", timed)
-    for name in ("members", "trusted"):
-        monkeypatch.setattr(Swarm, name, delayed(getattr(Swarm, name)))
-    federate(plan, tmp_path / "live", write(tmp_path, 3))
-    assert (said(FITTED), said("no ")) == (3, 0)
-
-
-@pytest.mark.system
 async def test_peers_with_tickets_and_relays_have_the_bits_of_the_laboratory(tmp_path):
     plan = summed_plan(n=4, partition={"kind": "sites", "names": [*"0123"]})
     data = write(tmp_path, 4)
@@ -121,82 +90,3 @@ async def test_peers_with_tickets_and_relays_have_the_bits_of_the_laboratory(tmp
             "final/blend/common-trees/values" in live or "final/blend/personal-trees/values" in live
         )
         np.testing.assert_equal(live, simulated)
-
-
-@pytest.mark.system
-async def test_the_others_finish_when_a_member_and_then_the_collector_end(
-    tmp_path, said, monkeypatch
-):
-    data, post, ended, wanted = write(tmp_path, 5), Board.post, [], [("part", 5), ("total", 9)]
-
-    def post_or_end(board, request):
-        for kind, _, step in (topic.split() for topic in request.contents if topic.count(" ") == 2):
-            if wanted and kind == wanted[0][0] and int(step, 16) >= wanted[0][1]:
-                del wanted[0]
-                ended.append(str(board._swarm.own.record.index))
-                made.stops.pop(ended[-1]).cancel()
-                return
-        post(board, request)
-
-    monkeypatch.setattr(Board, "post", post_or_end)
-    async with federation(tmp_path, summed_plan(n=5)) as made:
-        peers = {f"{i}": made.peer(f"{i}", data=data.format(i)) for i in range(5)}
-        await asyncio.wait(peers.values())
-    assert (len(ended), said(f"{FITTED} 3 members")) == (2, 3)
-    others = [peers[name].result() for name in peers.keys() - ended]
-    assert min(from_sums(own.scores.verdict) for own in others) > 0.3
-
-
-@pytest.mark.system
-async def test_a_living_federation_fits_again_only_for_new_rows_or_members(tmp_path, said):
-    plan = changed(summed_plan(n=0, min_peers=3, pace=0.2, renew=4), {"until": "open"})
-    data = write(tmp_path, 4)
-
-    async def renewals(count):
-        t = made.round_of("0") + 4 * count
-        await made.until(lambda: made.round_of("0") > t)
-
-    async with federation(tmp_path, plan) as made:
-        for i in range(3):
-            made.peer(f"{i}", data=data.format(i))
-        await renewals(3)
-        assert said(FITTED) == 3
-
-        made.peer("3", data=data.format(3))
-        await made.until(lambda: any(row.verdict for row in made.rows["3"]))
-        assert said(GOT) == 1
-        assert from_sums(next(row.verdict for row in made.rows["3"] if row.verdict)) > 0.3
-        await made.until(lambda: said(f"{FITTED} 4 members") == 4)
-
-        await made.stop("3")
-        await renewals(2)
-        assert said(FITTED) == 7
-
-        frame(0, 130).to_csv(data.format(0), index=False)
-        await made.until(lambda: said(FITTED) == 10)
-        made.peer("3", data=data.format(3))
-        await made.until(lambda: said(GOT) == 2)
-
-
-@pytest.mark.system
-async def test_a_revoked_members_rows_are_fitted_out_or_warned_of(tmp_path, said):
-    plan = changed(summed_plan(n=0, min_peers=4, pace=0.2, renew=4), {"until": "open"})
-    data = write(tmp_path, 4)
-
-    async def revoke(name):
-        task = made.stops.pop(name)
-        made.directory.invitations.revoke(name)
-        with pytest.raises(UserError, match="was revoked"):
-            await task
-
-    async with federation(tmp_path, plan) as made:
-        for i in range(4):
-            made.peer(f"{i}", data=data.format(i))
-        await made.until(lambda: all(any(r.verdict for r in rows) for rows in made.rows.values()))
-        await revoke("3")
-        await made.until(lambda: said(f"{FITTED} 3 members") == 3)
-        await revoke("2")
-        await made.until(lambda: said(HELD) == 2)
-        t = made.round_of("0") + 8
-        await made.until(lambda: made.round_of("0") > t)
-        assert said(HELD) == 2  # each of the two says it once

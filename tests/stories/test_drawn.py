@@ -1,0 +1,50 @@
+"""Stories that are drawn from seeds. `make soak` draws new ones."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.simulator.events import Events
+from tests.support.simulator.promises import Promises, check
+from tests.support.simulator.story import draw
+
+SEEDS = range(30)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_promises_hold(seed, tmp_path):
+    assert check(draw(seed), tmp_path)
+
+
+def test_the_seeds_have_every_kind_of_story():
+    stories = [draw(seed) for seed in SEEDS]
+    kinds = {name for name in vars(Events) if not name.startswith("_")} - {"run"}
+    assert {event.kind for story in stories for event in story.events} == kinds
+    assert {2, 12} < {len(story.arrivals) for story in stories}
+    assert {story.tickets for story in stories} == {False, True}
+    assert {story.keys["method"] for story in stories} == {"auto", "cfl", "panm-grad", "panm-loss"}
+    assert {wish for story in stories for wish in story.wishes} == {"share", "epsilon", "task"}
+
+
+@pytest.mark.system
+def test_a_seed_repeats_every_byte_in_another_process(tmp_path):
+    replayed = subprocess.run(
+        [sys.executable, "-m", "tests.support.simulator", "6"], capture_output=True, text=True,
+        cwd=Path(__file__).parents[2], env=os.environ | {"PYTHONHASHSEED": "1"}, check=True,
+    )  # fmt: skip
+    assert f"trace {check(draw(6), tmp_path):.12}" in replayed.stdout
+
+
+def test_a_failure_tells_its_story_and_how_to_replay_it(tmp_path, monkeypatch):
+    async def fail(_):
+        raise AssertionError("a broken promise")
+
+    monkeypatch.setattr(Promises, "hold", fail)
+    with pytest.raises(AssertionError) as failure:
+        check(draw(5), tmp_path)
+    assert str(draw(5)) in failure.value.__notes__[-1]
+    assert failure.value.__notes__[-1].endswith("python -m tests.support.simulator --log 5")
