@@ -110,7 +110,9 @@ class ModelAlone:
             if checkpoint is not None and checkpoint.t != self._round:
                 self._round = checkpoint.t
                 self._idle_looks = 0
-            if self._idle_looks >= LOOKS and Cause.FITTING not in self._state.condition.notices:
+            # A fit is usually over soon, but on a slow link it takes many minutes.
+            is_fitting = Cause.FITTING in self._state.condition.notices
+            if self._idle_looks >= (4 * LOOKS if is_fitting else LOOKS):
                 return True
             self._idle_looks += 1
             await asyncio.sleep(PATIENCE / LOOKS)

@@ -12,6 +12,7 @@ from peer.rounds.live.sums import Phase
 from peer.storage.sums import HELD
 from tests.support.simulator import tables
 from tests.support.simulator.events import SLOW, step_in
+from tests.support.simulator.light import lighten
 from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import bootstrap_status
 from tests.support.simulator.world import World
@@ -208,6 +209,7 @@ async def test_a_restart_in_the_first_fit_costs_no_model(tmp_path):
 @simulated
 async def test_a_slow_member_stays_in_the_fit_and_is_spared_the_collecting(tmp_path):
     async with World(tmp_path, min_peers=4, light=False) as world:
+        lighten(world.patch, trees_a_round=4)
         sites = world.join(*"abcd", rows=250, is_hidden=True, latency=0.02)
         for site in sites:  # wide tables make large sums
             rng = np.random.default_rng(ord(site.name))
@@ -215,10 +217,10 @@ async def test_a_slow_member_stays_in_the_fit_and_is_spared_the_collecting(tmp_p
             site.write([row | next(more) for row in tables.rows_of(site.name, 250)])
         slow = sites[1]
         slow.host.bandwidth = SLOW
-        await world.sent(slow, at_sum(30))
+        await world.sent(slow, at_sum(10))
         said = await status(world)
         assert (said.code, "a fit of the common models is running" in said.text) == (0, True)
-        await agreed(world, sites, 4, seconds=1200)
+        await agreed(world, sites, 4, seconds=500)
         assert slow.common.serial == 1
         assert not any(site.logged("WARNING") for site in sites)
         assert slow.host.moved < 0.7 * sites[0].host.moved

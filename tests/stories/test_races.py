@@ -58,7 +58,7 @@ async def test_the_node_hears_of_the_end_after_one_broken_announcement(tmp_path)
 
         world.network.rules.append(lose)
         await world.until(lambda: not (a.is_running or b.is_running))
-        assert a.logged("WARNING the bootstrap node")
+        assert a.logged("WARNING bootstrap node")
         assert [report.state for report in world.node.serving.reports()] == [
             DeviceState.FINISHED
         ] * 2

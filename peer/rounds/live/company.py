@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from peer.errors import ProtocolError
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.membership_file import Credentials
 from peer.network.security.offences import Offence
@@ -15,8 +17,8 @@ from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.board import Board
 from peer.rounds.live.context import PeerContext
 from peer.rounds.program import resume
-from peer.rounds.sums.roster import Offer
-from peer.rounds.sums.session import Post, Read, Session, Steps
+from peer.rounds.sums.roster import Offer, Roster
+from peer.rounds.sums.session import LIST, Post, Read, Session, Steps
 
 Item = TypeVar("Item")
 
@@ -84,6 +86,15 @@ class LiveCompany:
         self._present = [j for j in trusted if self._among is None or j in self._among]
         self._peers = {own.record.index: own.record.peer for own in self._swarm.members()}
 
+    async def hear_of(self, listed: bytes) -> None:
+        """Wait briefly until this peer knows the members of a list. The leader may have met them a
+        moment sooner, and all would wait in vain for a member that refuses the list."""
+        with suppress(ProtocolError, TimeoutError):  # the session judges the list
+            others = Roster.read(listed).offers.keys() - {self._swarm.own.record.index}
+            async with asyncio.timeout(self._plan.network.request_timeout / 10):
+                while not others.issubset(self._swarm.known(self._plan.horizon)):
+                    await self._swarm.changed(1.0)
+
     def present(self) -> Sequence[int]:
         """Return the other members that seem alive."""
         return self._present
@@ -115,6 +126,9 @@ async def answered(
             board.post(request)
         else:
             answer = await board.read(request)
+            for member, content in answer.items():
+                if content and request.topics[member].startswith(LIST):
+                    await company.hear_of(content)
         company.look()
     result: Item = request
     return result

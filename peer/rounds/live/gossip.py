@@ -239,12 +239,14 @@ class GossipRounds(LiveRounds):
                     answer = found, await self._reached()
                 case program.PullNewest(front, sources):
                     await self._skip_to(front + 1)
+                    self.snapshots.is_catching_up = True
                     async with asyncio.TaskGroup() as group:
                         progress = group.create_task(self._reached(), name="ask-progress")
                         pull = partial(self.exchange.pull, t=front, newest=True)
                         received = await self.exchange.gather(sources, pull)
                     answer = {j: item.model for j, item in received.items()}, progress.result()
                 case program.Join(first):
+                    self.snapshots.is_catching_up = False
                     await self._skip_to(first)
                     self.swarm.set_first_round(first)
                     log.info("caught up with the federation: next is round %d", first)

@@ -51,6 +51,7 @@ class SnapshotStore:
     def __init__(self, history: int) -> None:
         self._history = history
         self.first = 1
+        self.is_catching_up = False
         self._snapshots: OrderedDict[int, Snapshot] = OrderedDict()
         self.status = Status()
         self.progress = asyncio.Condition()
@@ -91,7 +92,8 @@ class SnapshotStore:
         was dropped already.
         """
         oldest = {None: 1, 0: t}.get(staleness, t - (staleness or 0))
-        if staleness == 0 and t < self.first:
+        # Two peers that catch up together would each wait for a snapshot of the other.
+        if (staleness == 0 and t < self.first) or (staleness is None and self.is_catching_up):
             raise RefusedError(Reason.GONE, f"round {t}")
         # Asynchronous peers never wait: what is there now is what they get.
         await self.wait_until(

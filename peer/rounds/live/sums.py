@@ -280,9 +280,11 @@ class LiveSums:
 
     def _present(self) -> frozenset[int]:
         """Return the members that a fit can have now, this one included."""
+        keys = self._context.credentials
         others = map(self._swarm.member, self._swarm.trusted(self._plan.horizon))
-        learning = (other.record.index for other in others if other and not other.status.done)
-        return frozenset([self._context.index, *learning])
+        learning = [other.record for other in others if other and not other.status.done]
+        admitted = [other.index for other in learning if keys is None or keys.is_member(other.peer)]
+        return frozenset([self._context.index, *admitted])
 
     @property
     def _origin(self) -> object:

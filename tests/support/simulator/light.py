@@ -7,11 +7,11 @@ from peer.learning.sums import common, linear, personal, private, trees
 _FOREST = 4
 
 
-def lighten(patch):
+def lighten(patch, trees_a_round=1):
     """Fit fewer trees, alone and in common, and try fewer penalties."""
     patch.setattr(trees, "ROUNDS", 2)
     for module in (trees, common, personal, private):
-        patch.setattr(module, "TREES", 1)
+        patch.setattr(module, "TREES", trees_a_round)
     patch.setitem(sklearn._config._get_threadlocal_config(), "skip_parameter_validation", True)
     patch.setattr(linear, "PENALTIES", (10.0,))
     patch.setattr(linear, "STEPS", 4)

@@ -273,6 +273,7 @@ class World(logging.Handler):
     async def __aexit__(self, _, error, __):
         if error is not None:
             error.add_note("\n".join(line for _, line in list(self.log)[-300:]))
+            error.add_note("\n".join(sorted(_waits())))
         try:
             await asyncio.gather(*(machine.stop() for machine in self.machines))
         finally:
@@ -365,6 +366,18 @@ class World(logging.Handler):
     async def wait(self, seconds):
         await asyncio.sleep(seconds)
         self.check_exits()
+
+
+def _waits():
+    """Yield where the rounds and the sums of each device are waiting."""
+    for task in asyncio.all_tasks():
+        calls = []
+        awaited = task.get_coro()
+        while task.get_name() in ("start", "sums") and hasattr(awaited, "cr_await"):
+            calls.append(awaited.cr_code.co_name)
+            awaited = awaited.cr_await
+        if calls:
+            yield f"{task.get_name()} waits in {' > '.join(calls[-7:])}"
 
 
 def _plan_text(folder, wishes, keys):
