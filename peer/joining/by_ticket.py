@@ -273,8 +273,9 @@ class ByTicket(Joining):
     async def place(self, given: Plan | None, checkpoint: Checkpoint | None) -> tuple[Plan, int]:  # noqa: ARG002
         """Return the served plan and this device's index, by the newest member list to be had."""
         overlay, credentials = self.overlay, self.overlay.credentials
-        await asyncio.wait([asking := asyncio.create_task(overlay.asked())], timeout=FRESH_LIST)
-        asking.cancel()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FRESH_LIST):
+                await overlay.asked()
         told = ""
         while (device := credentials.device(credentials.key.peer)) is None:
             if told != (told := overlay.trouble) and told:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import threading
 import time
 from collections.abc import Callable
@@ -18,6 +19,7 @@ from peer.base.files.formats import STATE
 from peer.base.names import printable
 from peer.errors import StateError, UserError
 from peer.metrics.rows import MetricRow
+from peer.network.transport.activity import Activity
 from peer.network.wire.conditions import ToldCondition, ToldFit
 from peer.network.wire.messages import Status
 from peer.network.wire.stuck import stuck_causes
@@ -28,6 +30,7 @@ from peer.storage.run_directory import HEALTH, read_json
 from peer.storage.state import StateDirectory
 
 HEALTH_INTERVAL = 2.0
+RESTING_INTERVAL = 6.0
 """Seconds between two looks for news that belong into the health file."""
 
 
@@ -93,16 +96,19 @@ class HealthFile:
         self._writing = threading.Lock()
         self._is_running = False
 
-    async def run(self) -> None:
+    async def run(self, activity: Activity) -> None:
         """Keep the file fresh until cancelled. Raises StateError if it cannot be written."""
         self._is_running = True
+        written = None
         try:
             while True:
                 facts = self._facts()
                 if self._schedule.take_turn(facts, time.monotonic()):
                     # A slow disk must not delay answers to pings.
-                    await asyncio.to_thread(self._write, self._report(facts))
-                await asyncio.sleep(HEALTH_INTERVAL)
+                    report = self._report(facts)
+                    await asyncio.to_thread(self._write, report, has_news=facts != written)
+                    written = facts
+                await activity.pause(HEALTH_INTERVAL, RESTING_INTERVAL)
         except StateError as error:
             self.failure = error
             raise
@@ -110,10 +116,21 @@ class HealthFile:
             with self._writing:  # a thread that is late must not replace the last file
                 self._is_running = False
 
-    def _write(self, report: dict[str, Any]) -> None:
+    def _write(self, report: dict[str, Any], *, has_news: bool = True) -> None:
         with self._writing:
-            if self._is_running:
+            if self._is_running and (has_news or not self._refresh(report)):
                 self._state.write_json(HEALTH, report)
+
+    def _refresh(self, report: dict[str, Any]) -> bool:
+        """Write over a file that has the same facts, and tell whether that was possible.
+
+        A new file costs the disk up to nine blocks, for its inode, its folder and their maps.
+        """
+        content = json.dumps(report, indent=2).encode()
+        with suppress(OSError), (self._state.path / HEALTH).open("r+b", buffering=0) as file:
+            size = os.fstat(file.fileno()).st_size
+            return len(content) <= size and file.write(content.ljust(size, b"\n")) == size
+        return False
 
     def end(self, ending: Ending, error: BaseException | None = None) -> None:
         """Write how the start has ended, for whoever asks later."""

@@ -194,7 +194,7 @@ class Peer:
         ):
             start(transport.versions.run(), "versions")
             # From the start: probes must not kill a peer that waits for a node, or reads data.
-            start(health.run(), "health")
+            start(health.run(transport.activity), "health")
             if self._on_listening is not None:
                 self._on_listening(transport.control)
             plan, index = await joining.place(self._plan, checkpoint)

@@ -20,6 +20,7 @@ from peer.network.wire.messages import GREETING, Reason, TellCondition
 from peer.plan import Plan
 
 LOOK: Final = 2.0
+RESTING_LOOK: Final = 6.0
 """Seconds between two looks whether the condition has changed."""
 PATIENCE: Final = 10.0
 LAST_WORD: Final = 1.5
@@ -81,7 +82,7 @@ class Teller:
                     due = time.monotonic() + RECEIPT_INTERVAL
                     retry = LOOK
                 told = current
-            await asyncio.sleep(LOOK)
+            await self._transport.activity.pause(LOOK, RESTING_LOOK)
 
     async def _tell(self, address: str, ending: Ending | None = None) -> None:
         """Tell a node the condition if it takes one and lacks it. Raises as a request does."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 SHORTEST_PAUSE: Final = 2.0
 LONGEST_PAUSE: Final = 60.0
-"""Seconds between two files that say the same. Each file costs the disk a block of 4 kB."""
+"""Seconds between two files that say the same. Each costs the disk 4 kB or more."""
 LATENESS: Final = 15.0
 """Seconds by which a file may be late, before its process counts as stuck."""
 

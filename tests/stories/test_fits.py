@@ -218,12 +218,14 @@ async def test_a_slow_member_stays_in_the_fit_and_is_spared_the_collecting(tmp_p
         slow = sites[1]
         slow.host.bandwidth = SLOW
         await world.sent(slow, at_sum(10))
+        asked = []
+        world.network.rules.append(lambda host, header: asked.append((host, step_in(header))))
         said = await status(world)
         assert (said.code, "a fit of the common models is running" in said.text) == (0, True)
         await agreed(world, sites, 4, seconds=500)
         assert slow.common.serial == 1
         assert not any(site.logged("WARNING") for site in sites)
-        assert slow.host.moved < 0.7 * sites[0].host.moved
+        assert {host.name for host, step in asked if step == "part"} == {"a", "c", "d"}
 
 
 @simulated
