@@ -2,7 +2,7 @@
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
 #   make test     the default tests        make check   ruff, mypy, the reference
 #   make system   the whole-system tests, with short forms of slow, soak and studies
-#   make slow     the long tests           make soak    the long runs under faults
+#   make slow     the long tests           make soak    new stories, and long runs under faults
 #   make studies  the tests that repeat measurements
 #   make lowest   the wheel in a clean environment of the lowest versions that pyproject.toml allows:
 #                 a federation, the laboratory, and the ONNX round trip
@@ -54,7 +54,9 @@ system: $(DEV)
 slow: $(DEV)
 	$(BIN)/python -m pytest -m 'slow and not system and not soak and not study' --timeout 1800
 
+STORIES ?= 500
 soak: $(DEV)
+	$(BIN)/python -m tests.support.simulator --new $(STORIES)
 	$(BIN)/python -m pytest -m soak --timeout 3600
 
 studies: $(DEV)

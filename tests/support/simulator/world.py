@@ -254,7 +254,7 @@ class World(logging.Handler):
         self.sites = {}
         self.patch = pytest.MonkeyPatch()
         self.node = Node(self, "node")
-        text = _plan_text(folder, wishes, keys or {})
+        text = short_plan(folder, wishes, keys or {})
         self.plan = Plan.from_toml(text)
         if tickets:
             FederationDirectory.found(self.node.state, text, Addresses(listen=self.node.address))
@@ -380,7 +380,7 @@ def _waits():
             yield f"{task.get_name()} waits in {' > '.join(calls[-7:])}"
 
 
-def _plan_text(folder, wishes, keys):
+def short_plan(folder, wishes, keys):
     roles = wishes.pop("roles", TablePlan(label=tables.LABEL))
     wishes.setdefault("task", "classification")
     if wishes.get("epsilon"):
