@@ -153,6 +153,10 @@ class PlanChanged(Exception):  # noqa: N818 - no error: the peer starts again
     """The bootstrap node serves another plan than the one that this peer runs."""
 
 
+class BeganApart(PlanChanged):
+    """This peer has agreed on its encoding apart from the bootstrap node's members."""
+
+
 class StateError(_HintedError):
     """A state directory whose contents cannot be trusted: damaged, of another plan, or in use."""
 

@@ -71,6 +71,8 @@ class EncodingStore:
                     saved.write(self._path)
         except (RefusedError, UnreachableError) as error:
             log.debug("peer %d shows no encoding: %s", member.index, error)
+            if isinstance(error, UnreachableError):
+                self._asked.pop(member.index, None)
         except (ProtocolError, UnicodeError):
             detail = f"peer {member.index} sent no valid encoding"
             self._transport.blame(Fault.CONTENT, ("shared", member.peer), detail)

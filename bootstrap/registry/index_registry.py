@@ -93,13 +93,13 @@ class Registry:
         self._holders[peer].seen = now
         return self._holders[peer].index
 
-    def announce(self, record: PeerRecord, now: float) -> None:
-        """Note that a peer is present.
+    def announce(self, record: PeerRecord, now: float, *, is_settled: bool = False) -> None:
+        """Note that a peer is present. A schema that `is_settled` stays while all others are off.
 
         A peer that is unknown here, because it enrolled elsewhere or before this registry was lost,
         keeps its index. Raises RefusedError SCHEMA_MISMATCH, MODEL_MISMATCH or INDEX_CLASH.
         """
-        self._check_schema(record, now)
+        self._check_schema(record, now, is_settled=is_settled)
         self._check_model(record, now)
         if record.schema_digest not in ("", self.schema):
             self.schema = record.schema_digest
@@ -136,10 +136,10 @@ class Registry:
             if peer != record.peer
         )
 
-    def _check_schema(self, record: PeerRecord, now: float) -> None:
+    def _check_schema(self, record: PeerRecord, now: float, *, is_settled: bool) -> None:
         if record.schema_digest in ("", self.schema):
             return
-        if self.schema and self._others_seen(record, now):
+        if self.schema and (is_settled or self._others_seen(record, now)):
             raise RefusedError(Reason.SCHEMA_MISMATCH, f"the schema here is {self.schema}")
 
     def _check_model(self, record: PeerRecord, now: float) -> None:

@@ -197,7 +197,7 @@ class Peers:
         """Take in what a peer says of itself. Raises RefusedError."""
         record = said.record
         self._check_own(sender, said)
-        self.registry.announce(record, self._clock())
+        self.registry.announce(record, self._clock(), is_settled=bool(self.encoding.text))
         update = said.model_copy(update={"state": State.ALIVE})
         before = self.registered.get(record.index)
         if before is not None and before.update.record.peer != record.peer:

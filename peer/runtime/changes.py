@@ -122,6 +122,16 @@ def begin_generation(state: StateDirectory, plan: Plan) -> None:
         )
 
 
+def begin_with_the_others(state: StateDirectory) -> None:
+    """Put aside a model whose encoding was agreed apart from the federation. Raises StateError."""
+    retire_model(state, began_apart=True)
+    state.condition.fit = None
+    log.warning(
+        "the others have agreed on the columns and scales while this device was cut off from them; "
+        "it begins anew with theirs, and keeps predicting meanwhile"
+    )
+
+
 def tell_of_columns(state: Path, card: ModelCard | None) -> None:
     """Log which columns a new model has gained or lost against the last one of the state."""
     earlier = earlier_models(state)

@@ -22,7 +22,7 @@ from peer.base.audit import Audit
 from peer.base.condition import Cause, Ending
 from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, in_own_task
-from peer.errors import ModelMismatchError, PanmeshError, PlanChanged, UserError
+from peer.errors import BeganApart, ModelMismatchError, PanmeshError, PlanChanged, UserError
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.errands import Conclusions
 from peer.joining.joining import Joining
@@ -56,7 +56,13 @@ from peer.rounds.live.gossip import GossipRounds
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.allocator import reuse_memory
-from peer.runtime.changes import ModelRetired, Refusals, begin_generation, tell_of_columns
+from peer.runtime.changes import (
+    ModelRetired,
+    Refusals,
+    begin_generation,
+    begin_with_the_others,
+    tell_of_columns,
+)
 from peer.runtime.data_source import prior_of
 from peer.runtime.floors import Floors
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
@@ -76,6 +82,8 @@ log = logging.getLogger(__name__)
 
 LAST_LOOK = 3.0
 """Seconds that an observed peer stays for its verdict: observers ask once a second."""
+NEW_BEGINNINGS = 5
+"""Times that a peer gives up an encoding that its bootstrap node refuses, before it exits."""
 REMEMBER_INTERVAL = 0.5
 """Seconds between two looks for new peers to remember, at least."""
 
@@ -127,6 +135,7 @@ class Peer:
         self._worker = worker or ThreadPoolExecutor(1, thread_name_prefix="train")
         self._context = context
         self._hooks = hooks
+        self._new_beginnings = 0
         self._shaper = None if hooks is None else hooks.shaper
         self._forget()
 
@@ -156,6 +165,10 @@ class Peer:
             while True:
                 try:
                     return await in_own_task(partial(self._run, state), "start")
+                except BeganApart:
+                    self._new_beginnings += 1
+                    await self._in_worker(begin_with_the_others, state)
+                    await asyncio.sleep(2.0**self._new_beginnings)  # while its partners give way
                 except ModelRetired:
                     pass
                 except PlanChanged:
@@ -313,6 +326,10 @@ class Peer:
         )
         if self._shaper is not None:
             self._shaper.introduce(swarm.index_of)
+        # Without a ticket, a stored model may well be that of another federation.
+        is_of_this_node = self._settings.is_invited or checkpoint is None
+        may_begin = is_of_this_node and self._new_beginnings < NEW_BEGINNINGS
+        swarm.may_agree_again = may_begin and preparation.has_agreed_encoding
         joining.join(swarm)
         self._recipients.swarm = swarm
         self._conclusions = Conclusions(transport, joining.settings.bootstrap)

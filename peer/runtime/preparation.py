@@ -88,6 +88,7 @@ class Preparation:
         self._keeper: TableKeeper | None = None
         self._card: ModelCard | None = None
         self.is_answering = False
+        self.has_agreed_encoding = False  # and not one that the plan gives
         self.newer_learner: Callable[[Learner], Learner | None] | None = None
 
     async def run(
@@ -123,6 +124,7 @@ class Preparation:
             agreement.fix(source.dataset.encoding)
         planned = plan.has_noise or plan.encoding != Encoding() or plan.start is not None
         meets = source.is_own and self._make_learner is None and not planned
+        self.has_agreed_encoding = meets
         if meets:
             agreement.serve()
             self.is_answering = True

@@ -9,6 +9,7 @@ to the device, and stay where they are.
 from __future__ import annotations
 
 import shutil
+import time
 from pathlib import Path
 
 from peer.base.files.atomic import sync_directory
@@ -110,18 +111,23 @@ def is_behind(state: Path, plan: Plan) -> bool:
     return stored is not None and stored.generation < plan.generation
 
 
-def retire_model(state: StateDirectory) -> None:
+def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
     """Move the state's model to `earlier/`, and leave room for a new one. Raises StateError.
 
-    A model that was not ready yet, and has never replaced an earlier one, is dropped.
+    A model that was not ready yet, and has never replaced an earlier one, is dropped. One that
+    `began_apart` is followed by another of its generation, and so counts as of the one before; if
+    that has a model, it goes to `former/`.
     """
     path, plan = state.path, stored_plan(state.path)
     assert plan is not None
     _keep_ledger(state, plan)
     try:
         if model_directory(path) == path and usable_checkpoint(path) is not None:
-            (path / run.EARLIER).mkdir(0o700, exist_ok=True)
-            copy_whole(path, (*_OF_MODEL, REMEMBERED), path / run.EARLIER / str(plan.generation))
+            target = path / run.EARLIER / str(plan.generation - began_apart)
+            if began_apart and target.exists():
+                target = path / FORMER / f"apart-{time.time():.0f}"
+            target.parent.mkdir(0o700, exist_ok=True)
+            copy_whole(path, (*_OF_MODEL, REMEMBERED), target)
             sync_directory(path)
         state.expect_no_checkpoint()
         for pattern in _OF_MODEL:

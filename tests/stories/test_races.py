@@ -2,8 +2,10 @@
 
 import pytest
 
+from panmesh import load_model
 from peer.network.wire.devices import DeviceState
 from peer.rounds.sums import session
+from peer.storage.generations import model_directory
 from peer.storage.run_directory import read_metrics
 from tests.support.simulator.events import step_in
 from tests.support.simulator.seams import simulated
@@ -139,3 +141,18 @@ async def test_a_restored_coordinator_catches_up_with_its_peers(tmp_path, age):
         await world.node.restore(backup)
         world.node.start()
         await world.until(lambda: min(a.round, b.round) > 9, 120)
+
+
+@pytest.mark.parametrize("tickets", [True, False])
+@simulated
+async def test_halves_that_were_parted_as_they_agreed_come_together(tmp_path, tickets):
+    async with World(tmp_path, tickets=tickets) as world:
+        a, b, *_ = sites = world.join(*"abcd")
+        await world.wait(2)
+        world.cut(a, b)
+        await world.until(lambda: all(site.has_model for site in sites))
+        world.heal(a, b)
+        await world.until(lambda: a.logged("begins anew with theirs"))
+        assert load_model(a.state).checkpoint.t == 4
+        await world.until(lambda: all(s.common and len(s.common.members) == 4 for s in sites))
+        await world.until(lambda: model_directory(a.state) == a.state)

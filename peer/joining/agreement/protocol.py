@@ -8,8 +8,8 @@
 
 Quorums below n need not overlap. There is one encoding all the same, because a leader needs every
 waiting peer that it can find, and a peer follows one leader. Groups that cannot reach each other
-may fix two; the swarm's check of the schema then keeps them apart. Nothing here is stored, so a
-restarted peer simply starts again.
+may fix two. The swarm's check of the schema then keeps them apart, and the one that a bootstrap
+node refuses begins anew. Nothing here is stored, so a restarted peer simply starts again.
 """
 
 from __future__ import annotations
@@ -158,7 +158,8 @@ class Agreement:
     async def _step(self, check: Check) -> None:
         contacts = self.contacts.all()
         if fixed := [c for c in contacts if c.stage is Stage.FIXED]:
-            member = min(fixed, key=lambda c: c.attempts)  # one of them may never deliver
+            # One of them may never deliver. If they differ, the bootstrap node decides.
+            member = min(fixed, key=lambda c: (c.attempts, not c.is_bootstrap))
             member.attempts += 1
             if (encoding := await self._encoding_of(member)) is not None:
                 self.fix(encoding)

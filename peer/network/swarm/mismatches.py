@@ -8,7 +8,14 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from peer.errors import ModelMismatchError, ProtocolError, RefusedError, UnreachableError, UserError
+from peer.errors import (
+    BeganApart,
+    ModelMismatchError,
+    ProtocolError,
+    RefusedError,
+    UnreachableError,
+    UserError,
+)
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT
 from peer.network.wire.counters import Fault
 from peer.network.wire.description import describe, open_description, parting
@@ -64,6 +71,25 @@ class Mismatches:
             raise RefusedError(Reason.GONE, "no schema to show")
         reply = Description(index=self._view.own.record.index, size=len(self._description))
         return reply, split(self._description)
+
+    async def gives_way(self, refusal: RefusedError, address: str) -> bool:
+        """Raise BeganApart if the bootstrap node at an address refuses this peer's encoding, and
+        the peer may agree again. Return True if that cannot be told until a member is present."""
+        own = self._schema and self._schema.encoding
+        if not (self._view.may_agree_again and own and refusal.reason == Reason.SCHEMA_MISMATCH):
+            return False
+        try:
+            _, chunks = await self._transport.request(
+                address, Describe(), timeout=RENDEZVOUS_TIMEOUT, max_payload=MAX_DESCRIPTION
+            )
+            theirs = await asyncio.to_thread(open_description, chunks)
+        except (UnreachableError, RefusedError):
+            return True
+        except ProtocolError:
+            return False
+        if theirs.encoding not in (None, own):
+            raise BeganApart
+        return False
 
     async def judge(
         self, refusal: RefusedError, who: str, address: str, *, fatal: bool = True

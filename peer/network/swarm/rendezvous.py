@@ -161,7 +161,8 @@ class Rendezvous:
                         f"this peer is out of the federation: {refusal.detail}",
                         "its model stays usable; a plan without n, or tickets, keep every place",
                     ) from None
-                await self._mismatches.judge(refusal, f"the {node}", address)
+                if not await self._mismatches.gives_way(refusal, address):
+                    await self._mismatches.judge(refusal, f"the {node}", address)
                 pause = min(SLOWEST, pause * GROWTH)
             else:
                 self._view.has_joined = True

@@ -77,6 +77,8 @@ class View:
         self.given: set[str] = set()
         """The addresses of the peers that a person named."""
         self.has_joined = False
+        self.may_agree_again = False
+        """Whether this peer gives up its encoding for that of a bootstrap node's members."""
         self._seen = self.membership.version
         self._seen_own = self.membership.own
         self._changed = asyncio.Event()

@@ -63,7 +63,7 @@ class Client:
 
     def __init__(self, endpoint: Endpoint, dialer: Dialer | None) -> None:
         self._endpoint, self._dialer = endpoint, dialer
-        self._ids = itertools.cycle(range(2**32))
+        self._ids = (number % 2**32 for number in itertools.count())  # `cycle` would keep them all
         self._opening: dict[str, asyncio.Future[UnreachableError | None]] = {}
         self._links: OrderedDict[str, Link] = OrderedDict()
         self._retired: dict[Link, None] = {}

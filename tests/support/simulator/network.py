@@ -53,7 +53,7 @@ class Network:
         self.sockets = {}
         self.rules = []
         self.trace = hashlib.sha256()
-        self.ports = itertools.cycle(range(40_000, 60_000))
+        self.ports = (40_000 + number % 20_000 for number in itertools.count())
         self.kernel = contextvars.Context()  # it works on while a process is suspended
         self._rng = random.Random(f"network {seed}")
 

@@ -60,7 +60,7 @@ def test_a_suspended_site_wastes_no_epsilon(tmp_path):
             sleeper.send_signal(signal.SIGCONT)
             time.sleep(0.01)
             sleeper.send_signal(signal.SIGSTOP)
-        terminal.wait(lambda: (tmp_path / "a" / HELD).exists())
+        terminal.wait((tmp_path / "a" / HELD).exists)
         assert FITTED not in terminal.log("a")
         sleeper.send_signal(signal.SIGCONT)
         terminal.wait(lambda: all(FITTED in terminal.log(name) for name in "abc"))
