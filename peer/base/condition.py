@@ -104,6 +104,7 @@ class HeldFit:
     serial: int
     members: tuple[int, ...]
     since: float | None
+    is_partial: bool = False  # a fit under epsilon has broken off, and will go on
 
 
 @dataclass

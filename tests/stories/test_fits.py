@@ -8,6 +8,7 @@ import pytest
 from panmesh import load_model
 from peer.export.handing_on import common_model
 from peer.learning.blend.candidates import FROM_SUMS
+from peer.rounds.live.common import holding
 from peer.rounds.live.sums import Phase
 from peer.storage.sums import HELD
 from tests.support.simulator import tables
@@ -265,3 +266,16 @@ async def test_a_device_whose_file_of_models_is_damaged_goes_on(tmp_path):
         await world.wait(10)
         assert a.logged("is damaged")
         assert (a.common.serial, a.rounds.sums.phase) == (1, Phase.RESTING)
+
+
+@simulated
+async def test_without_keys_a_member_is_given_up_in_the_end(tmp_path):
+    async with World(tmp_path, tickets=False, min_peers=4, keys=OFTEN) as world:
+        world.patch.setattr(holding, "GONE_FOR_GOOD", 150)
+        *others, gone = sites = world.join(*"abcd")
+        await agreed(world, sites, 4)
+        await gone.stop()
+        others[0].write(124)
+        await world.wait(140)
+        assert others[0].common.serial == 1
+        await agreed(world, others, 3)

@@ -29,6 +29,7 @@ async def test_a_leader_whose_list_reached_nobody_takes_no_total_of_another_list
         await world.until(lambda: leader.common)
         assert b.logged("fitted the common models among 3")
         assert leader.logged("ended after 0 sums")
+        assert not leader.logged("a sum of")
 
 
 @simulated

@@ -37,7 +37,18 @@ STATED = {*f"{_ENVELOPE} {_PRESENCE} {_NAMES} {_PROGRESS}".split()}
 _OPAQUE = {"overall", "members", "routes", "ids"}
 """The verdict over all sites, and the bootstrap node's signed lists of members and addresses."""
 _OFFER = {"member", "key", "serial", "steps", "history", "before", "missed", "proof"}
-_EDITION = {"edition", "age", "steps", "rows", "dropped", "ids", "lacking", "is_partial"}
+_EDITION = {
+    "edition",
+    "age",
+    "steps",
+    "rows",
+    "first_rows",
+    "dropped",
+    "given_up",
+    "ids",
+    "lacking",
+    "is_partial",
+}
 
 
 class Wiretap:

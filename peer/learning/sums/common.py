@@ -14,7 +14,7 @@ from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rare import Hidden, rare_at_site, rare_inputs
 from peer.learning.sums.rows import FOLDS, Numbers, Program, Regrouped, Rows, Site, outputs_of
 from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
-from peer.plan.tables.common import LEAST_MEMBERS
+from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 
 MOST_MEMBERS = 1000
 MOST_WEIGHTS = 100_000
@@ -29,13 +29,15 @@ LARGEST = 16 * 2**20
 class Common:
     """What the `members` have made in the federation's fit number `serial`: the weights
     [FOLDS, q, inputs + 1] of the `linear` model, and the `trees` if there are any. `rows` is how
-    many rows the trees drew, or 0 if that is not known; it is not among the `tensors`."""
+    many rows the trees drew, or 0 if that is not known, and `first_rows` is the same before any
+    dropout. These two are not among the `tensors`."""
 
     serial: int
     members: tuple[int, ...]
     linear: Numbers
     trees: Trees | None
     rows: int = 0
+    first_rows: int = 0
 
     @cached_property
     def digest(self) -> str:
@@ -68,7 +70,8 @@ class Common:
         )
         if not is_sound or ((feature < 0) | (feature >= inputs)).any():
             raise ValueError("common models with impossible values")
-        if not LEAST_MEMBERS < fit.size <= 1 + MOST_MEMBERS or fit.min() < 0:
+        is_list = LEAST_MEMBERS < fit.size <= 1 + MOST_MEMBERS
+        if not is_list or fit.min() < 0 or fit[1:].max() >= MAX_PEERS:
             raise ValueError("common models of an impossible fit")
         trees = Trees(*map(tensors.__getitem__, Trees._fields)) if feature.size else None
         return cls(int(fit[0]), tuple(fit[1:].tolist()), tensors["linear"], trees)
@@ -128,4 +131,5 @@ def _fitted(rows: Rows) -> Program[Common]:
     trees = None
     if rows.classes <= MOST_CLASSES and not rows.sites[0].pretrained:
         trees = yield from boosted_trees(rows, linear)
-    return Common(rows.serial, rows.members, linear, trees, rows.counts.get(rows.members, 0))
+    counts = rows.counts.get(rows.members, 0), max(rows.counts.values(), default=0)
+    return Common(rows.serial, rows.members, linear, trees, *counts)

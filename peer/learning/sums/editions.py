@@ -15,6 +15,7 @@ from typing import Annotated, Self
 from pydantic import BaseModel, ConfigDict, Field
 
 from peer.learning.sums.common import MOST_MEMBERS, Common
+from peer.plan.tables.common import MAX_PEERS
 
 MORE_ROWS = 1.1
 """[choice] So many times the rows are clearly more. They are counted on a random draw."""
@@ -22,7 +23,9 @@ GROWN = 1.25
 """[choice] A table that has grown by this factor is worth a fit without the absent members."""
 
 _Count = Annotated[int, Field(ge=0, lt=2**31)]
-_Indices = Annotated[tuple[_Count, ...], Field(max_length=MOST_MEMBERS)]
+_Rows = Annotated[int, Field(ge=0, lt=2**53)]
+_Index = Annotated[int, Field(ge=0, lt=MAX_PEERS)]
+_Indices = Annotated[tuple[_Index, ...], Field(max_length=MOST_MEMBERS)]
 _Hex = Annotated[str, Field(pattern=r"^[0-9a-f]{1,64}$")]
 
 
@@ -30,9 +33,10 @@ class Edition(BaseModel):
     """What members tell each other of some common models.
 
     Attributes:
-        serial, members, digest, rows: see `Common`.
+        serial, members, digest, rows, first_rows: see `Common`.
         dropped: members that gave to only a part of the fit.
         ids: the peer ids of all of these by index, as far as they were known.
+        given_up: members that these models, or their forerunners, have rightly gone on without.
         lacking: under epsilon, the number of the fit's sums that the models are without.
         is_partial: under epsilon, the fit broke off, and can go on.
     """
@@ -42,8 +46,10 @@ class Edition(BaseModel):
     serial: _Count
     members: _Indices
     digest: _Hex
-    rows: Annotated[int, Field(ge=0, lt=2**53)] = 0
+    rows: _Rows = 0
+    first_rows: _Rows = 0
     dropped: _Indices = ()
+    given_up: _Indices = ()
     ids: dict[int, _Hex] = Field(default_factory=dict, max_length=MOST_MEMBERS)
     lacking: _Count = 0
     is_partial: bool = False
@@ -51,7 +57,8 @@ class Edition(BaseModel):
     @classmethod
     def of(cls, common: Common, **history: object) -> Self:
         """Return the edition of some models, with the other attributes in `history`."""
-        told = {name: getattr(common, name) for name in ("serial", "members", "digest", "rows")}
+        names = ("serial", "members", "digest", "rows", "first_rows")
+        told = {name: getattr(common, name) for name in names}
         return cls.model_validate(told | history)
 
     @property
@@ -62,7 +69,17 @@ class Edition(BaseModel):
     @property
     def contributors(self) -> tuple[int, ...]:
         """All members whose rows have left a trace in the models."""
-        return tuple(sorted({*self.members, *self.dropped}))
+        return tuple(sorted({*self.members, *self.dropped}))[:MOST_MEMBERS]
+
+    @property
+    def weighty(self) -> tuple[int, ...]:
+        """The `members`, and those that dropped out if they gave many rows to the trees."""
+        return self.contributors if self.first_rows > MORE_ROWS * self.rows else self.members
+
+    def without(self, absent: Iterable[int]) -> Self:
+        """Return this edition as one that has also given up some members."""
+        given_up = sorted({*self.given_up, *absent}.difference(self.members))
+        return self.model_copy(update={"given_up": tuple(given_up[:MOST_MEMBERS])})
 
 
 class Succession:
@@ -85,8 +102,12 @@ class Succession:
             return _completeness(later) >= _completeness(earlier)
         if self.has_revoked_rows(later) != self.has_revoked_rows(earlier):
             return self.has_revoked_rows(earlier)
-        lost = set(earlier.members).difference(later.members, self._revoked_in(earlier))
-        return not lost or 0 < MORE_ROWS * earlier.rows <= later.rows
+        lost = {*earlier.members} - {*later.members} | {*earlier.weighty} - {*later.weighty}
+        if not lost.difference(later.given_up, self._revoked_in(earlier)):
+            return True
+        if not (earlier.rows and later.rows):
+            return len(later.members) > len(earlier.members)
+        return later.rows >= MORE_ROWS * max(earlier.rows, earlier.first_rows)
 
     def best(self, editions: Iterable[Edition]) -> Edition:
         """Return the one of some editions to go by. Their order does not matter."""
@@ -110,7 +131,7 @@ class Succession:
             return ()
         if brings_rows and held.rows:
             return ()
-        return tuple(member for member in held.members if member not in present)
+        return tuple(member for member in held.weighty if member not in present)
 
 
 def _completeness(edition: Edition) -> tuple[int, bool, int]:

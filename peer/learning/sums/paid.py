@@ -13,7 +13,7 @@ import numpy as np
 
 from peer.learning.sums.common import MOST_MEMBERS, digest_of
 from peer.learning.sums.rows import Numbers
-from peer.plan.tables.common import LEAST_MEMBERS
+from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 
 MOST_SUMS = 40
 _LARGEST = 2.0**52
@@ -77,6 +77,9 @@ class Paid:
             sums.append(
                 PaidSum(tuple(members.tolist()), None if values is None else _noisy(values))
             )
+        asked = {member for paid in sums for member in paid.members}
+        if max(asked, default=0) >= MAX_PEERS:
+            raise ValueError("a paid sum of impossible members")
         return cls(sums)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from peer.base.condition import Cause
 from peer.base.quorum import Quorum
+from peer.network.security.member_list import ListedCredentials
 from peer.plan import Plan
 from peer.plan.periods import OPEN
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -51,7 +52,9 @@ async def watch_attendance(context: PeerContext, on_change: Callable[[], None]) 
 def _note_company(context: PeerContext) -> None:
     condition = context.state.condition
     t = context.swarm.own.status.finished + 1
-    if has_company(context, t):
+    # Without the relays of tickets, a coordinator may reach devices that do not reach each other.
+    has_relays = isinstance(context.credentials, ListedCredentials)
+    if has_company(context, t) or (context.plan.traits.is_central and not has_relays):
         condition.clear(Cause.AWAITS_COMPANY)
         return
     text = "no other device is present; resting until one is"
@@ -63,7 +66,7 @@ def _note_company(context: PeerContext) -> None:
 
 def _note_listed(context: PeerContext) -> None:
     condition = context.state.condition
-    has_paid = context.plan.epsilon and condition.fit is not None
+    has_paid = context.plan.epsilon and condition.fit and not condition.fit.is_partial
     if has_paid or context.swarm.own.status.done or not lacks_listed(context):
         condition.clear(Cause.AWAITS_LISTED)
     else:

@@ -179,6 +179,7 @@ class LiveSums:
     async def _watch_members(self) -> None:
         while True:
             await self._swarm.changed(LOOK)
+            self.holding.gone_for_good()
             self._news.set()
 
     async def _step(self, site: Site) -> Site:
@@ -250,7 +251,8 @@ class LiveSums:
         is_newcomer = held is not None and site.member not in held.members
         has_grown = len(site.y) >= GROWN * max(self.holding.given.rows, self._retries.futile_rows)
         brings_rows = has_grown or (is_newcomer and is_untried)
-        if absent := self.holding.rules.awaited(held, present, brings_rows=brings_rows):
+        excused = present | self.holding.gone_for_good()
+        if absent := self.holding.rules.awaited(held, excused, brings_rows=brings_rows):
             names = peer_names(self._context.recorder.plan, absent)
             text = f"the common models stay: a new fit waits for {names}, whose rows they hold"
             return self._await(Cause.AWAITS_CONTRIBUTORS, text, members=absent)

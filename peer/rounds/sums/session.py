@@ -284,6 +284,7 @@ class Session:
         marked = groups[0] if len(groups) == 1 and self.meeting.counts_inputs else []
         slow = self._spared.union(self._laggards())
         marks = bytes(member in slow for member in marked)
+        marks = marks and marks.ljust(LARGEST_GROUP, b"\0")  # of one size in every list
         if above is not None:
             yield Post(self._key, {f"part {self._key} {self.steps:x}": total})
             size = len(marks) + len(total) + len(roster.digest)
@@ -293,7 +294,7 @@ class Session:
                 return None
             marks = parts[0][: len(marks)]
             total = parts[0][len(marks) : len(marks) + len(total)]
-        self._spared = {member for member, mark in zip(marked, marks, strict=True) if mark}
+        self._spared = {member for member, mark in zip(marked, marks, strict=False) if mark}
         if below:
             topic = f"total {self._key} {self.steps:x}"
             yield Post(self._key, {topic: marks + total + roster.digest})

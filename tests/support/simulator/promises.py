@@ -1,14 +1,17 @@
 """Runs a story, and checks the promises of reliability.md: during it, and once it has settled."""
 
 import asyncio
+import time
 
 from panmesh import load_model
 from peer.base.tasks import background
+from peer.learning.blend.access import finishing_in
 from peer.learning.sums.paid import MOST_SUMS
+from peer.rounds.live.sums import Phase
 from peer.storage.admission import Admission
 from tests.support.simulator.events import NEW_CLASS, Events
 from tests.support.simulator.invariants import Invariants
-from tests.support.simulator.seams import simulate
+from tests.support.simulator.seams import EPOCH, simulate
 from tests.support.simulator.status import bootstrap_status, peer_status, status_by_address
 from tests.support.simulator.world import World
 
@@ -17,6 +20,7 @@ SETTLING = 300
 FIT = 30
 SLOW_FIT = 240
 _LOOK = 15
+_FITS_OF_EVENT = 3
 
 
 def check(story, folder, *, show_log=False):
@@ -55,7 +59,11 @@ class Promises:
                 rounds = {site: site.round for site in self._learning}
                 patience = self._world.plan.pace + 2 * FIT
                 await self._world.until(lambda: all(s.round != rounds[s] for s in rounds), patience)
+                await self._world.until(self._new_rows_count, 3 * patience + SLOW_FIT)
                 await self._settle()
+        most = _FITS_OF_EVENT * (len(self._events.story.events) + len(self._world.sites))
+        for site in self._world.sites.values():
+            assert len(site.logged("meeting the other members")) <= most, f"{site} keeps fitting"
         assert not self._invariants.broken, self._invariants.broken
 
     async def _watch(self):
@@ -153,6 +161,21 @@ class Promises:
             revoked = {device.card.peer for device in devices if device.revoked}
             assert revoked.isdisjoint(edition.ids.values()), "the models hold revoked rows"
 
+    def _new_rows_count(self):
+        """Tell whether each site has given its present table to a fit, or waits for members to."""
+        for site in () if self._plan.epsilon else self._learning:
+            if site.name in self._events.unfit | self._events.widened:
+                continue
+            if not site.rounds:
+                return False
+            data = finishing_in(site.rounds.learner)._data
+            sums = site.rounds.sums
+            is_read = len(data.train_y) + len(data.test_y) == self._events.rows[site.name]
+            is_given = sums.holding.given.rows == len(data.train_y)
+            if not (is_read and (is_given or sums.phase is Phase.WAITING)):
+                return False
+        return True
+
     @property
     def _lacks_epsilon(self):
         """Whether there are no private models, and fewer than three can pay for any."""
@@ -168,6 +191,8 @@ class Promises:
         else:
             said = await node.run(status_by_address(node.address))
         assert said.code in self._exit_codes(), f"status exits with {said.code}: {said.text}"
+        waits = [one for one in said.summary["findings"] if one["cause"].startswith("awaits")]
+        assert all(EPOCH < fit["since"] <= time.time() for fit in said.summary["fits"]), said.text
         for site in self._running:
             if site.name in self._events.unfit:
                 assert peer_status(site.state).code == 1, f"{site} does not tell of its table"
@@ -176,7 +201,9 @@ class Promises:
             contributors = site.rounds.sums.holding.edition.contributors
             assert said.fits.get(site.rounds.index) == contributors, f"of {site}: {said.text}"
             if site.rounds.index not in contributors and not self._plan.epsilon:
-                assert " waits " in said.text, f"{site} waits untold: {said.text}"
+                assert any(site.rounds.index in wait["peers"] for wait in waits), (
+                    f"{site} waits untold: {said.text}"
+                )
             if self._leaves_out_class(site):
                 assert NEW_CLASS in said.text, f"a class of {site} is left out: {said.text}"
 

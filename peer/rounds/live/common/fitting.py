@@ -88,10 +88,10 @@ class Fitting:
             models = holding.described_by(common, site, paid, is_partial=False)
         else:
             models = holding.described(common, self._founders)
-        if holding.edition and not holding.rules.may_replace(models.edition, holding.edition):
+        if (successor := holding.as_successor(models)) is None:
             log.info("the common models stay: a new fit lacks rows that they have")
             return Outcome.INFERIOR
-        await holding.take(models, Given.of(site))
+        await holding.take(successor, Given.of(site))
         log.info(
             "fitted the common models among %d members, in %d masked sums; %s sent",
             len(common.members), session.steps, human_bytes(self._board.sent - sent_before),

@@ -15,7 +15,7 @@ from peer.learning.blend.access import at_finishing
 from peer.learning.blend.blend import under, within
 from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import Learner
-from peer.learning.sums.common import Common
+from peer.learning.sums.common import MOST_MEMBERS, Common
 from peer.learning.sums.editions import Edition, Succession
 from peer.learning.sums.paid import Paid
 from peer.learning.sums.private import models_so_far, sums_of
@@ -23,6 +23,9 @@ from peer.learning.sums.rows import Numbers, Site
 from peer.network.security.member_list import ListedCredentials
 from peer.rounds.live.context import PeerContext
 from peer.storage.sums import HELD, PAID, keep_sums, stored_sums
+
+GONE_FOR_GOOD = 7 * 86_400.0
+"""[choice] Without keys nobody can be revoked. A member counts as gone after so many seconds."""
 
 
 class Models(NamedTuple):
@@ -70,6 +73,7 @@ class Holding:
         self.rules = Succession(is_private=bool(context.plan.epsilon), revoked_in=self._revoked_in)
         self._context = context
         self._learner = learner
+        self._absent_since: dict[int, float] = {}
         self._folder = context.state.path
         self._plan = context.plan
 
@@ -104,7 +108,9 @@ class Holding:
 
     def described(self, common: Common, asked: Collection[int] = (), **history: object) -> Models:
         """Return models with their edition. `asked` are the members that gave to any sum."""
-        dropped = sorted(set(asked).difference(common.members))
+        dropped = sorted(set(asked).difference(common.members))[
+            : MOST_MEMBERS - len(common.members)
+        ]
         known = self._ids()
         ids = {index: known[index] for index in (*common.members, *dropped) if index in known}
         return Models(common, Edition.of(common, dropped=dropped, ids=ids, **history), Paid())
@@ -137,6 +143,25 @@ class Holding:
             if self.prefers(models.edition):
                 await self.take(models)
 
+    def gone_for_good(self) -> set[int]:
+        """Look who is absent, and return the contributors that fits no longer wait for."""
+        if self.edition is None or self._context.credentials is not None:
+            return set()
+        now = time.monotonic()
+        present = self._context.swarm.known(self._plan.horizon)
+        absent = set(self.edition.contributors).difference(present, [self._context.index])
+        self._absent_since = {index: self._absent_since.get(index, now) for index in absent}
+        return {index for index in absent if now > self._absent_since[index] + GONE_FOR_GOOD}
+
+    def as_successor(self, fitted: Models) -> Models | None:
+        """Return the models of this peer's own fit as they follow the held ones, if they may."""
+        if (held := self.edition) is None:
+            return fitted
+        edition = fitted.edition.without(self.gone_for_good())
+        if not self.rules.may_replace(edition, held):
+            return None
+        return fitted._replace(edition=edition.without((*held.given_up, *held.weighty)))
+
     def prefers(self, other: Edition) -> bool:
         """Tell whether this peer would rather hold the models of another edition."""
         held = self.edition
@@ -168,7 +193,11 @@ class Holding:
 
     def _show(self, since: float | None) -> None:
         edition = self.edition
-        fit = None if edition is None else HeldFit(edition.serial, edition.contributors, since)
+        fit = (
+            None
+            if edition is None
+            else HeldFit(edition.serial, edition.contributors, since, edition.is_partial)
+        )
         self._context.state.condition.fit = fit
 
     def _ids(self) -> Mapping[int, str]:

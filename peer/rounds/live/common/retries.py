@@ -38,6 +38,7 @@ class Retries:
         """Note the end of a fit among the members `present`, to which it gave so many `rows`."""
         self.ended_at = now
         self._present = present
+        is_futile_again = outcome is Outcome.INFERIOR and present == self.futile_among
         if outcome is not Outcome.LOST:
             is_futile = outcome is not Outcome.TAKEN
             self.futile_among = present if is_futile else frozenset()
@@ -47,7 +48,8 @@ class Retries:
             return
         if not self.losses:
             self.lost_at = now
-        self.due_at = now + _PAUSES[min(self.losses, len(_PAUSES) - 1)]
+        # A whole fit opens many totals, and a member that stays out of two will stay out again.
+        self.due_at = now + _PAUSES[-1 if is_futile_again else min(self.losses, len(_PAUSES) - 1)]
         self.losses += 1
 
     def see(self, present: frozenset[int], now: float) -> None:

@@ -66,6 +66,7 @@ class Spreading:
         self._holding = holding
         self._compared: tuple[str, list[PeerRecord]] = ("0", [])  # which edition, and with whom
         self._differing: set[int] = set()  # members that have named another edition since
+        self._declined: dict[int, tuple[str, str]] = {}  # a member's edition, and for which one
         self._old_serials: dict[int, int] = {}  # of what members of release 0.4.0 have sent
         self._pause = _FIRST_PAUSE
 
@@ -77,7 +78,10 @@ class Spreading:
 
     def hear(self, member: int | None, name: str) -> None:
         """Note the name of the edition that a member holds; "0" stands for none."""
-        if member is not None and name not in ("0", self._name):
+        if member is None or name in ("0", self._name):
+            return
+        # Two that judge a revocation differently would else ask each other back without end.
+        if self._declined.get(member) != (name, self._name):
             self._differing.add(member)
 
     def content(self, kind: str, serial: str = "0") -> bytes:
@@ -85,6 +89,8 @@ class Spreading:
         models = self._holding.models
         if models is None or models.common.serial <= int(serial, 16):
             raise RefusedError(Reason.GONE, f"no such {kind}")
+        if kind == COMMON and models.edition.is_partial:  # release 0.4.0 would take them for whole
+            raise RefusedError(Reason.GONE, "the fit is not over")
         return safetensors.numpy.save((models if kind == HELD else models.common).tensors())
 
     async def position_of(self, member: int) -> Position | None:
@@ -120,6 +126,9 @@ class Spreading:
 
         await asyncio.gather(*map(ask, asked))
         self.others_fit = any(position and position.steps for position in positions.values())
+        for member, position in positions.items():
+            if position and position.edition and not self._holding.prefers(position.edition):
+                self._declined[member] = (position.edition.name, self._name)
         better = None
         for member in self._sources(positions):
             try:

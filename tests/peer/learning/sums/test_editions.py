@@ -30,6 +30,14 @@ def edition(serial, members, rows, **history):
         (edition(1, [0, 1, 2, 3], 2000), edition(2, [0, 1, 2], 300), False),
         (edition(1, [0, 1, 2], 300), edition(2, [0, 1, 3], 320), False),
         (edition(1, [0, 1, 2], 300), edition(2, [0, 1, 3], 400), True),
+        (edition(1, [0, 1, 2], 0), edition(50, [0, 3, 4, 5], 9000), True),
+        (edition(1, [0, 1, 2], 300), edition(3, [0, 1, 3], 320, given_up=[2]), True),
+        (
+            edition(1, [0, 1, 2], 300, dropped=[3], first_rows=900),
+            edition(2, [0, 1, 2], 310),
+            False,
+        ),
+        (edition(1, [0, 1, 2], 300, dropped=[3], first_rows=300), edition(2, [0, 1, 2], 310), True),
         (edition(1, [0, 1, 2], 0), edition(2, [0, 1, 3], 400), False),
         (edition(1, [0, 1, 2], 2000), edition(2, [0, 1, 2], 300), True),
         (edition(1, [0, 1, 2, REVOKED], 2000), edition(2, [0, 1, 2], 300), True),
@@ -38,6 +46,11 @@ def edition(serial, members, rows, **history):
 )
 def test_later_models_must_lose_no_rows_but_revoked_ones(earlier, later, replaces):
     assert RULES.best([later, earlier]) == (later if replaces else earlier)
+
+
+def test_an_edition_names_no_member_that_status_could_not():
+    with pytest.raises(ValueError, match="dropped"):
+        edition(1, [0, 1, 2], 300, dropped=[10**6])
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -90,6 +103,7 @@ def test_a_resumed_fit_stays_within_epsilon_and_follows_from_its_totals_alone(br
     [
         {"0/members": np.arange(2, dtype=np.int32)},
         {"0/members": np.ones(3)},
+        {"0/members": np.array([0, 1, 10**6], np.int32)},
         {"0/totals": np.array([np.nan, 5.0])},
         {"0/totals": np.array([1.0, 0.0])},
         {"0/totals": np.ones((2, 2))},
