@@ -767,8 +767,8 @@ def test_one_that_lives_but_never_delivers_costs_one_round_timeout(tmp_path: Pat
         assert [metric.notes.get("left_out") for metric, _ in rows] == [None, None, *[[forger]] * 2]
         assert (counted["overdue"], counted["content"], counted["left-out"]) == (5, 2, 1)
     # A wire that breaks off can do so in the middle of a handshake, too.
-    said = [m for _, m in fight.warnings() if not m.startswith("handshake")]
-    complaints = [m for m in said if not m.startswith("unreachable")]
+    said = [m for _, m in fight.warnings() if "counted as 'handshake'" not in m]
+    complaints = [m for m in said if "counted as 'unreachable'" not in m]
     assert sum("is alive, but nobody answers" in message for message in said) >= 3
     assert len(complaints) == (5 + 2) * 3
     assert sum("did not deliver in 3 s" in message for message in complaints) == 5 * 3

@@ -8,6 +8,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from itertools import pairwise
 from typing import Any
 
 import msgpack
@@ -508,7 +509,7 @@ async def test_forgetting_an_address_ends_requests_on_what_was_its_connection() 
 async def test_a_connection_is_given_up_while_a_message_arrives(
     begun: bool, more: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    most_frames, receive = asking_side._Link.most_frames, Channel._receive
+    most_frames, receive = asking_side.Link.most_frames, Channel._receive
     with zmq.asyncio.Context() as context:
         router = context.socket(zmq.ROUTER)
         port = router.bind_to_random_port("tcp://127.0.0.1")
@@ -521,13 +522,13 @@ async def test_a_connection_is_given_up_while_a_message_arrives(
                     client.forget(address)
                 receive(channel)
 
-            def given_up(link: asking_side._Link) -> int:
+            def given_up(link: asking_side.Link) -> int:
                 """Called when the first frame was taken."""
                 asyncio.get_running_loop().call_soon(client.forget, address)
                 return most_frames(link)
 
             if begun:
-                monkeypatch.setattr(asking_side._Link, "most_frames", given_up)
+                monkeypatch.setattr(asking_side.Link, "most_frames", given_up)
             else:
                 monkeypatch.setattr(Channel, "_receive", forgotten)
             asking = asyncio.create_task(client.request(address, PING, timeout=30))
@@ -569,9 +570,14 @@ async def test_idle_connections_are_closed(monkeypatch: pytest.MonkeyPatch) -> N
 async def test_connections_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(asking_side, "MAX_LINKS", 2)
     async with opened() as client, opened() as a, opened() as b, opened() as c:
-        for _ in range(3):
-            for server in (a, b, c):
-                await client.request(server.control, PING, timeout=5)
+        listening = len(client._open)
+        await client.request(a.control, PING, timeout=5)
+        per_link = len(client._open) - listening
+        assert per_link > 0
+        for previous, server in pairwise((a, b, c, a, b, a, c)):
+            await client.request(server.control, PING, timeout=5)
+            assert list(client._client._links) == [previous.control, server.control]
+            await eventually(lambda: len(client._open) == listening + 2 * per_link)
 
 
 async def test_closing_is_prompt_and_leaves_nothing(caplog: pytest.LogCaptureFixture) -> None:
