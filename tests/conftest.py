@@ -10,7 +10,6 @@ import random
 import signal
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -39,6 +38,11 @@ CLOCK = installed()
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has its background jobs ignore Ctrl-C, and whatever they start: tests send it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "simulated: asynchronous tests run in virtual time")
+    config.addinivalue_line("markers", "real(reason): an exception in a module that is simulated")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -113,7 +117,33 @@ def _seeded() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _as_on_an_idle_machine(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Stop the clock of an asynchronous test while other processes have the cores."""
-    with CLOCK.running() if inspect.iscoroutinefunction(request.function) else nullcontext():
+def _clock(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run an asynchronous test and its fixtures in the simulator if it is marked so. Otherwise
+    stop its clock while other processes have the cores."""
+    marker = request.node.get_closest_marker
+    if not inspect.iscoroutinefunction(request.function):
+        yield
+    elif marker("simulated") and not marker("real"):
+        from tests.support.simulator.seams import simulation
+
+        with simulation():
+            yield
+    else:
+        with CLOCK.running():
+            yield
+
+
+@pytest.fixture
+def small_forests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests that judge no model's quality, and would spend half of their time on forests."""
+    from tests.support.simulator.light import shrink_forests
+
+    shrink_forests(monkeypatch, 8)
+
+
+@pytest.fixture(scope="module")
+def engine_in_this_process() -> Iterator[None]:
+    """Let the laboratory start no workers unless told to: each takes seconds to import torch."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("simulations.engine.pool.cores", lambda: 0)
         yield

@@ -1,4 +1,4 @@
-"""The bootstrap node over real sockets."""
+"""The bootstrap node in the simulator."""
 
 from __future__ import annotations
 
@@ -15,9 +15,8 @@ from unittest import mock
 import pytest
 from rich.console import Console
 
-from bootstrap import server as module
 from bootstrap.cli.view import _render
-from bootstrap.registry import peers, progress, reachability
+from bootstrap.registry import peers, progress
 from bootstrap.registry.results import Results
 from bootstrap.server import BootstrapNode
 from peer.cli.commands.checks import _health
@@ -46,6 +45,8 @@ from peer.network.wire.messages import (
 from peer.plan import NetworkPlan, Plan
 from tests.support.clocks import ManualClock
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.simulated
 
 PLAN = Plan(n=3, rounds=4)
 
@@ -117,14 +118,8 @@ async def node() -> AsyncIterator[BootstrapNode]:
 
 @pytest.mark.parametrize("where", ["nowhere", "another's", "data alone"])
 async def test_who_is_not_where_it_says_is_told(
-    node: BootstrapNode,
-    where: str,
-    caplog: pytest.LogCaptureFixture,
-    monkeypatch: pytest.MonkeyPatch,
+    node: BootstrapNode, where: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(reachability, "TIMEOUT", 0.2)
-    monkeypatch.setattr(reachability, "PATIENCE", 0.3)
-    monkeypatch.setattr(reachability, "AGAIN", 0.1)
     nowhere = "tcp://127.0.0.1:9"
     async with asker(node, 1) as a, asker(node, 2) as b:
         await a.enrol()
@@ -149,6 +144,7 @@ async def test_who_is_not_where_it_says_is_told(
         async with asyncio.timeout(10):
             while not told:
                 told = await unanswered(word)
+                await asyncio.sleep(0.1)
         assert told == set(false.values())
         assert node._peers.id_if_present(0) == (None if "data" in false else a.peer)
         assert node._peers.reachability.unanswered(b.peer) == ()
@@ -170,11 +166,8 @@ async def test_those_who_announce_themselves_hear_of_each_other(node: BootstrapN
         assert isinstance(await a.ask(Ping(updates=())), Pong)
 
 
-async def test_who_leaves_or_is_lost_is_not_named(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_who_leaves_or_is_lost_is_not_named(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(module, "SWEEP", 0.05)
     clock = ManualClock()
     async with (
         BootstrapNode(PLAN, listen="127.0.0.1:0", clock=clock) as node,
@@ -306,10 +299,9 @@ async def test_one_that_comes_and_goes_without_end_does_not_fill_the_log(
 
 
 async def test_ends_when_all_are_done_and_have_left(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, tmp_path: Path
+    caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(module, "SWEEP", 0.05)
     told: list[Results] = []
     options: dict[str, Any] = {"state": tmp_path, "exit_when_done": True}
     async with BootstrapNode(PLAN, listen="127.0.0.1:0", on_results=told.append, **options) as node:
@@ -353,10 +345,7 @@ async def test_ends_when_all_are_done_and_have_left(
     assert len(told) == 2
 
 
-async def test_ends_without_those_who_died(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(module, "SWEEP", 0.05)
+async def test_ends_without_those_who_died(caplog: pytest.LogCaptureFixture) -> None:
     plan, clock = PLAN.model_copy(update={"network": NetworkPlan(linger=30.0)}), ManualClock()
     told: list[Results] = []
     async with (
@@ -394,10 +383,7 @@ async def test_ends_without_those_who_died(
     assert "2 of 3 peers have not finished, and are gone: 1, 2" in caplog.text
 
 
-async def test_without_the_wish_to_end_it_tells_the_results_once_and_serves_on(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(module, "SWEEP", 0.05)
+async def test_without_the_wish_to_end_it_tells_the_results_once_and_serves_on() -> None:
     told: list[Results] = []
     async with BootstrapNode(PLAN, listen="127.0.0.1:0", on_results=told.append) as node:
         serving = asyncio.create_task(node.serve())
@@ -477,10 +463,7 @@ async def test_the_node_says_how_many_are_waited_for_and_how_far_they_are(
     ]
 
 
-async def test_peer_health_tells_of_a_node_that_lives(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setattr(module, "HEALTH_INTERVAL", 0.1)
+async def test_peer_health_tells_of_a_node_that_lives(tmp_path: Path) -> None:
     async with BootstrapNode(PLAN, listen="127.0.0.1:0", state=tmp_path) as node:
         serving = asyncio.create_task(node.serve())
         async with asker(node, 1) as a:

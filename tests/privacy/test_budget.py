@@ -24,6 +24,8 @@ from tests.privacy.test_columns import peer
 from tests.releases.archives import files_in, unpack
 from tests.support.invited import federation
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 
 def ledger(state):
     return json.loads(Path(state, "privacy.json").read_bytes())["spent"]

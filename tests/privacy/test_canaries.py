@@ -17,6 +17,8 @@ from tests.privacy.drawn import KEYS, ZIPS, drawn_change, first_plan, seeds, val
 from tests.support.invited import federation
 from tests.support.wiretap import Wiretap
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 CHANGES = 5
 FLOORS = {
     1: [{}],

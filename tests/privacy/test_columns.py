@@ -22,11 +22,13 @@ from tests.privacy.drawn import CLASSES, first_plan, patients
 from tests.support.invited import federation
 from tests.support.wiretap import Wiretap
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 SGD = {"privacy.noise": 3, "privacy.epsilon": 4, "until": None}
 
 
 @pytest.fixture(autouse=True)
-def _table(_quick):
+def _table(_in_a_folder_of_its_own):
     patients(0).to_csv("site.csv", index=False)
 
 

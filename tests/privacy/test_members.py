@@ -23,6 +23,8 @@ from tests.support import summed
 from tests.support.invited import federation
 from tests.support.summed import Room, site
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 NOBODY = ["a" * 32, "b" * 32]
 
 

@@ -36,6 +36,8 @@ from tests.releases.write import simulate
 from tests.releases.write_first import CASES, compare, federate, plan_of, settings_of, sweep
 from tests.support.faults import copied, killed
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("engine_in_this_process")]
+
 STAGES = ["finished", "interrupted"]
 NEW = Path("new.csv")
 TREE = Path("interrupted/cfl/bootstrap/tree/tree.json")

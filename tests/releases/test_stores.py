@@ -44,6 +44,8 @@ from tests.releases.write import (
     simulate,
 )
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("engine_in_this_process")]
+
 RELEASES = ["5db6c07"]
 STAGES = ["finished", "interrupted"]
 

@@ -50,7 +50,7 @@ def plan_of(case):
 def main(archive):
     for case in CASES:
         with power_cut(2, Path("interrupted", case)):
-            federate(plan_of(case), Path("finished", case), **SETTINGS)
+            federate(plan_of(case), Path("finished", case), real=True, **SETTINGS)
     states = sorted(Path().glob("*/*/peer-*"))
     answers = {state.as_posix(): load_model(state).predict(INPUTS).tolist() for state in states}
     Path("answers.json").write_text(json.dumps(answers), encoding="utf-8")

@@ -222,7 +222,7 @@ def _write_head():
     for index in range(2):
         write_texts(Path(f"texts-{index}.csv"), index, 60)
     Path("head.toml").write_text(_HEAD, encoding="utf-8")
-    federate(Plan.load(Path("head.toml")), Path("head"), "texts-{}.csv")
+    federate(Plan.load(Path("head.toml")), Path("head"), "texts-{}.csv", real=True)
 
 
 def main(archive):
@@ -237,7 +237,7 @@ def main(archive):
     Path("auto.toml").write_text(_AUTO, encoding="utf-8")
 
     with power_cut(CUT, Path("interrupted")):
-        federate(Plan.load(Path("auto.toml")), Path("finished"), "{}.csv")
+        federate(Plan.load(Path("auto.toml")), Path("finished"), "{}.csv", real=True)
     _write_invited()
     _write_head()
     simulate(*SITES, "sites")

@@ -28,6 +28,7 @@ def verdicts(folder):
 
 @pytest.mark.parametrize("method", METHODS)
 @pytest.mark.system
+@pytest.mark.usefixtures("small_forests")
 def test_every_method_has_prior_blend_and_verdict(method, tmp_path):
     _, models = check_simulations(four(method, KEYS), tmp_path)
     priors = {own["final/prior"].tobytes() for own in models.values()}

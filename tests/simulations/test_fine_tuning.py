@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from peer import Plan, load_model, run
+from peer import Plan, load_model
 from peer.learning.build import make_learner
 from peer.plan.methods import METHODS
 from peer.rounds.final_step import fine_tuned
@@ -17,6 +17,7 @@ from simulations.running.run import changed
 from tests.simulations.engine.test_sharded import LocalShards
 from tests.simulations.test_roles_parity import check_live, check_simulations, four, laboratory
 from tests.support.bootstrapped import federate
+from tests.support.hosted import run
 
 TUNED = {"training.fine_tune": 2}
 PLAIN = {"model": "mlp", "training.personal": []}

@@ -5,7 +5,6 @@ One site has a single training row and no test row.
 
 from __future__ import annotations
 
-import asyncio
 import re
 import shlex
 import subprocess
@@ -17,7 +16,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer import Plan, run
+from peer import Plan
 from peer.errors import UserError
 from peer.learning.build import prepare
 from peer.metrics.rows import MetricRow
@@ -30,6 +29,8 @@ from simulations.running.run import changed, run_population
 from simulations.scenarios.run_scenario import run_scenario
 from simulations.scenarios.spec.scenario import Scenario
 from tests.support.coordinated_federation import live
+from tests.support.hosted import run
+from tests.support.simulator import seams
 
 SIZES = (90, 60, 75, 45, 1)
 USUAL = ("panm-loss", "panm-grad", "kith", "ditto", "cfl")
@@ -122,8 +123,8 @@ def test_stacks_and_learners_give_the_same_class_metrics(
 def test_live_regression_equals_the_laboratory(method: str, data: str, tmp_path: Path) -> None:
     plan = changed(sites(method, kind="regression"), {"training.optimiser": "adamw"})
     if plan.traits.is_central:
-        results = asyncio.run(
-            live(plan, tmp_path, lambda plan, i: prepare(plan, i, data=data, dealt=True)[0])
+        results = seams.simulate(
+            lambda: live(plan, tmp_path, lambda plan, i: prepare(plan, i, data=data, dealt=True)[0])
         )
     else:
         results = run(plan, state=tmp_path / "live", data=data, dealt=True, task="regression")

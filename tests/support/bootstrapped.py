@@ -1,6 +1,7 @@
 """Live peers of any method with their bootstrap node, in one process. It runs with 5db6c07, too."""
 
 import asyncio
+import random
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -12,11 +13,14 @@ from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
 
 
-def federate(plan, folder, data=None, **settings):
-    """Run or resume a plan with states in `folder`; `data` is the spec of peer {}."""
+def federate(plan, folder, data=None, *, real=False, **settings):
+    """Run or resume a plan with states in `folder`; `data` is the spec of peer {}.
+
+    It runs in the simulator, unless it shall have `real` sockets, threads and time.
+    """
 
     async def everybody():
-        address = f"127.0.0.1:{free_port()}"
+        address = f"127.0.0.1:{free_port() if real else 7700}"
         with ThreadPoolExecutor(1) as worker:
             peers = [
                 Peer(
@@ -37,7 +41,12 @@ def federate(plan, folder, data=None, **settings):
                 serving.cancel()
         return results
 
-    return asyncio.run(everybody())
+    if real:
+        return asyncio.run(everybody())
+    from tests.support.simulator.seams import simulate  # which earlier releases cannot import
+
+    # Runs that a test compares must differ in their keys and in the order of their events.
+    return simulate(everybody, seed=random.getrandbits(32))
 
 
 @contextmanager

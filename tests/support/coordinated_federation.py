@@ -1,4 +1,4 @@
-"""A coordinated federation in one process, over real sockets, on learners of known numbers."""
+"""A coordinated federation in one process, on learners of known numbers."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def small(method: str, **changes: Any) -> Plan:
         "data": "own",
         "partition": {"kind": "rotation", "clusters": 2},
         "cfl": {"patience": 2},
-        "network": {"request_timeout": 1.5, "linger": 1.0, "probe_interval": 30.0},
+        "network": {"probe_interval": 30.0},
     }
     return Plan.model_validate(table | changes)
 

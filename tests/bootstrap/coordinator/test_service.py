@@ -1,4 +1,4 @@
-"""The coordinator over real sockets, its peers played by the tests."""
+"""The coordinator in the simulator, its peers played by the tests."""
 
 from __future__ import annotations
 
@@ -47,6 +47,8 @@ from peer.rounds.assignment import ClusterAssignment
 from peer.storage.run_directory import read_metrics
 from tests.support.clocks import ManualClock
 from tests.support.waiting import until
+
+pytestmark = pytest.mark.simulated
 
 SIZE = 4
 MODEL = "e" * 32
@@ -446,10 +448,7 @@ async def test_the_overdue_do_not_keep_those_who_deliver_waiting() -> None:
         assert asked == 1
 
 
-async def test_a_coordinator_ends_only_when_all_have_closed_the_last_round(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(server, "SWEEP", 0.02)
+async def test_a_coordinator_ends_only_when_all_have_closed_the_last_round(tmp_path: Path) -> None:
     async with BootstrapNode(
         plan(rounds=1), listen="127.0.0.1:0", state=tmp_path, exit_when_done=True
     ) as node:
@@ -462,7 +461,7 @@ async def test_a_coordinator_ends_only_when_all_have_closed_the_last_round(
                 each.status = Status(finished=1, done=True, accuracy=0.5)
                 await each.ask(Announce(update=each.update()))
             # That they are done is known, but their reports are still under way.
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(5 * server.SWEEP)
             assert not serving.done()
             await asyncio.gather(a.report(), b.report())
             for each in (a, b):
@@ -479,10 +478,7 @@ async def test_a_coordinator_ends_only_when_all_have_closed_the_last_round(
     )
 
 
-async def test_the_dead_and_those_who_left_are_not_waited_for(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(module, "SILENCE", 0.1)
+async def test_the_dead_and_those_who_left_are_not_waited_for() -> None:
     async with theatre(plan(n=3), 2) as (a, b):
         async with puppet(a.node, 9) as c:
             await asyncio.gather(*(peer.report() for peer in (a, b, c)))

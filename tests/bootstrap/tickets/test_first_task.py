@@ -9,7 +9,6 @@ import pytest
 
 from bootstrap.cli.serving import serve_directory
 from bootstrap.server import BootstrapNode
-from bootstrap.tickets import guesses
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.first_plan import Wishes, check_labels, plan_text
 from bootstrap.tickets.guesses import Guesses
@@ -22,6 +21,8 @@ from peer.network.wire.messages import Guess
 from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
 from tests.support.invited import federation, table_plan
+
+pytestmark = pytest.mark.simulated
 
 LABEL = TablePlan(label="y")
 FIRST = plan_text(Wishes("air", LABEL))
@@ -92,8 +93,7 @@ def test_the_node_writes_the_task_once_a_quorum_is_present(tmp_path, text):
     assert file.read_text().startswith(FIRST[: FIRST.index("[task]")])  # with every comment
 
 
-async def test_devices_learn_a_numeric_label_as_a_regression(tmp_path, monkeypatch):
-    monkeypatch.setattr(guesses, "SETTLE", 0.0)
+async def test_devices_learn_a_numeric_label_as_a_regression(tmp_path):
     async with federation(tmp_path, table_plan(table={"label": "y"}, task={"infer": True})) as made:
         await made.stop("node")
         directory = made.directory

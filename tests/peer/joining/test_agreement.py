@@ -13,7 +13,7 @@ import pytest
 from bootstrap.server import BootstrapNode
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, merge
 from peer.errors import RefusedError, UserError, first_failure
-from peer.joining.agreement import contacts, protocol, requests
+from peer.joining.agreement import protocol, requests
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.network.swarm import mismatches
@@ -23,6 +23,8 @@ from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Reason, Reply, Request, Response, Stage
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding
+
+pytestmark = pytest.mark.simulated
 
 
 def summary(site: int, width: int = 2) -> Summary:
@@ -91,14 +93,13 @@ class Site:
 
 
 async def outcomes(*sites: Site) -> list[Encoding | None]:
-    return await asyncio.wait_for(asyncio.gather(*(site.outcome for site in sites)), 30)
+    return await asyncio.wait_for(
+        asyncio.gather(*(site.outcome for site in sites)), 30 + mismatches.CLASH_PATIENCE
+    )
 
 
 @pytest.fixture
-async def sites(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[Site]]:
-    monkeypatch.setattr(protocol, "SETTLE", 0.0)
-    monkeypatch.setattr(contacts, "POLL", 0.1)
-    monkeypatch.setattr(contacts, "RENDEZVOUS_TIMEOUT", 1.5)
+async def sites() -> AsyncIterator[list[Site]]:
     made = [Site() for _ in range(6)]
     for site in made:
         await site.listening.wait()
@@ -117,8 +118,11 @@ async def test_any_tree_of_addresses_gives_the_merge_of_all(sites: list[Site], s
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_small_quorums_that_race_fix_one_encoding(sites: list[Site], seed: int) -> None:
+async def test_small_quorums_that_race_fix_one_encoding(
+    sites: list[Site], seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Without peer 0, and without the pause for newcomers: safety does not rest on it."""
+    monkeypatch.setattr(protocol, "SETTLE", 0.0)
     plan, rng = Plan(n=8, min_peers=2), random.Random(seed)
     async with BootstrapNode(plan, listen="127.0.0.1:0") as node:
         for site, index in zip(sites, rng.sample(range(1, 8), 6), strict=True):
@@ -220,9 +224,8 @@ async def test_an_earlier_release_gets_no_new_message(sites: list[Site], refusal
     [(1, 2, "follows another plan"), (0, 0, "index itself"), (0, 1, "knows another peer by")],
 )
 async def test_another_plan_or_a_taken_index_ends_the_newcomer(
-    sites: list[Site], monkeypatch: pytest.MonkeyPatch, seed: int, index: int, line: str
+    sites: list[Site], seed: int, index: int, line: str
 ) -> None:
-    monkeypatch.setattr(mismatches, "CLASH_PATIENCE", 0.0)
     sites[0].begin(Plan(n=3), 0)
     sites[1].begin(Plan(n=3), 1, peers=[sites[0].address])
     await until(sites[0].contacts.answering)

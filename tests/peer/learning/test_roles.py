@@ -9,7 +9,7 @@ import torch
 from safetensors.numpy import load_file, save_file
 from torch import nn
 
-from peer import Plan, export_model, load_model, run
+from peer import Plan, export_model, load_model
 from peer.errors import StateError, UserError
 from peer.learning.build import make_learner, prepare
 from peer.learning.learner import digest, frozen_tensors, local_state, restore, tensors_of
@@ -18,6 +18,7 @@ from peer.storage.run_directory import read_metrics
 from simulations.reports.gallery import model_cosines
 from simulations.running.run import changed
 from tests.support.bootstrapped import federate
+from tests.support.hosted import run
 from tests.support.softmax_learner import Softmax
 
 PLAN = changed(

@@ -19,27 +19,15 @@ from bootstrap.tickets.directory import check_change
 from panmesh import PeerSettings, load_model
 from peer.cli.main import app as peer_app
 from peer.errors import StateError, UserError
-from peer.joining import leaving
-from peer.joining.agreement import protocol
-from peer.network.swarm import rendezvous
-from peer.runtime import changes, data_source
 from peer.runtime.last_data import remember_data
 from peer.storage.generations import finish_retiring, model_directory, retire_model, stored_plan
 from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
 from tests.support.invited import Terminal, federation, table_plan, write_site
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 OPEN = {"until": "open", "pace": "1h"}
-
-
-@pytest.fixture(autouse=True)
-def _quick(monkeypatch):
-    monkeypatch.setattr(protocol, "SETTLE", 0.1)
-    monkeypatch.setattr(rendezvous, "QUICK", 0.1)
-    monkeypatch.setattr(rendezvous, "STEADY", 0.2)
-    monkeypatch.setattr(changes, "LOOK", 0.05)
-    monkeypatch.setattr(leaving, "LOOK", 0.05)
-    monkeypatch.setattr(data_source, "SETTLED", 0.05)
 
 
 def add_column(file, name="troponin"):

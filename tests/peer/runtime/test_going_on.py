@@ -10,7 +10,7 @@ import pytest
 from safetensors.numpy import load_file
 
 from bootstrap.server import BootstrapNode
-from panmesh import Peer, PeerSettings, Plan, load_model, run
+from panmesh import Peer, PeerSettings, Plan, load_model
 from peer.data.dataset.splits import Sides
 from peer.errors import StateError, UnreachableError, UserError
 from peer.joining.agreement import protocol
@@ -18,7 +18,6 @@ from peer.metrics.rows import MetricRow
 from peer.network.swarm import rendezvous
 from peer.network.transport.transport import Transport
 from peer.network.wire.messages import Announce, Leave
-from peer.runtime import data_source
 from peer.storage import recorder, run_directory
 from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.run_directory import RowReader, read_metrics, read_plan, read_topology
@@ -26,16 +25,14 @@ from peer.storage.start import Start
 from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
 from tests.support.bootstrapped import federate, power_cut
+from tests.support.hosted import run
 from tests.support.invited import HIDDEN, federation, table_plan, write_site
+from tests.support.simulator.seams import simulate
 from tests.support.waiting import until
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 AUTO = {"method": "auto", "final": {}}
-
-
-@pytest.fixture(autouse=True)
-def _quick(monkeypatch):
-    monkeypatch.setattr(protocol, "SETTLE", 0.1)
-    monkeypatch.setattr(rendezvous, "QUICK", 0.1)
 
 
 @pytest.fixture
@@ -119,21 +116,18 @@ async def test_a_newcomer_hurries_a_paced_federation_and_then_all_rest(tmp_path,
         for i, name in enumerate("ab"):
             made.peer(name, data=sites.format(i))
         await made.until(lambda: made.round_of("a") == made.round_of("b") == 4)
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(30)
         assert made.round_of("a") == 4
         made.peer("late", data=sites.format(2))
         await made.until(lambda: min(map(made.round_of, made.rows)) >= 8)
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(30)
         assert [*map(made.round_of, made.rows)] == [8, 8, 8]
         assert any(2 in row.neighbours for row in read_topology(tmp_path / "a"))
         assert read_plan(tmp_path / "a").devices == ("a", "b", "late")
 
 
 @pytest.mark.system
-async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(
-    tmp_path, sites, monkeypatch, caplog
-):
-    monkeypatch.setattr(data_source, "SETTLED", 0.1)
+async def test_new_rows_are_learned_between_rounds_and_stay_on_their_side(tmp_path, sites, caplog):
     caplog.set_level(logging.INFO)
     file, split = tmp_path / "grows.csv", tmp_path / "a" / "split.safetensors"
     plan = table_plan(until="open", pace=0.05, renew=2, final={"verdict": True})
@@ -193,7 +187,7 @@ async def test_a_device_rests_while_it_is_alone(tmp_path, sites, caplog):
         await made.stop("b")
         await made.until(lambda: "resting until one is" in caplog.text)
         rested = made.round_of("a")
-        await asyncio.sleep(0.3)
+        await asyncio.sleep(30)
         assert made.round_of("a") == rested
         made.peer("b", data=sites.format(1))
         await made.until(lambda: min(map(made.round_of, "ab")) > rested + 3)
@@ -260,9 +254,11 @@ async def test_newcomers_get_the_encoding_while_all_members_are_away(tmp_path, s
 
 
 @pytest.mark.parametrize("method", ["panm-loss", "fedavg"])
+@pytest.mark.real("a race with the thread that saves")
 async def test_a_round_is_told_once_its_checkpoint_is_written_even_if_the_peer_is_stopped(
     tmp_path, sites, monkeypatch, method
 ):
+    monkeypatch.setattr(protocol, "SETTLE", 0.1)
     save, saving, may_save = StateDirectory.save, threading.Event(), threading.Event()
 
     def save_slowly(state, checkpoint):
@@ -285,17 +281,21 @@ async def test_a_round_is_told_once_its_checkpoint_is_written_even_if_the_peer_i
 
 
 @pytest.mark.parametrize("model", ["sklearn-sgd", "mlp"])
-async def test_a_federation_starts_from_an_export(tmp_path, sites, model):
+def test_a_federation_starts_from_an_export(tmp_path, sites, model):
     export, first = tmp_path / "model.safetensors", table_plan(n=2, model=model)
-    (old, _) = await asyncio.to_thread(run, first, state=tmp_path / "old", data=sites.format(0))
+    (old, _) = run(first, state=tmp_path / "old", data=sites.format(0))
     old.export(export)
     content = Start.of(export).content()
     # Hardly any learning: the new models must be the exported one, at other sites.
     plan = table_plan(
         model=model, rounds=1, training={"lr": 1e-9}, start=hashlib.sha256(content).hexdigest()[:32]
     )
-    async with federation(tmp_path, plan, start=content) as made:
-        results = await asyncio.gather(*(made.peer(f"{i}", data=sites.format(i)) for i in (2, 3)))
+
+    async def learn():
+        async with federation(tmp_path, plan, start=content) as made:
+            return await asyncio.gather(*(made.peer(f"{i}", data=sites.format(i)) for i in (2, 3)))
+
+    results = simulate(learn)
     np.testing.assert_allclose(results[0].model, old.model, atol=1e-5)
     assert load_model(tmp_path / "3").card.encoding == load_model(export).card.encoding
 
@@ -347,6 +347,7 @@ async def test_a_peer_whose_place_was_given_away_is_told_so(tmp_path):
             await asyncio.wait(tasks)
 
 
+@pytest.mark.real("IPv6")
 async def test_peers_without_tickets_meet_over_ipv6(tmp_path):
     plan, address = Plan(n=2, rounds=2, model="sklearn-sgd"), f"[::1]:{free_port()}"
     settings = {"bootstrap": [address], "listen": "[::1]:0", "advertise": "auto"}

@@ -1,4 +1,4 @@
-"""Peers in one process, over real sockets: they find each other, learn, and repeat exactly."""
+"""Peers in one process: they find each other, learn, and repeat exactly."""
 
 from __future__ import annotations
 
@@ -11,13 +11,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from peer import Peer, PeerSettings, Plan, Result, run
+import panmesh
+from peer import Peer, PeerSettings, Plan, Result
 from peer.errors import StateError, UserError
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, Vector
 from peer.metrics.rows import MetricRow
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.populations.reference import ReferencePopulation
+from tests.support.hosted import run
 
 
 def small(**changes: Any) -> Plan:
@@ -47,7 +49,8 @@ def choices(results: list[Result]) -> list[list[tuple[int, list[int], list[int]]
 
 
 def test_a_lockstep_run_repeats_bit_by_bit(tmp_path: Path) -> None:
-    first = run(small(), state=tmp_path / "first")
+    """Once with real sockets and threads, and once in the simulator."""
+    first = panmesh.run(small(), state=tmp_path / "first")
     second = run(small(), state=tmp_path / "second")
     assert choices(first) == choices(second)
     for one, other in zip(first, second, strict=True):

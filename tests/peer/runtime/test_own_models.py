@@ -16,11 +16,11 @@ from peer.errors import UserError
 from peer.export.model import export_model
 from peer.learning.build import prepare
 from peer.plan import Plan
-from peer.runtime.runner import run
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import StateDirectory, newest_checkpoint
 from simulations.populations.stacked import StackedPopulation
 from tests.support import odd_models
+from tests.support.hosted import run
 from tests.support.odd_models import REFUSED
 
 

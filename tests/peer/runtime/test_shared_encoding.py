@@ -32,6 +32,10 @@ from tests.peer.joining.test_agreement import until
 from tests.peer.network.swarm.test_schema_agreement import plan as small
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 
+pytestmark = pytest.mark.simulated
+
+AT_A_BROKER = [pytest.mark.system, pytest.mark.real("MQTT"), needs_mosquitto]
+
 
 def table(folder: Path, site: int, rows: int = 80) -> str:
     """Write a table with a scale, a category and a class of its own; return its spec."""
@@ -80,8 +84,8 @@ async def stop(*tasks: asyncio.Task[Any]) -> None:
     [
         "keys",
         pytest.param("two nodes", marks=pytest.mark.system),
-        pytest.param("broker", marks=[pytest.mark.system, needs_mosquitto]),
-        pytest.param("broker and keys", marks=[pytest.mark.system, needs_mosquitto]),
+        pytest.param("broker", marks=AT_A_BROKER),
+        pytest.param("broker and keys", marks=AT_A_BROKER),
     ],
 )
 async def test_peers_store_the_merge_of_all_summaries(tmp_path: Path, way: str) -> None:
@@ -108,9 +112,8 @@ async def test_peers_store_the_merge_of_all_summaries(tmp_path: Path, way: str) 
 
 @pytest.mark.system
 async def test_a_restarted_coordinator_serves_the_encoding_when_all_members_are_gone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
-    monkeypatch.setattr(protocol, "SETTLE", 0.0)
     plan = small(n=3, min_peers=2, method="fedavg")
     async with serving(plan, state=tmp_path / "node") as node:
         await asyncio.gather(*(begin(tmp_path, i, bootstrap=[node.address]) for i in (1, 2)))
@@ -135,11 +138,9 @@ async def test_peers_that_restart_before_round_1_agree_anew(
 
 
 async def test_a_waiting_peer_is_healthy_and_a_peer_with_arrays_is_refused(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO", logger=protocol.log.name)
-    monkeypatch.setattr(protocol, "QUIET", 0.0)
-    monkeypatch.setattr(protocol, "FIRST_LOOK", 30.0)
     np.savez(tmp_path / "a.npz", x=np.linspace(0, 1, 80).reshape(40, 2), y=np.arange(40) % 2)
     async with serving(small()) as node:
         waiting = begin(tmp_path, 1, bootstrap=[node.address])

@@ -10,6 +10,8 @@ from peer.errors import ConsentError, PlanChanged
 from peer.runtime.changes import ModelRetired
 from tests.support.invited import federation, write_site
 
+pytestmark = pytest.mark.simulated
+
 
 @pytest.mark.parametrize("reason", [PlanChanged(), ModelRetired(), ConsentError("not agreed")])
 async def test_a_stop_is_not_lost_while_a_start_ends(reason, tmp_path, monkeypatch):

@@ -15,8 +15,11 @@ def lighten(patch, trees_a_round=1):
     patch.setitem(sklearn._config._get_threadlocal_config(), "skip_parameter_validation", True)
     patch.setattr(linear, "PENALTIES", (10.0,))
     patch.setattr(linear, "STEPS", 4)
+    shrink_forests(patch, _FOREST)
+
+
+def shrink_forests(patch, size):
+    """Give a site's own forests `size` trees."""
     for name in ("ExtraTreesClassifier", "ExtraTreesRegressor"):
         forest = getattr(sklearn.ensemble, name)
-        patch.setattr(
-            sklearn.ensemble, name, lambda _, forest=forest, **rest: forest(_FOREST, **rest)
-        )
+        patch.setattr(sklearn.ensemble, name, lambda _, forest=forest, **rest: forest(size, **rest))

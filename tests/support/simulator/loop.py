@@ -75,6 +75,8 @@ class VirtualLoop(asyncio.BaseEventLoop):
         while timers and timers[0][0] <= self.now:
             ready.append(heapq.heappop(timers)[2])
         for _ in range(len(ready)):
+            if not ready:  # `run_in_thread` has taken turns meanwhile
+                break
             handle = ready.popleft()
             if handle._cancelled:
                 continue
@@ -112,6 +114,15 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
         self.call_at(runs, run)
         return future
+
+    def run_in_thread(self, main):
+        """Stand in for `asyncio.run` in the work of a thread, such as a command. All else goes on
+        until the result is there."""
+        assert asyncio.current_task() is None, "asyncio.run needs a thread of its own"
+        task = self.create_task(main)
+        while not task.done():
+            self._run_once()
+        return task.result()
 
     def add_reader(self, source, callback, *arguments):
         source.watch(callback, *arguments)

@@ -53,7 +53,8 @@ class Network:
         self.sockets = {}
         self.rules = []
         self.trace = hashlib.sha256()
-        self.ports = (40_000 + number % 20_000 for number in itertools.count())
+        # As with a kernel, the port after a free one is not the next to be given out.
+        self.ports = (40_000 + 2 * number % 20_000 for number in itertools.count())
         self.kernel = contextvars.Context()  # it works on while a process is suspended
         self._rng = random.Random(f"network {seed}")
 

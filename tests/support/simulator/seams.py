@@ -4,7 +4,6 @@ Only these patches make keys repeatable: no setting of the product can.
 """
 
 import asyncio
-import contextvars
 import functools
 import importlib
 import os
@@ -14,10 +13,11 @@ import secrets
 import socket
 import sys
 import time
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
-import zmq
+import zmq.asyncio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
@@ -32,27 +32,37 @@ EPOCH = 1_900_000_000.0
 """The wall clock at which the monotonic one was zero."""
 
 
-def simulate(main, seed=0):
-    """Return `await main()` in virtual time. It runs on a host of its own, which has a loopback.
+@contextmanager
+def simulation(seed=0):
+    """Put the simulator in place. The block may make one event loop, which runs in virtual time
+    on a host of its own, with a loopback.
 
-    An error that nobody awaits, in a callback or a task, fails the run.
+    An error that nobody awaits, in a callback or a task, fails the block.
     """
     loop = VirtualLoop(seed)
     loop.network = network.Network(loop, seed)
     unheard = []
     loop.set_exception_handler(lambda _, report: unheard.append(report))
-    context = contextvars.copy_context()
-    context.run(PROCESS.set, Process(loop.network.add_host("test")))
+    outside = PROCESS.set(Process(loop.network.add_host("test")))
     warn_once.cache_clear()
-    with pytest.MonkeyPatch.context() as patch:
-        _replace_sockets(patch)
-        _replace_clocks(patch, loop)
-        _replace_draws(patch, seed)
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            result = runner.run(main(), context=context)
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(asyncio.events, "new_event_loop", lambda: loop)
+            patch.setattr(asyncio, "run", loop.run_in_thread)
+            _replace_sockets(patch)
+            _replace_clocks(patch, loop)
+            _replace_draws(patch, seed)
+            yield
+    finally:
+        PROCESS.reset(outside)
     if unheard:
-        raise AssertionError(unheard[0]["message"]) from unheard[0].get("exception")
-    return result
+        raise AssertionError(unheard[0]) from unheard[0].get("exception")
+
+
+def simulate(main, seed=0):
+    """Return `await main()` in a `simulation`."""
+    with simulation(seed), asyncio.Runner() as runner:
+        return runner.run(main())
 
 
 def simulated(test):
@@ -98,12 +108,13 @@ def _replace_sockets(patch):
         "create_server": network.create_server,
         "has_dualstack_ipv6": lambda: False,
     }
-    queues = {"Socket": zeromq.MessageSocket, "asyncio": SimpleNamespace(Context=zeromq.Context)}
+    queues = {"Socket": zeromq.MessageSocket}
     for library, replaced in ((socket, sockets), (zmq, queues)):
         stand_in = SimpleNamespace(**vars(library) | replaced)
         for module in _network_modules():
             if vars(module).get(library.__name__) is library:
                 patch.setattr(module, library.__name__, stand_in)
+    patch.setattr(zmq.asyncio, "Context", zeromq.Context)  # tests make one for several peers
     patch.setattr(splice, "_buffer", functools.cache(splice.Block))
 
 
@@ -123,7 +134,8 @@ def _replace_draws(patch, seed):
         def draw(*arguments):
             # Libraries draw when they are first imported, which a second run would not repeat.
             caller = sys._getframe(1).f_globals["__name__"]
-            return (seeded if caller.startswith(("peer.", "bootstrap.")) else real)(*arguments)
+            is_ours = caller.startswith(("peer.", "bootstrap.", "tests."))
+            return (seeded if is_ours else real)(*arguments)
 
         patch.setattr(module, name, draw)
 

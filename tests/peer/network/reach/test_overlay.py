@@ -15,9 +15,13 @@ from peer.network.wire.address import HostPort
 from tests.support.invited import HIDDEN, OPEN, federation, fetch, ways
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.simulated
+
 
 @pytest.fixture(autouse=True)
-def _quick(monkeypatch):
+def _quick(request, monkeypatch):
+    if not request.node.get_closest_marker("real"):
+        return
     monkeypatch.setattr(overlay, "RETRY", 0.1)
     monkeypatch.setattr(beacon, "RETRY", 0.1)
     # A lead must outlast a busy machine, or a worse way wins.
@@ -29,6 +33,7 @@ def _quick(monkeypatch):
     [(OPEN, OPEN, "direct"), (HIDDEN, OPEN, "direct"), (OPEN, HIDDEN, "reversed"),
      (HIDDEN, HIDDEN, "relayed")],
 )  # fmt: skip
+@pytest.mark.real("megabytes through the kernel")
 async def test_the_best_way_carries_a_model(tmp_path, asker, asked, way):
     content = os.urandom(3_000_000)
     async with federation(tmp_path) as made:
@@ -58,6 +63,7 @@ async def test_a_device_that_ends_before_it_has_a_model_does_not_stay_joining(
         await until(lambda: made.node.reports()[0].state == "dead", 10)
 
 
+@pytest.mark.real("IPv6")
 async def test_ipv6(tmp_path):
     async with federation(tmp_path, host="::1") as made:
         a, b = [await made.overlay(name, HostPort("::1", 0)) for name in "ab"]
@@ -65,6 +71,7 @@ async def test_ipv6(tmp_path):
         assert b.board.routes_of(b.credentials.key.peer).direct == (f"[::1]:{b.gateway.port}",)
 
 
+@pytest.mark.real("CURVE")
 async def test_a_relay_sees_no_plain_text(tmp_path, monkeypatch):
     passed = bytearray()
 
@@ -82,6 +89,7 @@ async def test_a_relay_sees_no_plain_text(tmp_path, monkeypatch):
     assert b"weights" not in passed
 
 
+@pytest.mark.real("CURVE")
 async def test_a_relay_that_swaps_peers_gets_no_answer_through(tmp_path):
     async with federation(tmp_path) as made:
         a, b, c = [await made.overlay(name, HIDDEN) for name in "abc"]
@@ -117,6 +125,7 @@ async def test_a_member_relays_and_passes_news_on_while_the_node_is_down(tmp_pat
 
 
 @pytest.mark.parametrize("end", [lambda tunnel: tunnel.ended.set(), dialer.Tunnel.cut])
+@pytest.mark.real("a race with ZeroMQ's thread")
 async def test_no_request_takes_a_tunnel_that_has_just_ended(tmp_path, end):
     async with federation(tmp_path) as made:
         a, b = await made.overlay("a", HIDDEN), await made.overlay("b", HIDDEN)
@@ -127,6 +136,7 @@ async def test_no_request_takes_a_tunnel_that_has_just_ended(tmp_path, end):
         assert ways(a, b) == {"relayed"}
 
 
+@pytest.mark.real("one port at two addresses")
 async def test_a_relayed_way_is_replaced_when_a_direct_one_opens(tmp_path, monkeypatch):
     monkeypatch.setattr(dialer, "RETRY_DIRECT", 0.1)
     async with federation(tmp_path) as made:

@@ -1,4 +1,4 @@
-"""Peers that advertise what is not theirs, in one process over real sockets: nobody averages with
+"""Peers that advertise what is not theirs, in the simulator: nobody averages with
 itself, nobody waits for long, and everybody is told."""
 
 from __future__ import annotations
@@ -11,12 +11,13 @@ from typing import Any
 import pytest
 
 from bootstrap.server import BootstrapNode
-from peer.network.swarm import rendezvous
 from peer.plan import Plan
 from peer.runtime.node import Peer
 from peer.settings import PeerSettings
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
+
+pytestmark = pytest.mark.simulated
 
 PLAN = Plan.model_validate(
     {
@@ -26,12 +27,8 @@ PLAN = Plan.model_validate(
         "method": "random",
         "matching": {"l": 2, "k": 2},
         "partition": {"train_per_peer": 20},
-        "network": {
-            "probe_interval": 0.3, "probe_timeout": 0.3, "suspicion": 1.0, "linger": 0.5,
-            "request_timeout": 2.0,
-        },
     }
-)  # fmt: skip
+)
 
 
 async def neighbours(
@@ -39,7 +36,10 @@ async def neighbours(
 ) -> list[list[list[int]]]:
     """Run two honest peers and a third that advertises what `advertise` says of the addresses of
     the first peer and of the bootstrap node; return the neighbours of both, round by round."""
-    async with asyncio.timeout(60), BootstrapNode(PLAN, listen="127.0.0.1:0") as node:
+    async with (
+        asyncio.timeout(60 + PLAN.network.linger),
+        BootstrapNode(PLAN, listen="127.0.0.1:0") as node,
+    ):
         serving = asyncio.create_task(node.serve())
         ports = [free_port(), free_port()]
         peers = [
@@ -74,12 +74,10 @@ TOLD = (
 )
 
 
-@pytest.mark.slow  # waits for a suspicion or two
 @pytest.mark.parametrize("whose", ["a peer's", "the bootstrap node's", "nobody's"])
 async def test_nobody_learns_from_who_is_not_where_it_says(
-    tmp_path: Path, whose: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, whose: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(rendezvous, "STEADY", 0.5)
     places: dict[str, Callable[[str, str], str]] = {
         "a peer's": lambda peer, node: peer,
         "the bootstrap node's": lambda peer, node: node,
@@ -97,9 +95,8 @@ async def test_nobody_learns_from_who_is_not_where_it_says(
 
 
 async def test_nobody_begins_with_who_is_not_where_it_says(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(rendezvous, "STEADY", 0.5)
     plan = PLAN.model_copy(update={"n": 2, "min_peers": None})
     async with BootstrapNode(plan, listen="127.0.0.1:0") as node:
         common: dict[str, Any] = {"bootstrap": [node.address], "listen": "127.0.0.1:0"}

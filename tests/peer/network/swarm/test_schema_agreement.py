@@ -22,6 +22,8 @@ from peer.storage.run_directory import read_metrics
 from simulations.running.launcher import free_port
 from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 
+pytestmark = pytest.mark.simulated
+
 FEW, OTHERS = ["one", "two", "three"], ["two", "three", "four"]
 LINE = "peer {} has the classes {}; this peer has the classes {}"
 
@@ -129,6 +131,7 @@ async def test_who_means_something_else_is_refused_by_the_peer_that_it_was_given
 
 @pytest.mark.system
 @needs_mosquitto
+@pytest.mark.real("MQTT")
 async def test_who_means_something_else_is_refused_where_they_meet_at_a_broker(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

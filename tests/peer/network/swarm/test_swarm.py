@@ -1,4 +1,4 @@
-"""Swarms over real loopback sockets: they meet, notice who is gone, and find each other again."""
+"""Swarms in the simulator: they meet, notice who is gone, and find each other again."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-import zmq.asyncio
 
 from bootstrap.server import BootstrapNode
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
@@ -44,17 +43,9 @@ from peer.network.wire.messages import (
 from peer.plan import NetworkPlan, Plan
 from simulations.running.launcher import free_port
 
-FAST = NetworkPlan(probe_interval=0.2, probe_timeout=0.15, suspicion=0.8)
-UNHURRIED = FAST.model_copy(update={"probe_timeout": 30.0})
-"""For tests that ask by themselves, and need the answers however busy the machine is."""
+pytestmark = pytest.mark.simulated
 
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten what would only make the tests wait."""
-    for module in (mismatches, rendezvous):
-        monkeypatch.setattr(module, "RENDEZVOUS_TIMEOUT", 0.8)
-    monkeypatch.setattr(rendezvous, "STEADY", 0.5)
+NETWORK = NetworkPlan()
 
 
 def peer_id(index: int) -> str:
@@ -112,10 +103,9 @@ async def node(
     remembered: Sequence[PeerRecord] = (),
     incarnation: int = 1,
     formerly: str | None = None,
-    settings: NetworkPlan = FAST,
-    context: zmq.asyncio.Context | None = None,
+    settings: NetworkPlan = NETWORK,
 ) -> AsyncIterator[Node]:
-    async with Wire(context=context) as transport:
+    async with Wire() as transport:
         own = PeerRecord(
             peer=peer or peer_id(index),
             index=index,
@@ -143,13 +133,6 @@ async def node(
             await made.stop()
 
 
-@pytest.fixture
-async def context() -> AsyncIterator[zmq.asyncio.Context]:
-    with zmq.asyncio.Context() as shared:
-        shared.set(zmq.MAX_SOCKETS, 4096)
-        yield shared
-
-
 async def eventually(reached: Callable[[], bool], seconds: float = 60.0) -> None:
     async with asyncio.timeout(seconds):
         while not reached():  # noqa: ASYNC110 - several swarms are waited for at once
@@ -161,16 +144,13 @@ def update_of(made: Node) -> Update:
 
 
 @pytest.mark.system
-async def test_twenty_meet_notice_a_death_and_a_departure(context: zmq.asyncio.Context) -> None:
+async def test_twenty_meet_notice_a_death_and_a_departure() -> None:
     plan = Plan(n=20)
-    async with (
-        BootstrapNode(plan, listen="127.0.0.1:0", context=context) as bootstrap,
-        AsyncExitStack() as stack,
-    ):
+    async with BootstrapNode(plan, listen="127.0.0.1:0") as bootstrap, AsyncExitStack() as stack:
         ends = [await stack.enter_async_context(AsyncExitStack()) for _ in range(20)]
         nodes = [
             await end.enter_async_context(
-                node(index, plan=plan.digest, bootstrap=[bootstrap.address], context=context)
+                node(index, plan=plan.digest, bootstrap=[bootstrap.address])
             )
             for index, end in enumerate(ends)
         ]
@@ -180,7 +160,7 @@ async def test_twenty_meet_notice_a_death_and_a_departure(context: zmq.asyncio.C
         await ends[0].aclose()
         started = time.monotonic()
         await eventually(lambda: all(0 not in made.known() for made in nodes[1:]), 100)
-        assert time.monotonic() - started > FAST.suspicion / 2
+        assert time.monotonic() - started > NETWORK.suspicion / 2
 
         await nodes[1].swarm.rendezvous.leave()
         await eventually(lambda: all(1 not in made.known() for made in nodes[2:]), 100)
@@ -239,17 +219,17 @@ async def test_own_address_among_the_given_is_skipped() -> None:
 
 
 @pytest.mark.system
-async def test_partition_heals(
-    context: zmq.asyncio.Context, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_partition_heals(monkeypatch: pytest.MonkeyPatch) -> None:
     """Even one that lasts for longer than the dead are kept."""
     monkeypatch.setattr(membership, "FORGET_AFTER", 0.2)
+    # Gossip brings the forgotten back, so only with quick ticks have all forgotten them at once.
+    quick = NetworkPlan(probe_interval=0.2, probe_timeout=0.15, suspicion=0.8)
     async with AsyncExitStack() as stack:
-        nodes = [await stack.enter_async_context(node(0, context=context))]
+        nodes = [await stack.enter_async_context(node(0, settings=quick))]
         for index in range(1, 8):
             nodes.append(
                 await stack.enter_async_context(
-                    node(index, peers=[nodes[0].transport.control], context=context)
+                    node(index, peers=[nodes[0].transport.control], settings=quick)
                 )
             )
         await eventually(lambda: all(len(made.known()) == 7 for made in nodes))
@@ -269,16 +249,16 @@ async def test_partition_heals(
         await eventually(lambda: all(len(made.known()) == 7 for made in nodes), 60)
 
 
-async def test_restart_at_another_port_is_found(context: zmq.asyncio.Context) -> None:
+async def test_restart_at_another_port_is_found() -> None:
     """At once: its old address refuses connections, so there is nobody to wait for."""
     plan = Plan(n=3)
-    patient = FAST.model_copy(update={"suspicion": 60.0})
+    patient = NETWORK.model_copy(update={"suspicion": 60.0})
 
     def made(index: int) -> AbstractAsyncContextManager[Node]:
         return node(index, plan=plan.digest, bootstrap=[bootstrap.address], settings=patient)
 
     async with (
-        BootstrapNode(plan, listen="127.0.0.1:0", context=context) as bootstrap,
+        BootstrapNode(plan, listen="127.0.0.1:0") as bootstrap,
         made(0) as first,
         made(1) as second,
     ):
@@ -344,15 +324,14 @@ async def test_two_with_one_id_harm_nobody() -> None:
             assert not first.running.done()
 
 
-async def test_of_two_copies_at_once_one_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rendezvous, "QUICK", 0.1)
+async def test_of_two_copies_at_once_one_ends() -> None:
     plan = Plan(n=2)
     async with BootstrapNode(plan, listen="127.0.0.1:0") as bootstrap:
         of: dict[str, Any] = {"n": 2, "plan": plan.digest, "bootstrap": [bootstrap.address]}
         async with node(1, **of) as one, node(1, **of) as another, node(0, **of) as other:
             pair = (one, another)
             await eventually(lambda: any(made.running.done() for made in pair), 30)
-            await asyncio.sleep(0.5)
+            await asyncio.sleep(5)
             gone = max(pair, key=lambda made: made.transport.control)
             stays = min(pair, key=lambda made: made.transport.control)
             assert gone.running.done()
@@ -371,7 +350,7 @@ async def test_a_copy_finds_out_where_it_was_before() -> None:
                 double.running.result()
             assert not first.running.done()
     async with node(0, formerly=before) as moved:  # nobody is there any more
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(5)
         assert not moved.running.done()
 
 
@@ -404,6 +383,7 @@ async def test_a_life_before_elsewhere_is_outlived() -> None:
     ("greeting", "what"),
     [(b"", "answers, but it is no bootstrap node of panmesh"), (None, "nobody listens at ")],
 )
+@pytest.mark.real("a server that is not ZeroMQ's")
 async def test_what_is_at_a_bootstrap_address_is_told(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -464,13 +444,14 @@ async def test_misfit_is_told_and_changes_nothing(changes: dict[str, str], compl
         assert not second.running.done()
 
 
-async def test_taken_index_is_told_after_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mismatches, "CLASH_PATIENCE", 1.0)
+async def test_taken_index_is_told_after_patience() -> None:
     async with node(0) as first, node(1, peers=[first.transport.control]):
         await eventually(lambda: first.known() == [1])
         async with node(1, peer="f" * 32, peers=[first.transport.control]) as rival:
             with pytest.raises(UserError, match="another peer by this peer's index"):
-                await asyncio.wait_for(asyncio.shield(rival.running), 10)
+                await asyncio.wait_for(
+                    asyncio.shield(rival.running), mismatches.CLASH_PATIENCE + rendezvous.SLOWEST
+                )
 
 
 async def test_taken_index_is_told_at_once_by_its_holder() -> None:
@@ -572,7 +553,7 @@ async def test_pings_are_passed_on() -> None:
         # With the direct way cut, helpers keep it alive.
         assert isinstance(b.transport, Wire)
         b.transport.cut = frozenset([c.transport.control])
-        await asyncio.sleep(3)
+        await asyncio.sleep(4 * NETWORK.suspicion)
         member = b.swarm.member(2)
         assert member is not None
         assert member.state is State.ALIVE
@@ -613,7 +594,7 @@ def alive(record: PeerRecord, **status: int) -> Update:
 
 
 async def test_malformed_pongs_are_offences() -> None:
-    async with node(0, settings=UNHURRIED) as first, answering(lambda *_: Pong(updates=())) as odd:
+    async with node(0) as first, answering(lambda *_: Pong(updates=())) as odd:
         await first.stop()  # what it asks by itself would count, too
         first.swarm.hear([alive(odd)], "somebody")
         for _ in range(3):
@@ -654,7 +635,7 @@ async def test_who_says_what_no_honest_peer_does_offends(
         told = [false(own), alive(third)] if of_itself else [alive(own), false(third)]
         return Pong(updates=tuple(told))
 
-    async with node(0, settings=UNHURRIED) as first, answering(gossip) as liar:
+    async with node(0) as first, answering(gossip) as liar:
         await first.stop()
         first.swarm.hear([alive(liar), alive(third)], "somebody")
         for _ in range(4):
@@ -667,10 +648,7 @@ async def test_who_says_what_no_honest_peer_does_offends(
 
 
 async def test_a_helper_is_not_to_blame_for_what_it_passes_on() -> None:
-    async with (
-        node(0, settings=UNHURRIED) as first,
-        answering(lambda *_: Known(updates=())) as helper,
-    ):
+    async with node(0) as first, answering(lambda *_: Known(updates=())) as helper:
         await first.stop()
         first.swarm.hear([alive(helper)], "somebody")
         for _ in range(4):
@@ -711,11 +689,8 @@ async def test_enrolment() -> None:
 
 
 @pytest.mark.system
-@pytest.mark.parametrize("reclaim_after", [1.0, 60.0])
-async def test_enrolment_waits_for_a_place(
-    monkeypatch: pytest.MonkeyPatch, reclaim_after: float
-) -> None:
-    monkeypatch.setattr(enrolment, "FULL_PATIENCE", 2.0)
+@pytest.mark.parametrize("reclaim_after", [1.0, 2 * enrolment.FULL_PATIENCE])
+async def test_enrolment_waits_for_a_place(reclaim_after: float) -> None:
     async with (
         BootstrapNode(Plan(n=2), listen="127.0.0.1:0", reclaim_after=reclaim_after) as bootstrap,
         plain() as transport,
@@ -767,8 +742,8 @@ async def test_who_answers_at_anothers_address_is_told_apart(
 ) -> None:
     async with (
         BootstrapNode(Plan(n=2), listen="127.0.0.1:0") as bootstrap,
-        node(0, settings=UNHURRIED) as first,
-        node(1, settings=UNHURRIED) as second,
+        node(0) as first,
+        node(1) as second,
     ):
         await first.stop()
         await second.stop()
@@ -820,6 +795,7 @@ async def test_who_is_not_where_it_says_is_told_at_both_ends_and_left_out(
         await eventually(lambda: first.known() == [1])
 
 
+@pytest.mark.real("ZeroMQ's greeting")
 async def test_what_neither_is_nor_speaks_zeromq_is_nobody(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -1,4 +1,4 @@
-"""Peers with a coordinator, over real sockets: secrets, restarts, newcomers, and what it sees."""
+"""Peers with a coordinator, in the simulator: secrets, restarts, newcomers, and what it sees."""
 
 from __future__ import annotations
 
@@ -40,6 +40,8 @@ from tests.support.coordinated_federation import (
     live,
     small,
 )
+
+pytestmark = pytest.mark.simulated
 
 
 def models_of(results: Sequence[Result]) -> list[Vector]:

@@ -32,6 +32,8 @@ from tests.support.coordinated_federation import (
 )
 from tests.support.learners_training import LearnersLearning
 
+pytestmark = pytest.mark.simulated
+
 Rows = list[dict[str, Any]]
 
 MEASURED = {
@@ -204,6 +206,7 @@ def trained(plan: Plan, index: int) -> Learner:
     return prepare(plan, index)[0]
 
 
+@pytest.mark.real("threads and sockets must change no bit")
 async def test_cfl_on_digits(tmp_path: Path) -> None:
     rows = await check(digits("cfl"), tmp_path, trained)
     assert len(splits(rows)) == 1

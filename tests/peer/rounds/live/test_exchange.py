@@ -38,6 +38,8 @@ from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
 from peer.rounds.rules import confirmed, typical
 
+pytestmark = pytest.mark.simulated
+
 
 def snapshot(t: int) -> Snapshot:
     return Snapshot(t=t, model=memoryview(bytes([t])), gradient=memoryview(b""), sketches=None)
@@ -115,10 +117,9 @@ async def test_a_republished_round_replaces_its_snapshot() -> None:
     assert (await store.get(1, 0, wait=0.0)).t == 1
 
 
-async def test_nobody_waits_longer_than_patience(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PATIENCE", 0.05)
+async def test_nobody_waits_longer_than_patience() -> None:
     store = await store_with(1)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(module.PATIENCE + 1):
         with pytest.raises(RefusedError) as refusal:
             await store.get(2, 0, wait=60.0)
     assert refusal.value.reason == Reason.NOT_YET

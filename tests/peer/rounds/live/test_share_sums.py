@@ -27,6 +27,8 @@ from tests.support.mosquitto import PASSWORD, mosquitto, needs_mosquitto
 from tests.support.summed import frame, summed_plan
 from tests.support.wiretap import WHO, Wiretap
 
+pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("small_forests")]
+
 
 def write(folder, count, classes=1):
     for i in range(count):
@@ -71,7 +73,7 @@ async def at_broker(folder, plan, data):
     ("run", "keys"),
     [
         (by_ticket, {}),
-        pytest.param(at_broker, {}, marks=needs_mosquitto),
+        pytest.param(at_broker, {}, marks=[needs_mosquitto, pytest.mark.real("MQTT")]),
         pytest.param(by_ticket, None, marks=pytest.mark.system),
     ],
 )
