@@ -36,7 +36,7 @@ from tests.releases.write import simulate
 from tests.releases.write_first import CASES, compare, federate, plan_of, settings_of, sweep
 from tests.support.faults import copied, killed
 
-pytestmark = [pytest.mark.simulated, pytest.mark.usefixtures("engine_in_this_process")]
+pytestmark = pytest.mark.simulated
 
 STAGES = ["finished", "interrupted"]
 NEW = Path("new.csv")
