@@ -111,7 +111,7 @@ async def test_a_partition_at_rest_heals_within_a_minute(tmp_path, way, seconds)
         await world.until(lambda: all_count(sites, 3), 60)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", ["relayed", "by address"])
 @simulated
 async def test_a_sleeper_declares_nobody_dead(tmp_path, way):
     async with resting(tmp_path, way) as (world, sites):

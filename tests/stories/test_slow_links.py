@@ -31,7 +31,8 @@ def fetch(asker, asked):
 @pytest.mark.parametrize("direction", ["down", "up", "both"])
 @simulated
 async def test_large_messages_arrive_and_nobody_is_dead(tmp_path, direction):
-    async with resting(tmp_path) as (world, sites):
+    hasty = {"probe_timeout": 0.5, "suspicion": 4.0}  # as in a plan that names neither
+    async with resting(tmp_path, network=hasty) as (world, sites):
         slow, *others = sites
         slow.host.bandwidth = RATE
         slow.host.latency = 0.05

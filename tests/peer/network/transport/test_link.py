@@ -47,3 +47,12 @@ def test_slowness_excuses_neither_a_long_silence_nor_a_broken_way():
     arrivals.forget("broken")
     assert arrivals.slow(STALL - 1) == ["silent"]
     assert arrivals.slow(STALL) == []
+
+
+@simulated
+async def test_a_process_that_wakes_gets_a_moment_to_read_its_answer():
+    loop = asyncio.get_running_loop()
+    async with time_limit(10, lambda _: False):
+        loop.now += 60
+        answer = await asyncio.sleep(0.1, "answer")
+    assert answer == "answer"
