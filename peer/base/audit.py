@@ -2,6 +2,9 @@
 
 An entry is written before its message is handed over, and taken back if that fails. So after a
 crash the file may hold a message too many, but never one too few.
+
+At rest, each small write would cost the disk whole blocks. So an *advance* is written for the next
+signs of life, and is replaced by their true entries when it is used up, or when the rest ends.
 """
 
 from __future__ import annotations
@@ -32,6 +35,11 @@ DAMAGED = "damaged"
 """The kind that counts unreadable lines, once the file is written anew without them."""
 ROUTINE = ("presence", "handshake")
 """The kinds that are folded first. They are most of all messages, and would crowd out the rest."""
+REPEATED = (*ROUTINE, "errors")
+"""The kinds that a resting device sends again and again; the last goes to a coordinator."""
+ADVANCE_MESSAGES = 24
+ADVANCE_BYTES = 32_000
+"""An advance for one recipient and kind. It lasts for about five minutes."""
 
 
 class Entry(NamedTuple):
@@ -65,6 +73,9 @@ class Audit:
         self.name_of: Callable[[str], str] = str
         self.spent: Callable[[], float | None] = lambda: None
         self.allowed: frozenset[str] | None = None
+        self.is_resting = False
+        self._advances: dict[tuple[str, str], Entry] = {}  # by recipient and kind
+        self._covered: list[Entry] = []  # not written yet
 
     def __enter__(self) -> Audit:
         self._token = _current.set(self)
@@ -72,6 +83,9 @@ class Audit:
 
     def __exit__(self, *_: object) -> None:
         _current.reset(self._token)
+        if self._advances:
+            with suppress(StateError):  # the advances stay, so nothing is missing
+                self._settle([], {})
         self._close()
 
     def _close(self) -> None:
@@ -80,8 +94,33 @@ class Audit:
         self._file = -1
 
     def add(self, entry: Entry) -> None:
-        """Append an entry."""
-        line = _line(entry).encode()
+        """Append an entry, unless an advance covers it."""
+        if not self.is_resting or entry.kind not in REPEATED:
+            self._settle([entry], {})
+        elif self._is_covered(entry):
+            self._covered.append(entry)
+        else:
+            advance = entry._replace(span="day", messages=ADVANCE_MESSAGES, bytes=ADVANCE_BYTES)
+            self._settle([entry], self._advances | {(entry.to, entry.kind): advance})
+
+    def _is_covered(self, entry: Entry) -> bool:
+        key = (entry.to, entry.kind)
+        sizes = [max(0, old.bytes) for old in (*self._covered, entry) if (old.to, old.kind) == key]
+        fits = len(sizes) <= ADVANCE_MESSAGES and sum(sizes) <= ADVANCE_BYTES
+        return fits and key in self._advances
+
+    def _settle(self, entries: list[Entry], advances: dict[tuple[str, str], Entry]) -> None:
+        """Write what the advances have covered, then `entries`, and go on with these `advances`."""
+        granted = [new for key, new in advances.items() if self._advances.get(key) != new]
+        ended = [old for key, old in self._advances.items() if advances.get(key) != old]
+        # In this order, a write that breaks off leaves no message too few.
+        lines = [*self._covered, *entries, *granted, *map(_taken_back, ended)]
+        self._covered = []
+        self._advances = {}
+        self._append("".join(map(_line, lines)).encode())
+        self._advances = advances
+
+    def _append(self, line: bytes) -> None:
         if self._file < 0:  # not earlier: the state of another release must first be recognised
             self._fold()
         try:
@@ -119,7 +158,17 @@ def record(to: str, kind: str, size: int) -> Callable[[], None]:
         raise StateError(f"the plan lets no message of the kind {kind} leave this device")
     entry = Entry(round(time.time(), 3), "message", audit.name_of(to), kind, 1, size, audit.spent())
     audit.add(entry)
-    return lambda: audit.add(entry._replace(messages=-1, bytes=-size))
+    return lambda: audit.add(_taken_back(entry))
+
+
+def note_rest(*, is_resting: bool) -> None:
+    """Tell the current audit, if there is one, whether its device rests."""
+    if (audit := _current.get()) is not None:
+        audit.is_resting = is_resting
+
+
+def _taken_back(entry: Entry) -> Entry:
+    return entry._replace(messages=-entry.messages, bytes=-entry.bytes)
 
 
 def read_audit(state: Path) -> tuple[list[Entry], int]:

@@ -147,6 +147,7 @@ class Endpoint:
         """
         route, request = answers or (None, None)
         header, payload, is_sent = len(frames[0]), sum(map(len, frames[1:])), False
+        audit.note_rest(is_resting=self.activity.is_resting)
         take_back = audit.record(to, kind_of(message, request), header + payload)
         try:
             routed = frames if route is None else [route, *frames]
