@@ -18,6 +18,7 @@ from tests.support.simulator.seams import simulated
 from tests.support.simulator.status import bootstrap_status
 from tests.support.simulator.world import World
 
+pytestmark = pytest.mark.system
 FITTED = "fitted the common models among"
 GOT = "got the common models of"
 OFTEN = {"pace": 30, "renew": 2}
