@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 
 from peer.base.logs import warn_once
 from tests.support.clocks import installed
+from tests.support.startup import with_startup
 
 # How long an example takes depends on what else the machine does. Every run tries the same
 # examples; --hypothesis-profile explore looks for new ones.
@@ -32,6 +33,8 @@ os.environ |= {"HF_HUB_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
 # No test's traffic goes to this machine's proxy. The tests of proxies start their own.
 for variable in [name for name in os.environ if name.lower().endswith("_proxy")]:
     del os.environ[variable]
+
+os.environ["PYTHONPATH"] = with_startup(os.environ.get("PYTHONPATH", ""))
 
 CLOCK = installed()
 
@@ -63,6 +66,7 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.collect()
         gc.freeze()
+        gc.set_threshold(*gc.get_threshold()[:2], 100)  # as the commands have it
         gc.enable()
 
 

@@ -92,7 +92,7 @@ def bootstrap(
         _option(
             "--reclaim-after",
             "Without tickets: seconds of absence after which a peer's place can go to a new peer, "
-            "if no place is free.",
+            "if no place is free. With a pace, it is at least 20.",
             min=0,
         ),
     ] = 60.0,

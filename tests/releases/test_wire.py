@@ -27,6 +27,7 @@ from peer.storage.checkpoint import newest_checkpoint
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.running.launcher import free_port
 from tests.releases.write_tickets import verdicts_of, write_table
+from tests.support.startup import with_startup
 
 ROOT = Path(__file__).parents[2]
 PLAN = 'n = 2\nrounds = 4\ndata = "own"\nmatching = {l = 1, k = 1}\ntraining.batch = 10\n'
@@ -123,7 +124,7 @@ def starter(code_of, folder):
     def running(commit, command):
         with subprocess.Popen(
             [sys.executable, "-m", *command.split()],
-            cwd=folder, env=os.environ | {"PYTHONPATH": str(code_of(commit))},
+            cwd=folder, env=os.environ | {"PYTHONPATH": with_startup(code_of(commit))},
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         ) as process:  # fmt: skip
             try:

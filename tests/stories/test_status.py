@@ -61,7 +61,8 @@ async def test_a_stop_is_a_fault_only_when_it_pauses_the_others(tmp_path, ticket
 
 @simulated
 async def test_a_full_disk_is_no_wanted_stop(tmp_path, monkeypatch):
-    async with World(tmp_path) as world:
+    # A resting device makes no new file, so the next round is the first to fail.
+    async with World(tmp_path, keys={"pace": 60}) as world:
         *_, c = await learning(world, "abc")
         write = state_module.write_atomically
 

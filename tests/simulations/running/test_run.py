@@ -311,6 +311,7 @@ def test_a_mistake_is_one_line_and_a_hint(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
+@pytest.mark.usefixtures("engine_in_this_process")
 def test_a_run_evaluates_every_few_rounds_and_learns_the_same(tmp_path: Path) -> None:
     (tmp_path / "plan.toml").write_text(changed(PLAN, {"rounds": 5}).to_toml())
     words = "run", str(tmp_path / "plan.toml"), "--evaluate-every", "2", "--out"
