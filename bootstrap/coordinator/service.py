@@ -134,6 +134,7 @@ class Coordinator:
         self._late_pulls = asyncio.Semaphore(1)
         self._ahead = PeersAhead()
         self._pace = Pace(plan)
+        self._hurried_for: set[tuple[int, int]] = set()
         self._changed = asyncio.Event()
         self._waiting = 0
         self._turn = 0
@@ -184,9 +185,7 @@ class Coordinator:
                 f"{'it will catch up' if self.plan.rolls else remedy}",
             )  # fmt: skip
             raise RefusedError(Reason.BEHIND, f"round {self.finished} was the last finished here")
-        if not status.finished and record.index not in self._contacts:
-            # A newcomer has no usable model before the next renewal.
-            self._pace.hurry_to_renewal(self.finished + 1)
+        self._hurry_for(record.index, status.finished)
         self._contacts[record.index] = _Contact(record, self._clock())
         client = Client(record.peer, request.samples, status.finished)
         self._decisions.report(record.index, client)
@@ -206,6 +205,14 @@ class Coordinator:
             chunks, pooled = tuple(split(self._assignment)), self._summaries.pooled(task.round)
         port = self._transport.ports[-1]
         return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
+
+    def _hurry_for(self, index: int, finished: int) -> None:
+        """Hurry to a renewal for a peer that has missed the first one, and so has no usable model.
+        The round that is running may be without it."""
+        is_late = finished < self.plan.rounds and (not finished or finished < self.finished - 1)
+        if is_late and (index, finished) not in self._hurried_for:
+            self._hurried_for.add((index, finished))
+            self._pace.hurry_to_renewal(self.finished + 2)
 
     async def fetch(self, request: Fetch) -> Response:
         """Return a model. Raises RefusedError."""

@@ -390,8 +390,8 @@ def load_model(
             )
         raise UserError(
             f"no peer has finished a round in {state}",
-            "if its peer is running, wait for the first round; else give its --state directory, or "
-            "an exported .safetensors file",
+            "if its peer is running, it has a model within about a minute; else give its --state "
+            "directory, or an exported .safetensors file",
         )
     try:
         card = read_card((state / MODEL_CARD).read_bytes(), state / MODEL_CARD)

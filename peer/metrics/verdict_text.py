@@ -299,7 +299,7 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
     if plan.by_sums and (verdict.has_sums or told.partners):
         return "all, by sums only"
     if verdict.has_sums and (told.partners == () or own + verdict.from_sums > 0.999):
-        return "all, by sums only"
+        return "all, by common models"
     if told.partners is None:
         count = told.bag_size or 0
         return (

@@ -160,6 +160,8 @@ def gain_lines(log: FederationLog) -> list[str]:
     if log.round < (plan.rounds if plan.hides_scores else plan.last) and not summed:
         due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
         due[0] += ", with their verdicts" * (not plan.hides_scores)
+        if not log.round and plan.generation == 1 and plan.table.labels:
+            due.append("A device that has to wait for the others makes a model alone meanwhile")
         due += ["Until then, each device uses its model from before the change"] * (
             plan.generation > 1
         )

@@ -84,7 +84,8 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
     paths = [*(source["paths"] or []), *(source["state"] or [])]
     devices = [own for own in paths if (own / ADMISSION).exists()]
     if not as_json and len(paths) == len(devices) == 1 and not (paths[0] / INVITATIONS).exists():
-        print(f"\nThis is one device's own record. For all: peer --state {paths[0]} status")
+        print("\nThis is one device's own record, which does not look at the node or the others.")
+        print(f"A member sees all by putting --state first: peer --state {paths[0]} status")
     for state in paths if is_named else [settings.state]:
         is_healthy &= not _waits_for_consent(state, says_so=not as_json)
     if not is_healthy:

@@ -42,8 +42,8 @@ def test_models_from_sums_get_their_credit() -> None:
     scores = {"rows": 9, "federated": 0.9, "alone": 0.8, "alone_model": "blend"}
     told = [PeerVerdict(i, Verdict(**scores, parts=own), (1 - i,)) for i, own in enumerate(blends)]
     first, second, counts = lines(Plan(n=4), told)
-    assert first.endswith("learned with all, by sums only")
-    assert "sums" not in second
+    assert first.endswith("learned with all, by common models")
+    assert "all, by" not in second
     assert "models from sums have 60 % of the weight" in counts
 
 
