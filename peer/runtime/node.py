@@ -71,7 +71,7 @@ from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: P
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
 from peer.runtime.start_checks import check_start, in_common
-from peer.runtime.telling import Teller, ending_by
+from peer.runtime.telling import LAST_WORD, Teller, ending_by
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
 from peer.storage.generations import finish_retiring, is_behind
@@ -210,7 +210,7 @@ class Peer:
             start(health.run(transport.activity), "health")
             if self._on_listening is not None:
                 self._on_listening(transport.control)
-            plan, index = await joining.place(self._plan, checkpoint)
+            plan, index = await self._place(joining, state, checkpoint)
             health.plan = plan
             health.index = index
             transport.plan = plan.digest  # for its own requests; others are told to come again
@@ -234,6 +234,25 @@ class Peer:
                 _resume(rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
             return await self._take_part(joining, context, rounds)
+
+    async def _place(
+        self, joining: Joining, state: StateDirectory, checkpoint: Checkpoint | None
+    ) -> tuple[Plan, int]:
+        """Return the plan and an index. A device that has redeemed its ticket and is stopped
+        meanwhile still tries to say so, or the node would show it as dead."""
+        try:
+            return await joining.place(self._plan, checkpoint)
+        except asyncio.CancelledError:
+            if self._settings.is_invited and self._is_stopping():
+                with suppress(TimeoutError, PanmeshError, PlanChanged):
+                    async with asyncio.timeout(LAST_WORD):
+                        plan, _ = await joining.place(self._plan, checkpoint)
+                    joining.transport.plan = plan.digest
+                    nodes = joining.settings.bootstrap
+                    await Teller(joining.transport, nodes, plan, state.condition).end(
+                        Ending.STOPPED
+                    )
+            raise
 
     @asynccontextmanager
     async def _recording_the_end(self, health: HealthFile) -> AsyncIterator[None]:
