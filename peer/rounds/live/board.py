@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from statistics import median_low
@@ -124,10 +125,15 @@ class Board:
         """Return a member's post, however long that takes; None if it will never come."""
         swarm = self._swarm
         request = Collect(topic=topic, wait=min(PATIENCE, self._patience / 2), mean=self.mean)
+        # A member that the swarm does not know is a newcomer, or else was revoked.
+        expected_until = time.monotonic() + self._patience
         while (member := swarm.member(index)) is None or (
             member.state not in (State.DEAD, State.LEFT) and not swarm.is_unreachable(index)
         ):
+            if member is None and time.monotonic() >= expected_until:
+                return None
             if member is not None:
+                expected_until = 0.0
                 record = member.record
                 try:
                     _, chunks = await swarm.transport.request(
