@@ -241,6 +241,7 @@ def _exit_quickly(code: int) -> None:
     Returns if a file is still open: a user's module may count on its being closed at the end.
     """
     threading._shutdown()  # type: ignore[attr-defined]
+    atexit.unregister(gc.freeze)  # a command registers it, and it would hide the open files
     atexit._run_exitfuncs()
     gc.collect()
     with suppress(OSError, ValueError):

@@ -23,7 +23,7 @@ from simulations.running.launcher import FederationProcesses, ManagedProcess, pr
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="forks are for Linux")
 
 PROGRAM = """
-import atexit, gzip, json, os, random, sys, time
+import atexit, gc, gzip, json, os, random, sys, time
 import numpy as np, psutil
 import loaded
 
@@ -35,6 +35,7 @@ if word == "tell":
 elif word == "sleep":
     time.sleep(60)
 elif word == "unclosed":
+    atexit.register(gc.freeze)  # as panmesh's commands do
     loaded.file = gzip.open(sys.argv[2], "wt")
     loaded.file.write("written")
 elif word == "atexit":
