@@ -36,10 +36,13 @@ def test_it(stuck): assert False""",
 def run(command: list[str], **environment: str) -> subprocess.CompletedProcess[str]:
     """Run a command until it and all that it started have closed their output."""
     own = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST")}
-    return subprocess.run(
-        command, cwd=ROOT, env=own | environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        text=True, timeout=60, check=False,
-    )  # fmt: skip
+    try:
+        return subprocess.run(
+            command, cwd=ROOT, env=own | environment, stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT, text=True, timeout=60, check=False,
+        )  # fmt: skip
+    except subprocess.TimeoutExpired as error:
+        pytest.fail(f"it did not end, and printed:\n{os.fsdecode(error.output or b'')}")
 
 
 def steps(script: str) -> subprocess.CompletedProcess[str]:
@@ -90,7 +93,9 @@ def test_a_step_that_fails_or_hangs_fails_the_run(script: str, verdict: str) -> 
     ],
 )
 def test_a_test_that_hangs_ends_and_fails(tmp_path: Path, hang: str, workers: int) -> None:
-    done = session(tmp_path, HANGS[hang], "--timeout=0.3", f"-n{workers}", "--dist=loadfile")
+    # On a busy machine, a shorter limit would strike while a worker writes or sends its reports.
+    limit = 3 if workers else 0.3
+    done = session(tmp_path, HANGS[hang], f"--timeout={limit}", f"-n{workers}", "--dist=loadfile")
     assert done.returncode != 0, done.stdout
     assert re.search("Timeout|outlasted its timeout", done.stdout), done.stdout
     assert "replacing crashed worker" not in done.stdout  # the new one would try the test again
