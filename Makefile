@@ -34,7 +34,7 @@ export OMP_NUM_THREADS ?= 1
 unexport PYTHONDONTWRITEBYTECODE
 # One worker runs a whole file: its tests share fixtures. WORKERS=0 runs all in one process.
 WORKERS ?= 2
-PARALLEL := --numprocesses $(WORKERS) --dist loadfile
+PARALLEL := --numprocesses $(WORKERS) --dist loadfile --warm-starts
 
 .PHONY: demo dev test system slow soak studies lowest newest installs check docker docker-short \
 	docs dist clean

@@ -11,6 +11,8 @@ import pytest
 from peer.plan import Plan
 from simulations.engine.children import environment
 
+pytestmark = pytest.mark.cold("Python's own search path is what is tested")
+
 SIMULATE = str(Path(sys.executable).with_name("simulate"))
 PLAN = Plan(n=2, rounds=1, method="random", model="custom", partition={"train_per_peer": 20})
 MINE = """

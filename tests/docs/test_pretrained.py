@@ -33,11 +33,16 @@ def block(heading, kind="console"):
 
 
 @pytest.fixture(autouse=True)
-def _as_a_user(tmp_path, monkeypatch):
+def _as_a_user(tmp_path, monkeypatch, model_hub):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
     monkeypatch.setenv("PANMESH_CACHE", str(tmp_path / "cache"))
-    monkeypatch.delenv("HF_HUB_OFFLINE")
+
+
+def words_of(line):
+    """Return the words that a shell makes of a line. Without the shell, a start can be warm."""
+    expansion = ["bash", "-c", rf"printf '%s\n' {line}"]
+    return subprocess.check_output(expansion, text=True).splitlines()
 
 
 def run(text):
@@ -47,7 +52,7 @@ def run(text):
     farms, printed = [], ""
     with ExitStack() as stack:
         for line in re.findall(r"^\$ (.*)", text, flags=re.M):
-            command = ["bash", "-c", f"exec {line}"]
+            command = ["bash", "-c", f"exec {line}"] if ">" in line else words_of(line)
             if line.endswith(("# keeps running", "# at a farm")):
                 process = stack.enter_context(subprocess.Popen(command))
                 stack.callback(process.kill)

@@ -68,6 +68,7 @@ async def ask_index(where: str, peer: str) -> int:
     return reply.index
 
 
+@pytest.mark.cold("it measures the memory")
 def test_starts_fast_and_small_and_ends_at_sigterm(plan: Path) -> None:
     with started("--plan", str(plan), *FREE) as process:
         line = first_line(process)

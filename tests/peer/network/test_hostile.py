@@ -71,6 +71,9 @@ from tests.support.adversary import (
     ready,
 )
 
+pytestmark = pytest.mark.cold("they measure the memory")
+
+
 # What a hostile peer answers.
 
 Lie = Callable[[Reply, list[bytes]], Messages]

@@ -1,0 +1,70 @@
+"""A warm start differs from a cold one only by the libraries that it has already."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.startup import with_startup
+from tests.support.warm.client import use
+from tests.support.warm.plugin import served
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="forks are for Linux")
+
+PROGRAM = """
+import json, os, signal, sys, time
+if sys.argv[1] == "sleep":
+    time.sleep(60)
+left_open = open("file", "a")
+left_open.write("written ")
+seen = [
+    sys.argv, sys.orig_argv, sys.path, __name__, os.getcwd(), os.environ["OWN"], os.getppid(),
+    os.getpgrp() == os.getpid(), os.getsid(0) == os.getpid(), sorted(os.listdir("/proc/self/fd")),
+    str(signal.getsignal(signal.SIGINT)), sys.stdout.line_buffering, input(),
+]
+print(json.dumps({"warm": "colorsys" in sys.modules, "seen": seen}))
+sys.exit("its last words")
+"""
+
+
+@pytest.fixture
+def client(tmp_path):
+    (tmp_path / "peer.py").write_text(PROGRAM)
+    with served(["colorsys"]) as made:
+        use(made)
+        yield made
+        use(None)
+
+
+def run(folder, variables, **options):
+    done = subprocess.run(
+        [sys.executable, "-m", "peer", "two words"], cwd=folder, input="Süd", text=True,
+        env=os.environ | {"OWN": "a=b"} | variables, capture_output=True, check=False, **options,
+    )  # fmt: skip
+    assert (done.returncode, done.stderr) == (1, "its last words\n")
+    return json.loads(done.stdout)
+
+
+@pytest.mark.parametrize("options", [{}, {"process_group": 0}, {"start_new_session": True}])
+def test_a_fork_sees_and_leaves_what_a_new_process_does(client, tmp_path, options):
+    warm = run(tmp_path, {}, **options)
+    use(None)
+    cold = run(tmp_path, {}, **options)
+    assert (warm["warm"], cold["warm"]) == (True, False)
+    assert warm["seen"] == cold["seen"]
+    assert (tmp_path / "file").read_text() == "written written "
+
+
+def test_a_fork_dies_of_a_signal_as_a_child(client, tmp_path):
+    with subprocess.Popen([sys.executable, "-m", "peer", "sleep"], cwd=tmp_path) as process:
+        process.terminate()
+    assert process.returncode == -signal.SIGTERM
+
+
+def test_what_is_read_at_the_start_makes_it_cold(client, tmp_path):
+    assert not run(tmp_path, {"PYTHONHASHSEED": "7"})["warm"]
+    (tmp_path / "sitecustomize.py").touch()
+    assert not run(tmp_path, {"PYTHONPATH": with_startup(tmp_path)})["warm"]
