@@ -64,8 +64,8 @@ from peer.network.wire.messages import (
 )
 from peer.network.wire.vectors import WIDTH, decode_vector, encode_vector
 from peer.plan import Plan
+from peer.plan.quorum import quorum_of_round
 from peer.rounds.assignment import ClusterAssignment
-from peer.rounds.live.attendance import quorum_of_round
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import RESTING_PATIENCE

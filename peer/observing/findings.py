@@ -16,6 +16,7 @@ from peer.network.wire.devices import AWAITS_CONSENT
 from peer.network.wire.stuck import MEETING, stuck_causes
 from peer.observing.presence import GONE, NO_MEMBER, Presence, Sighting
 from peer.plan import Plan
+from peer.plan.quorum import quorum_of_round
 from peer.plan.tables.common import LEAST_MEMBERS
 
 PAUSED: Final = "paused"
@@ -29,7 +30,8 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.AWAITS_COMPANY: "the rounds are paused, because too few other devices are within reach",
     Cause.AWAITS_COORDINATOR: "the rounds are paused, because the coordinator does not answer",
     Cause.AWAITS_THREE: f"a fit of the common models waits until {LEAST_MEMBERS} members are "
-    "running together; start or invite another",
+    "running together; start or invite another. Any earlier fit stays in use, with the rows of "
+    "its time",
     Cause.AWAITS_LISTED: "no sum is joined until two of the owner's --members are running",
     Cause.AWAITS_CONTRIBUTORS: "the next fit waits for {members}, whose rows it would lose; the "
     "present models stay in use. Start them, or revoke a member that is gone for good",
@@ -100,11 +102,9 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
     absent = [index for index, seen in members.items() if seen.presence in GONE]
     running = len(members) - len(absent)
     front = max((seen.round for seen in members.values()), default=0)
-    needed = 1
+    needed = quorum_of_round(plan, front + 1).least
     if not front and len(members) >= plan.quorum:
         needed = plan.quorum
-    elif plan.until == "open" and front >= plan.rounds and _needs_company(plan):
-        needed = min(LEAST_MEMBERS, plan.places) if plan.by_sums else 2
     if running >= needed or not members:
         return None
     why = "no device is running"
@@ -112,10 +112,6 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
         why = f"it needs {needed} running devices, and has {running}"
     remedy = f"it waits for {peer_names(plan, absent)}" if absent else "more must join"
     return Finding(PAUSED, f"learning is paused: {why}; {remedy}", is_stuck=True)
-
-
-def _needs_company(plan: Plan) -> bool:
-    return not (plan.traits.is_alone or plan.epsilon)
 
 
 def _noticed(

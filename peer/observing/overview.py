@@ -71,6 +71,8 @@ def state_line(log: FederationLog) -> str:
         return f"{states or 'no device yet'}; {when}"
     since = " since the federation was changed" * (plan.generation > 1)
     pace = f", one every {duration(plan.pace)}" if plan.pace and log.round >= plan.rounds else ""
+    if not log.members:
+        return f"{states}; the last round was {log.round}{since}"
     return (
         f"{states}; round {round_of(plan, log.round)}{since}{', paused' if _rests(log) else pace}"
     )
@@ -179,8 +181,13 @@ def method_line(log: FederationLog) -> str:
 
 
 def former_lines(log: FederationLog) -> list[str]:
-    """Return a sentence about former members that the others' models have learned from."""
+    """Return what a former member can do, or else what the others' models hold of such ones."""
     plan = log.plan
+    if log.partial and log.peers and all(log.presence(i) in FORMER for i in log.peers):
+        return [
+            "This device is no longer a member, and any model of it stays usable. To join again, "
+            "start it with a new ticket and the same --state."
+        ]
     former = [i for i in log.peers if log.presence(i) in FORMER and log.sighting(i).round]
     if not former or log.partial or plan.traits.is_alone:
         return []

@@ -222,3 +222,14 @@ async def test_a_night_off_is_said_and_is_no_fault(tmp_path):
         assert said.code == peer_status(a.state).code == 0
         assert "hold the rows of large, a, b, c since " in said.text
         assert "the next fit waits for large" in said.text
+
+
+@simulated
+async def test_a_revoked_device_is_told_how_to_join_again(tmp_path):
+    async with World(tmp_path) as world:
+        *_, c = await learning(world, "abc")
+        world.revoke(c)
+        await world.until(lambda: not c.is_running)
+        said = peer_status(c.state)
+        assert "paused" not in said.text
+        assert "start it with a new ticket and the same --state" in said.text

@@ -226,10 +226,6 @@ class ListedCredentials(Credentials):
             self.doubt.note(Cause.NODE_BEHIND if is_listed else Cause.UNKNOWN_TO_NODE)
             raise ProtocolError("a member list that lacks what the bootstrap node signed before")
 
-    def is_revoked(self, peer: str) -> bool:
-        """Tell whether the id of a key or a ticket is revoked, rather than merely unknown."""
-        return peer in self._revoked
-
     def objection(self, record: PeerRecord) -> str:
         """Also object to a record from before its device was given another index."""
         device = self.device(record.peer)

@@ -297,6 +297,10 @@ class Credentials:
         """Return whether a peer, given its id, may be a member."""
         return not self._why_not(peer)
 
+    def is_revoked(self, peer: str) -> bool:
+        """Tell whether the id of a key or a ticket is revoked, rather than merely unknown."""
+        return peer in self._revoked
+
     def name_of(self, peer: str) -> str:
         """Return the name by which a peer is listed; "" without one."""
         return self._names.get(peer, "")

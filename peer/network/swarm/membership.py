@@ -267,6 +267,8 @@ class Membership:
         for update in updates:
             if not self._within_reach(update.record.index):
                 continue
+            if self._is_revoked(update.record) and not self.fabrication(update):
+                continue  # an honest sender may hear of a revocation a moment later
             if lie := self._lie(update):
                 lies.append(lie)
             elif update.record.peer == self.own.record.peer:
@@ -274,6 +276,9 @@ class Membership:
             else:
                 self._hear_of_other(update, now)
         return lies
+
+    def _is_revoked(self, record: PeerRecord) -> bool:
+        return self._credentials is not None and self._credentials.is_revoked(record.peer)
 
     def _within_reach(self, index: int) -> bool:
         return self._reach is None or index in self._reach or index == self.own.record.index

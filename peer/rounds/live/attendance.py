@@ -7,10 +7,8 @@ import time
 from collections.abc import Callable
 
 from peer.base.condition import Cause
-from peer.base.quorum import Quorum
 from peer.network.security.member_list import ListedCredentials
-from peer.plan import Plan
-from peer.plan.periods import OPEN
+from peer.plan.quorum import quorum_of_round
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.rounds.live.company import lacks_listed
 from peer.rounds.live.context import LOOK, PeerContext
@@ -19,17 +17,6 @@ log = logging.getLogger(__name__)
 
 ACQUAINTANCE = 3.0
 """Seconds in which a peer that comes to a running federation surely hears of all its members."""
-
-
-def quorum_of_round(plan: Plan, t: int) -> Quorum:
-    """Return the devices that round t needs, once the federation has begun.
-
-    [choice] Open rounds after round T fade: a device that is offline for a night would replace all
-    that it has learned with others by what it can learn alone.
-    """
-    if plan.until != OPEN or t <= plan.rounds or plan.epsilon or plan.traits.is_alone:
-        return Quorum(1)
-    return Quorum(LEAST_MEMBERS if plan.by_sums and plan.n != 2 else 2)
 
 
 def has_company(context: PeerContext, t: int) -> bool:
