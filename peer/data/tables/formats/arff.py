@@ -24,7 +24,8 @@ _ATTRIBUTE = re.compile(rf"@attribute\s+({_QUOTED}|[^\s{{]+)\s*(.*)", re.I)
 _TOKEN = re.compile(rf"""{_QUOTED}|%.*|[{{}}'"]|[^\s,%{{}}'"]+""")
 """Weka's ArffLoader parts at commas and at all blanks, and begins a comment at any %."""
 _SPECIAL = re.compile(r"""['"%{]""")
-_CELL = re.compile(rf"""\s*+({_QUOTED}|(?!['"])(?:(?!\s%)[^,])*+)\s*+(,|%.*|$)""")
+# The group is atomic, since before Python 3.11.5 a possessive repeat keeps part of a failed try.
+_CELL = re.compile(rf"""\s*+({_QUOTED}|(?!['"])(?>(?!\s%)[^,])*+)\s*+(,|%.*|$)""")
 _DATE = re.compile(rf"date\s+({_QUOTED}|[^\s%]+)", re.I)
 _FIELDS = {
     "yy": "%y", "y": "%Y", "MMM": "%b", "MMMM": "%B", "M": "%m", "d": "%d", "D": "%j", "H": "%H",

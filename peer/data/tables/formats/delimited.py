@@ -287,7 +287,8 @@ class _Cursor:
                 text, sep = self.data[start : self.at].decode(), re.escape(self.separator)
                 cell = rf' *+(?:"(?:[^"]|"")*+" *+|(?!")[^{sep}\n]*+)'
                 title = len(row) == 1 and self.line == line and self.separator != _NONE
-                if title or re.fullmatch(rf"{cell}(?:{sep}{cell})*+\n?", text):
+                # Before Python 3.11.5, a plain group would keep part of a failed repeat.
+                if title or re.fullmatch(rf"{cell}(?>{sep}{cell})*+\n?", text):
                     return row
             why = "a closing quote is followed by more than a separator"
         elif "end of data" in why or self.line > line:
