@@ -119,7 +119,8 @@ def interpret(words):
     """Do what `python WORDS` does."""
     sys.orig_argv = [sys.executable, *words]
     named = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
-    sys.path[:] = [*(str(Path(folder).absolute()) for folder in named), *STANDARD_PATH]
+    folders = [str(Path(folder).absolute()) for folder in named]
+    sys.path[:] = dict.fromkeys([*folders, *STANDARD_PATH])
     importlib.invalidate_caches()
     sys.modules["__main__"] = program = ModuleType("__main__")
     match words:
