@@ -26,6 +26,8 @@ VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 INSTALL := $(PIP) install --constraint constraints.txt
+# The pip that comes with Python 3.11 takes twice as long. Later ones print setuptools' warnings.
+FAST_PIP := 'pip>=25.3,<26.2'
 RUNTIME := $(VENV)/.runtime
 DEV := $(VENV)/.dev
 # One thread a process: the tests start many processes, and threads that compete slow all of them.
@@ -34,7 +36,7 @@ export OMP_NUM_THREADS ?= 1
 unexport PYTHONDONTWRITEBYTECODE
 # One worker runs a whole file: its tests share fixtures. WORKERS=0 runs all in one process.
 WORKERS ?= 2
-PARALLEL := --numprocesses $(WORKERS) --dist loadfile --warm-starts
+PARALLEL := --numprocesses $(WORKERS) --dist loadfile --no-loadscope-reorder --warm-starts
 
 .PHONY: demo dev test system slow soak studies lowest newest installs check docker docker-short \
 	docs dist clean
@@ -101,6 +103,7 @@ $(BIN)/python:
 
 $(RUNTIME): pyproject.toml constraints.txt | $(BIN)/python
 	@echo "make: installing torch into $(VENV) (once; a few minutes)"
+	@$(INSTALL) $(FAST_PIP)
 	@$(INSTALL) $(if $(TORCH_INDEX),--index-url $(TORCH_INDEX)) torch
 	@echo "make: installing panmesh into $(VENV)"
 	@$(INSTALL) --editable .

@@ -38,6 +38,18 @@ os.environ["PYTHONPATH"] = with_startup(os.environ.get("PYTHONPATH", ""))
 
 CLOCK = installed()
 
+LONG_FILES = (
+    "tests/stories/",
+    "tests/releases/",
+    "tests/docs/",
+    "tests/test_own_names.py",
+    "tests/test_extending.py",
+    "tests/soak/",
+    "tests/simulations/scenarios/real/",
+    "tests/simulations/test_",
+)
+"""These run first, so that no worker begins one of them when the others are about to end."""
+
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has its background jobs ignore Ctrl-C, and whatever they start: tests send it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -51,6 +63,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Let `system`, `soak` and `study` imply `slow`, before -m selects."""
+    items.sort(key=lambda item: not item.nodeid.startswith(LONG_FILES))
     for item in items:
         if any(map(item.get_closest_marker, ("system", "soak", "study"))):
             item.add_marker(pytest.mark.slow)

@@ -22,7 +22,7 @@ SERVER = "warm-server"
 MODULES = re.compile(r"(peer|bootstrap|simulations|tests\.peer)(\..+)?")
 PROGRAMS = re.compile(r"from (\w+\.cli\.main|multiprocessing\.spawn) import \w+; \w+\([^()]*\)")
 SCRIPTS = {Path(sys.executable).with_name(name) for name in ("peer", "bootstrap", "simulate")}
-READ_AT_START = re.compile(r"PYTHON(?!PATH)|LANG|LC_|TZ$|OMP_|HF_|LD_|ATEN_|MKL_CBWR|NPY_")
+READ_AT_START = re.compile(r"PYTHON(?!PATH|UNBUF)|LANG|LC_|TZ$|OMP_|HF_|LD_|ATEN_|MKL_CBWR|NPY_")
 """Variables that Python or a library reads once, so that a fork cannot have other values."""
 
 _PR_SET_CHILD_SUBREAPER = 36
@@ -61,7 +61,11 @@ class Client:
         variables = dict(os.environ)
         if call.variables is not None:
             variables = dict(os.fsdecode(line).split("=", 1) for line in call.variables)
-        words = _words_for_python([*map(os.fsdecode, call.words)], variables)
+        command = [*map(os.fsdecode, call.words)]
+        namespace = None
+        if command[:3] == ["ip", "netns", "exec"]:
+            namespace, *command = command[3:]
+        words = _words_for_python(command, variables)
         is_special = call.preexec_fn or call.uid or call.gid or call.umask >= 0
         if not words or is_special or _fixed(variables) != self._fixed:
             return _fork_exec(*arguments)
@@ -72,6 +76,7 @@ class Client:
         descriptors |= {number: number for number in call.passed if number != call.errors}
         request = {
             "words": words,
+            "namespace": namespace,
             "variables": variables,
             "cwd": str(Path(os.fsdecode(call.cwd or ".")).absolute()),
             "numbers": [*descriptors],

@@ -25,7 +25,7 @@ MOST_DESCRIPTORS = 64
 NAME = Path("/proc/self/comm")
 STANDARD_PATH = sys.path[2:]
 """Without the working directory and the one folder of the server's PYTHONPATH."""
-STARTS_OTHERS = re.compile(r"^-m simulations$|^-c from simulations|/simulate ")
+STARTS_OTHERS = re.compile(r"(-P )?-m simulations |-c from simulations|\S+/simulate ")
 
 
 def serve(connection):
@@ -66,6 +66,9 @@ def take_over(request, received):
         os.setsid()
     else:
         os.setpgid(0, request["group"])
+    if request["namespace"]:
+        with Path("/run/netns", request["namespace"]).open("rb") as namespace:
+            assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
     os.chdir(request["cwd"])
     os.environ.clear()
     os.environ.update(request["variables"])
@@ -83,7 +86,7 @@ def take_over(request, received):
 
 def with_own_server(words):
     """Give `simulate` a server for its workers: a process can adopt only its own descendants."""
-    if not STARTS_OTHERS.search(" ".join(words[:2])):
+    if not STARTS_OTHERS.match(" ".join(words)):
         return words
     ours, theirs = pair()
     if os.fork():
@@ -100,16 +103,17 @@ def with_own_server(words):
 
 def open_streams():
     """Python chooses a stream's buffering when it starts, by what the stream is then."""
+    is_unbuffered = bool(os.environ.get("PYTHONUNBUFFERED"))
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         former = getattr(sys, name)
-        buffering = 0 if number and former.write_through else -1
+        buffering = 0 if number and is_unbuffered else -1
         stream = io.TextIOWrapper(
             os.fdopen(number, "wb" if number else "rb", buffering, closefd=False),
             former.encoding,
             former.errors,
             newline="\n",
             line_buffering=name == "stderr" or os.isatty(number),
-            write_through=former.write_through,
+            write_through=is_unbuffered,
         )
         setattr(sys, name, stream)
         setattr(sys, f"__{name}__", stream)
