@@ -155,7 +155,8 @@ class Promises:
         if self._plan.epsilon:
             return
         present = {site.rounds.index for site in sites}
-        assert not set(edition.members) < present, f"only {edition.members} of {present} count"
+        if present.issuperset(edition.weighty):  # or else an absent site's rows keep them in use
+            assert set(edition.members) == present, f"only {edition.members} of {present} count"
         if self._world.has_tickets:
             devices = sites[0].rounds.swarm.transport.credentials.members.devices
             revoked = {device.card.peer for device in devices if device.revoked}
