@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from peer.errors import UnreachableError
-from peer.network.wire.messages import FetchStart, shared
+from peer.network.wire.messages import FetchStart, State, shared
 from tests.stories.test_rest import all_count, resting
 from tests.support.simulator.seams import simulated
 
@@ -71,3 +71,32 @@ async def test_a_slow_member_hides_no_death_of_another(tmp_path):
         world.cut(victim)
         await world.until(lambda: all_count([asker, bystander], 2), 16)
         assert await transfer == SIZE
+
+
+@simulated
+async def test_one_stalled_connection_to_a_slow_member_loses_nobody(tmp_path, monkeypatch):
+    """On a full link, TCP can starve one connection, and no new one gets through its handshake."""
+    async with resting(tmp_path) as (world, (slow, starved, *helpers)):
+        slow.host.bandwidth = RATE
+        transfers = [fetch(other, slow) for other in (starved, *helpers)]
+        await world.wait(20)
+        transfers.pop(0).cancel()
+        transport = starved.rounds.swarm.transport
+        record = slow.rounds.swarm.own.record
+        request = transport.request
+
+        async def stalled(address, message, **options):
+            if address not in (record.control, record.data):
+                return await request(address, message, **options)
+            await asyncio.sleep(options["timeout"])
+            raise UnreachableError("no answer")
+
+        with monkeypatch.context() as patch, transport.activity.working():
+            patch.setattr(transport, "request", stalled)
+            patch.setattr(transport, "what_answers", lambda _, seconds: asyncio.sleep(seconds))
+            patch.setattr(transport.arrivals, "note_slow", lambda *_: None)
+            for _ in range(45):
+                await world.wait(1)
+                assert starved.rounds.swarm.member(record.index).state is State.ALIVE
+                assert not starved.rounds.swarm.is_unreachable(record.index)
+        assert set(await asyncio.gather(*transfers)) == {SIZE}

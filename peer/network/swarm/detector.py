@@ -105,16 +105,18 @@ class Detector:
         """Ping a member for another. Raises RefusedError when it is unknown or does not answer."""
         if (target := request.target) == GREETING.target:
             return Pong(updates=())
-        found = [m.record for m in self._view.members() if m.record.control == target]
+        found = [m for m in self._view.members() if m.record.control == target]
         if not found:
             raise RefusedError(Reason.UNREACHABLE, "not known here")
+        # Where several say that they are at one address, whoever answers is passed on.
+        of = found[0].record.peer if len(found) == 1 else None
         try:
-            # Where several say that they are at one address, whoever answers is passed on.
-            of = found[0].peer if len(found) == 1 else None
             return await self._view.ping(
                 target, (self._view.own,), self._view.settings.probe_timeout, of=of
             )
         except (UnreachableError, ProtocolError):
+            if of in self._slow_members():  # its bytes arrive here, and perhaps nowhere else
+                return Pong(updates=(found[0],))
             raise RefusedError(Reason.UNREACHABLE) from None
 
     async def run(self, start: Start, formerly: str | None) -> None:
@@ -258,10 +260,13 @@ class Detector:
         silent = contact is _Contact.SILENCE
         patience = self._view.settings.probe_timeout
         answer = await self._transport.what_answers(address, patience) if silent else None
-        if answer is Answer.ZEROMQ or (silent and target.peer in self._slow_members()):
+        arrivals = self._transport.arrivals
+        now = time.monotonic()
+        is_full = any(arrivals.may_be_full(own, now) for own in (target.control, target.data))
+        if answer is Answer.ZEROMQ or (silent and is_full):
             self._membership.slow(target.peer, address)
         elif silent or contact is _Contact.ANOTHER:
-            self._membership.absent(target.peer, address, time.monotonic())
+            self._membership.absent(target.peer, address, now)
 
     async def _ask_helper(self, helper: PeerRecord, target: PeerRecord) -> bool | None:
         """Return whether a helper heard the target; None when the helper did not answer itself."""

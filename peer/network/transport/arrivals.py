@@ -44,11 +44,13 @@ class Arrivals:
 
     def __init__(self) -> None:
         self._slow_at: dict[str, float] = {}
+        self._queued_at: dict[str, float] = {}  # the same, but kept longer
         self._trickled = -math.inf
 
     def note_slow(self, address: str, now: float) -> None:
         """Note a late answer to a ping."""
         self._slow_at[address] = now
+        self._queued_at[address] = now
 
     def note_trickle(self, address: str, now: float) -> None:
         """Note bytes of a reply that trickles in."""
@@ -67,3 +69,9 @@ class Arrivals:
         """Return the addresses whose silence may be a stall."""
         self._slow_at = {where: at for where, at in self._slow_at.items() if now < at + STALL}
         return list(self._slow_at)
+
+    def may_be_full(self, address: str, now: float) -> bool:
+        """Tell whether the link to an address may be so full that no handshake gets through."""
+        since = now - LONGEST_QUEUE
+        self._queued_at = {where: at for where, at in self._queued_at.items() if at > since}
+        return address in self._queued_at
