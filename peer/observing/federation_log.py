@@ -306,9 +306,10 @@ class FederationLog:
 
     @property
     def round(self) -> int:
-        """The round that all living peers have finished; without any, the latest of anybody."""
+        """The round that all learning peers have finished; without any, the latest of anybody."""
         seen = self._seen.values()
-        living = [own.round for own in seen if own.presence in HERE and own.round]
+        inside = [own for own in seen if own.presence in HERE and not own.is_outside]
+        living = [own.round for own in inside if own.round]
         return min(living) if living else max((own.round for own in seen), default=0)
 
     def last(self, index: int) -> MetricRow | None:

@@ -66,11 +66,14 @@ class Teller:
     async def _keep_told(self, address: str) -> None:
         condition = self._condition
         told: object = None
+        connected_at = None
         due = -math.inf
         retry = LOOK
         while True:
             current = (condition.notices, condition.fit, condition.has_begun)
-            if current != told or time.monotonic() >= due:
+            # Behind a new connection may be a node that was restored, and has forgotten.
+            may_be_new = self._transport.connected_at(address) != connected_at
+            if current != told or may_be_new or time.monotonic() >= due:
                 try:
                     await self._tell(address)
                 except (UnreachableError, ProtocolError, RefusedError) as error:
@@ -82,6 +85,7 @@ class Teller:
                     due = time.monotonic() + RECEIPT_INTERVAL
                     retry = LOOK
                 told = current
+                connected_at = self._transport.connected_at(address)
             await self._transport.activity.pause(LOOK, RESTING_LOOK)
 
     async def _tell(self, address: str, ending: Ending | None = None) -> None:

@@ -233,3 +233,31 @@ async def test_a_revoked_device_is_told_how_to_join_again(tmp_path):
         said = peer_status(c.state)
         assert "paused" not in said.text
         assert "start it with a new ticket and the same --state" in said.text
+
+
+@simulated
+async def test_a_restored_node_soon_knows_of_a_fault_again(tmp_path):
+    async with World(tmp_path) as world:
+        *_, c = await learning(world, "abc")
+        backup = world.node.back_up()
+        c.write(20)
+        for pause in (60, 40, 45):  # at other moments between two of the device's checks
+            await world.wait(pause)
+            await world.node.restore(backup)
+            world.node.start()
+            await world.wait(10)
+            assert "c: the table has lost most of its rows" in (await status_of(world)).text
+
+
+@simulated
+async def test_the_round_is_that_of_the_learners_and_the_next_fit_is_named(tmp_path):
+    async with World(tmp_path, keys={"pace": 60}) as world:
+        a, b, c = await learning(world, "abc")
+        await c.stop()
+        c.write(20)
+        c.start()
+        await world.wait(180)
+        said = await status_of(world)
+        assert said.summary["round"] == a.round == b.round
+        renewal = world.plan.periods.end_of(a.round + 1)
+        assert f"calls for a new fit at the next renewal, in round {renewal}" in said.text

@@ -136,6 +136,11 @@ class Client:
                 link.fail(UnreachableError(f"{shown_address(address)} was given up"))
                 self._retire(link)
 
+    def connected_at(self, address: str) -> float | None:
+        """See `Transport.connected_at`."""
+        link = self._links.get(address)
+        return None if link is None or link.tunnel is None else link.tunnel.opened
+
     def keep(self, address: str) -> None:
         """See `Transport.keep`."""
         if (link := self._links.get(address)) is not None:

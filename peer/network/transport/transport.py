@@ -167,6 +167,10 @@ class Transport(Endpoint):
         """Close the connections to `address`; requests on them become unreachable."""
         self._client.forget(address)
 
+    def connected_at(self, address: str) -> float | None:
+        """Return the monotonic time at which the tunnel to `address` opened; None without one."""
+        return self._client.connected_at(address)
+
     def keep(self, address: str) -> None:
         """Count the connection to `address` as used now, so that it is not closed as idle."""
         self._client.keep(address)

@@ -89,7 +89,7 @@ class Fitting:
         else:
             models = holding.described(common, self._founders)
         if (successor := holding.as_successor(models)) is None:
-            log.info("the common models stay: a new fit lacks rows that they have")
+            log.info("the common models stay: a new fit lacks rows of members that are absent")
             return Outcome.INFERIOR
         await holding.take(successor, Given.of(site))
         log.info(
