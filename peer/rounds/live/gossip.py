@@ -135,7 +135,9 @@ class GossipRounds(LiveRounds):
             await self.swarm.changed(LOOK)
         if self.plan.network.staleness == "async":  # those may be any number of rounds apart
             return t
-        return await self._keep_up(t)
+        first = await self._keep_up(t)
+        self._pace.skip(t, first)
+        return first
 
     async def _begin(self) -> int:
         """Wait until the federation has begun, and return the round to run next."""

@@ -36,6 +36,11 @@ class Pace:
             self._hurried_until = max(self._hurried_until, self._plan.periods.end_of(t))
             self.look()
 
+    def skip(self, t: int, first: int) -> None:
+        """Note that round `first` is next instead of t. A hurry must still end with a renewal."""
+        if t <= self._hurried_until < first:
+            self.hurry_to_renewal(first)
+
     def asked_for(self, t: int) -> None:
         """Note that another peer waits for this peer's snapshot of round t."""
         if t == self._next and self._plan.network.staleness != "async":

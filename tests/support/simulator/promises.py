@@ -202,9 +202,10 @@ class Promises:
             contributors = site.rounds.sums.holding.edition.contributors
             assert said.fits.get(site.rounds.index) == contributors, f"of {site}: {said.text}"
             if site.rounds.index not in contributors and not self._plan.epsilon:
-                assert any(site.rounds.index in wait["peers"] for wait in waits), (
-                    f"{site} waits untold: {said.text}"
-                )
+                # A pause of all is told once, with those who are awaited.
+                is_told = "learning is paused" in said.text and not self._can_learn
+                is_told |= any(site.rounds.index in wait["peers"] for wait in waits)
+                assert is_told, f"{site} waits untold: {said.text}"
             if self._leaves_out_class(site):
                 assert NEW_CLASS in said.text, f"a class of {site} is left out: {said.text}"
 
