@@ -6,7 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress, suppress
 from pathlib import Path
 
 import pytest
@@ -205,8 +205,10 @@ async def test_nothing_of_a_stranger_reaches_the_decoder(
             ]:
                 one.counters = Counters()
                 async with stranger(address, keys, metadata) as dealer:
-                    for _ in range(20):
-                        await dealer.send(header)
+                    # Once its handshake is refused, a socket would wait for ever to send.
+                    with suppress(zmq.Again):
+                        for _ in range(20):
+                            await dealer.send(header, zmq.DONTWAIT)
                     await counted(one, fault)
         assert decoded == []
         await asked(other, one.control)
