@@ -6,7 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress, suppress
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -383,7 +383,8 @@ async def test_secrets_are_in_no_log(file: Path, caplog: pytest.LogCaptureFixtur
     async with member(file, key) as one, member(file) as other:
         await asked(one, other.control)
         async with stranger(other.control, IdentityKey.generate().curve) as dealer:
-            await dealer.send(b"")
+            with suppress(zmq.Again):
+                await dealer.send(b"", zmq.DONTWAIT)
             await counted(other, Fault.UNLISTED)
         rewrite(file, MembershipFile.load(file).without("a" * 32))
         async with asyncio.timeout(PATIENCE):
