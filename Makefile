@@ -26,7 +26,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 INSTALL := $(PIP) install --constraint constraints.txt
-# The pip that comes with Python 3.11 takes twice as long. Later ones print setuptools' warnings.
+# The pip that comes with Python 3.11 takes twice as long. Pip 26.3 prints setuptools' warnings.
 FAST_PIP := 'pip>=25.3,<26.2'
 RUNTIME := $(VENV)/.runtime
 DEV := $(VENV)/.dev

@@ -199,7 +199,7 @@ class Admissions(Entrance):
             return
         if not credentials.is_member(call.caller):
             told = f"{visit.host} is no member, so it was refused"
-            told += "; if this node was restored, a member now proves itself and is admitted again"
+            told += "; a member that a restored node has forgotten gets back in by itself"
             self.overlay.transport.blame(Fault.UNLISTED, ("gateway", visit.host, ""), told)
             # A device of release 0.4.0 would take STRANGER for its revocation, and end.
             raise DeniedError(Denial.UNLISTED)

@@ -27,7 +27,9 @@ def fit_lines(log: FederationLog) -> list[str]:
         lines.append(line)
     if lines and plan.rolls and not plan.epsilon and not log.is_over:
         renewal = plan.periods.end_of(log.round + 1)
-        lines.append(f"A changed table calls for a new fit at the next renewal, in round {renewal}")
+        lines.append(
+            f"If a table changes, that calls for a new fit at the next renewal, in round {renewal}"
+        )
     without = [
         index
         for index in log.members
