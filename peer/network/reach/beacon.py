@@ -33,7 +33,14 @@ from peer.network.reach.relay import (
 )
 from peer.network.security.identity import IdentityKey
 from peer.network.transport.activity import Activity
-from peer.network.wire.address import HostPort, is_ip, is_loopback, source_for, unmapped
+from peer.network.wire.address import (
+    HostPort,
+    is_ip,
+    is_loopback,
+    parse_address,
+    source_for,
+    unmapped,
+)
 
 log = logging.getLogger(__name__)
 
@@ -80,6 +87,10 @@ def _host_in(values: list[str]) -> str:
     return values[0]
 
 
+def _with_port(places: tuple[str, ...], port: int) -> tuple[str, ...]:
+    return tuple(str(HostPort(parse_address(place).host, port)) for place in places)
+
+
 class Beacon:
     """One device's beacon.
 
@@ -112,6 +123,8 @@ class Beacon:
         self._homes: dict[str, _Held] = {}
         self._home: _Held | None = None
         self._dialled: tuple[str, ...] | None = None
+        self._stored = Routes()
+        """The last process's routes. They stand in until a relay has said where this one is."""
         self._check = asyncio.Event()
         self._activity = activity or Activity()
         self._look_again = asyncio.Event()
@@ -147,8 +160,10 @@ class Beacon:
             return
         self._rivals = {routes.life} if self._gateway.port else set()
         self._serial = max(self._serial, routes.serial)
-        if self._gateway.port:  # not for the stored board, which comes before the gateway listens
+        if self._gateway.port:
             self._publish(anew=True)
+        else:  # the stored board comes before the gateway listens
+            self._stored = routes
 
     def _publish(self, *, anew: bool = False) -> None:
         home, port = self._home, self._gateway.port
@@ -164,9 +179,24 @@ class Beacon:
             relays=tuple(self._held)[:RESERVATIONS],
             is_relay=self._is_relay,
         )
+        if self._stored.seen_at:
+            routes = self._at_stored_hosts(routes)
         if anew or routes != before:
             self._serial = max(self._serial + 1, time.time_ns() // 1_000_000)
             self._board.publish(routes.model_copy(update={"serial": self._serial}))
+
+    def _at_stored_hosts(self, routes: Routes) -> Routes:
+        """Add the last process's hosts. A stale one only costs a call: gateways prove their key."""
+        direct = (*routes.direct, *_with_port(self._stored.direct, self._outer_port()))
+        places = {
+            "direct": tuple(dict.fromkeys(direct))[:6],
+            "nearby": _with_port(self._stored.nearby, self._gateway.port),
+            "seen_at": self._stored.seen_at,
+        }
+        return routes.model_copy(update=places)
+
+    def _outer_port(self) -> int:
+        return (self._advertised and self._advertised.port) or self._gateway.port
 
     def _relays(self) -> list[str]:
         """Return the bootstrap node, then the other relays in an order that spreads the load."""
@@ -200,7 +230,7 @@ class Beacon:
             pause = min(SLOWEST, 2 * self._failed.get(relay, (0.0, RETRY / 2))[1])
             self._failed[relay] = time.monotonic() + (0 if relay in self._held else pause), pause
         finally:
-            if self._held.pop(relay, None) is not None:
+            if self._held.pop(relay, None) is not None or self._stored.seen_at:
                 self._publish()
 
     def _arrive(self, relay: str, held: _Held) -> None:
@@ -216,6 +246,7 @@ class Beacon:
             if self._board.routes_of(self._key.peer).seen_at not in ("", held.seen_at):
                 log.info("this device is now seen at %s", held.seen_at)
             self._home = held
+            self._stored = Routes()
             self._check.set()
         self._publish()
 
@@ -288,7 +319,7 @@ class Beacon:
 
     async def _dial_backs(self) -> tuple[str, ...] | None:
         """Return the addresses at which two other nodes reach this one; None if neither answers."""
-        port = (self._advertised and self._advertised.port) or self._gateway.port
+        port = self._outer_port()
         others = [peer for peer, routes in self._board.members().items() if routes.direct]
         helpers = [
             (peer, address)
