@@ -107,7 +107,10 @@ class Succession:
             return True
         if not (earlier.rows and later.rows):
             return len(later.members) > len(earlier.members)
-        return later.rows >= MORE_ROWS * max(earlier.rows, earlier.first_rows)
+        # The rows of members that dropped out speak only against models that lack them.
+        has_the_dropped = {*earlier.dropped} <= {*later.members}
+        rows = earlier.rows if has_the_dropped else max(earlier.rows, earlier.first_rows)
+        return later.rows >= MORE_ROWS * rows
 
     def best(self, editions: Iterable[Edition]) -> Edition:
         """Return the one of some editions to go by. Their order does not matter."""

@@ -38,6 +38,7 @@ def edition(serial, members, rows, **history):
             False,
         ),
         (edition(1, [0, 1, 2], 300, dropped=[3], first_rows=300), edition(2, [0, 1, 2], 310), True),
+        (edition(1, [0, 1, 2], 300, dropped=[3], first_rows=900), edition(2, [3, 4, 5], 800), True),
         (edition(1, [0, 1, 2], 0), edition(2, [0, 1, 3], 400), False),
         (edition(1, [0, 1, 2], 2000), edition(2, [0, 1, 2], 300), True),
         (edition(1, [0, 1, 2, REVOKED], 2000), edition(2, [0, 1, 2], 300), True),
