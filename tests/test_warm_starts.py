@@ -68,3 +68,14 @@ def test_what_is_read_at_the_start_makes_it_cold(client, tmp_path):
     assert not run(tmp_path, {"PYTHONHASHSEED": "7"})["warm"]
     (tmp_path / "sitecustomize.py").touch()
     assert not run(tmp_path, {"PYTHONPATH": with_startup(tmp_path)})["warm"]
+
+
+def test_each_fork_has_the_release_of_its_search_path(client, tmp_path):
+    for name in ("first", "second", "first"):
+        package = tmp_path / name / "peer"
+        package.mkdir(parents=True, exist_ok=True)
+        (package / "__init__.py").write_text(f"import os; NAME = {name!r}; LOADER = os.getpid()")
+        (package / "__main__.py").write_text("from . import *; print(NAME, os.getpid() != LOADER)")
+        variables = os.environ | {"PYTHONPATH": with_startup(package.parent)}
+        said = subprocess.check_output([sys.executable, "-P", "-m", "peer"], env=variables)
+        assert said.decode() == f"{name} True\n"

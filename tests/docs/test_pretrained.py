@@ -16,6 +16,7 @@ from sklearn.datasets import load_sample_image
 
 from peer.storage.run_directory import read_metrics
 from simulations.running.launcher import free_port
+from tests.support.warm.client import words_of
 
 PAGE = (Path(__file__).parents[2] / "docs" / "reference/data/pretrained.md").read_text(
     encoding="utf-8"
@@ -37,12 +38,6 @@ def _as_a_user(tmp_path, monkeypatch, model_hub):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
     monkeypatch.setenv("PANMESH_CACHE", str(tmp_path / "cache"))
-
-
-def words_of(line):
-    """Return the words that a shell makes of a line. Without the shell, a start can be warm."""
-    expansion = ["bash", "-c", rf"printf '%s\n' {line}"]
-    return subprocess.check_output(expansion, text=True).splitlines()
 
 
 def run(text):

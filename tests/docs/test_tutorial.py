@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from simulations.running.launcher import free_port
+from tests.support.warm.client import words_of
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "guides/tutorial.md").read_text(encoding="utf-8")
@@ -50,6 +51,14 @@ def shortened(command: str) -> str:
     return f"{command} --set rounds=2" if command.startswith("simulate compare") else command
 
 
+def without_shell(command: str, folder: Path) -> list[str]:
+    """Return the words that bash makes of one of panmesh's commands, which can then start warm."""
+    if not command.startswith(("peer", "bootstrap", "simulate")):
+        return ["bash", "-c", command]
+    program, *words = words_of(command, folder)
+    return [str(Path(sys.executable).with_name(program)), *words]
+
+
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "whole",
@@ -69,7 +78,7 @@ def test_every_command_of_the_tutorial_runs(tmp_path: Path, whole: bool) -> None
         for line in commands:
             command = line.replace(":7700", f":{port}")
             process = subprocess.Popen(
-                ["bash", "-c", command],
+                ["bash", "-c", command] if whole else without_shell(command, tmp_path),
                 cwd=tmp_path,
                 env=os.environ | {"PATH": path},
                 stdin=subprocess.DEVNULL,

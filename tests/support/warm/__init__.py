@@ -2,8 +2,8 @@
 
 The tests start hundreds of commands, and each would spend seconds on importing torch and
 scikit-learn. A fork is a true child of whoever asked for it, with its own exit code, streams and
-signals. It imports panmesh itself, of whichever release its search path names.
+signals. It also has the bulk of panmesh, of whichever release its search path names.
 
-Forks share one hash seed and have the libraries in `sys.modules`. A test to which that matters, or
+Forks share one hash seed and have these modules in `sys.modules`. A test to which that matters, or
 which is about a command's start, has the mark `cold`. Linux only.
 """

@@ -22,6 +22,7 @@ SERVER = "warm-server"
 MODULES = re.compile(r"(peer|bootstrap|simulations|tests\.peer)(\..+)?")
 PROGRAMS = re.compile(r"from (\w+\.cli\.main|multiprocessing\.spawn) import \w+; \w+\([^()]*\)")
 SCRIPTS = {Path(sys.executable).with_name(name) for name in ("peer", "bootstrap", "simulate")}
+SOAKED_PEER = Path(__file__).parents[2] / "soak" / "one_peer.py"
 READ_AT_START = re.compile(r"PYTHON(?!PATH|UNBUF)|LANG|LC_|TZ$|OMP_|HF_|LD_|ATEN_|MKL_CBWR|NPY_")
 """Variables that Python or a library reads once, so that a fork cannot have other values."""
 
@@ -38,6 +39,12 @@ _Call = namedtuple(
 
 def pair():
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+
+
+def words_of(line, folder=None):
+    """Return the words that a shell makes of a line. Without the shell, a start can be warm."""
+    expansion = ["bash", "-c", rf"printf '%s\n' {line}"]
+    return subprocess.check_output(expansion, cwd=folder, text=True).splitlines()
 
 
 def use(client):
@@ -118,6 +125,8 @@ def _words_for_python(command, variables):
         case ["-m", module, *_] | ["-P", "-m", module, *_] if MODULES.fullmatch(module):
             return words
         case ["-c", source, *_] if PROGRAMS.fullmatch(source):
+            return words
+        case [script, *_] if Path(script) == SOAKED_PEER:
             return words
     return None
 

@@ -16,7 +16,8 @@ LIBRARIES = [
     "asyncio", "matplotlib.figure", "numpy.random", "pandas", "psutil", "pyarrow.csv",
     "pydantic.main", "rich.console", "rich.table", "scipy.stats", "sklearn.datasets",
     "sklearn.ensemble", "sklearn.linear_model", "torch", "torch._dynamo", "typer", "zmq.asyncio",
-    "peft", "transformers.models.auto.tokenization_auto",
+    "peft", "transformers.models.auto.tokenization_auto", "networkx", "pydantic_settings",
+    "matplotlib.backends.backend_agg", "opacus", "scipy.cluster.hierarchy",
 ]  # fmt: skip
 
 _CLIENT = pytest.StashKey[Client]()

@@ -20,6 +20,7 @@ from pathlib import Path
 from types import ModuleType
 
 from tests.support.warm.client import LONGEST, SERVER, Client, pair, use
+from tests.support.warm.releases import preload, release_of, search_path
 
 MOST_DESCRIPTORS = 64
 NAME = Path("/proc/self/comm")
@@ -28,20 +29,49 @@ STANDARD_PATH = sys.path[2:]
 STARTS_OTHERS = re.compile(r"(-P )?-m simulations |-c from simulations|\S+/simulate ")
 
 
-def serve(connection):
-    """Return the interpreter's arguments in each fork. The server ends with the connection."""
+def next_request(connection):
+    """Return a request and its descriptors. A server ends with its connection."""
+    message, descriptors, *_ = socket.recv_fds(connection, LONGEST, MOST_DESCRIPTORS)
+    if not message:
+        os._exit(0)
+    return message, descriptors
+
+
+def close_all(descriptors):
+    for descriptor in descriptors:
+        os.close(descriptor)
+
+
+def pass_on(connection):
+    """Pass each request to a fork that serves one release. Return in that fork, with the release's
+    folder and the connection of its requests."""
+    servers = {}
     NAME.write_text(SERVER)
     while True:
-        message, descriptors, *_ = socket.recv_fds(connection, LONGEST, MOST_DESCRIPTORS)
-        if not message:
-            os._exit(0)
+        message, descriptors = next_request(connection)
+        release = release_of(json.loads(message))
+        if release not in servers:
+            servers[release], theirs = pair()
+            if not os.fork():
+                close_all(descriptors)
+                close_all(own.detach() for own in (connection, *servers.values()))
+                return release, theirs
+            theirs.close()
+        socket.send_fds(servers[release], [message], descriptors)
+        close_all(descriptors)
+
+
+def serve(connection):
+    """Return the interpreter's arguments in a fork for each request."""
+    NAME.write_text(SERVER)
+    while True:
+        message, descriptors = next_request(connection)
         if not (between := os.fork()):
             connection.close()
             become_orphan()
             NAME.write_text("python")
             return take_over(json.loads(message), descriptors)
-        for descriptor in descriptors:
-            os.close(descriptor)
+        close_all(descriptors)
         os.waitpid(between, 0)
 
 
@@ -57,8 +87,7 @@ def take_over(request, received):
     """Become the process that was asked for, and tell the parent its id."""
     numbers = request["numbers"]
     answer, *descriptors = (fcntl.fcntl(own, fcntl.F_DUPFD, max(numbers) + 1) for own in received)
-    for descriptor in received:
-        os.close(descriptor)
+    close_all(received)
     for number, descriptor in zip(numbers, descriptors, strict=True):
         os.dup2(descriptor, number)
         os.close(descriptor)
@@ -122,23 +151,18 @@ def open_streams():
 def interpret(words):
     """Do what `python WORDS` does."""
     sys.orig_argv = [sys.executable, *words]
-    named = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
-    folders = [str(Path(folder).absolute()) for folder in named]
-    sys.path[:] = dict.fromkeys([*folders, *STANDARD_PATH])
+    own, named = search_path(words, os.environ, str(Path.cwd()))
+    sys.path[:] = [*own, *dict.fromkeys([*named, *STANDARD_PATH])]
     importlib.invalidate_caches()
     sys.modules["__main__"] = program = ModuleType("__main__")
     match words:
         case ["-m", module, *arguments] | ["-P", "-m", module, *arguments]:
-            if words[0] != "-P":
-                sys.path.insert(0, str(Path.cwd()))
             sys.argv = ["-m", *arguments]
             runpy._run_module_as_main(module)
         case ["-c", source, *arguments]:
-            sys.path.insert(0, "")
             sys.argv = ["-c", *arguments]
             exec(source, vars(program))
         case [script, *_]:
-            sys.path.insert(0, str(Path(script).parent))
             sys.argv = words
             runpy.run_path(script, run_name="__main__")
 
@@ -162,10 +186,13 @@ def main():
         importlib.import_module(library)
     for name in [name for name in sys.modules if name.partition(".")[0] == "tests"]:
         del sys.modules[name]  # an earlier release has its own
-    preloaded.update(sys.modules)
-    gc.freeze()
     connection = socket.socket(fileno=os.dup(0))
     connection.send(b"ready")
+    release, connection = pass_on(connection)
+    if release is not None:
+        preload(release)
+    preloaded.update(sys.modules)
+    gc.freeze()
     words = with_own_server(serve(connection))
     gc.enable()
     tempfile.tempdir = None
