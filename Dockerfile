@@ -8,18 +8,23 @@ FROM ${PYTHON_IMAGE} AS build
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 RUN python3 -m venv /opt/panmesh
 WORKDIR /src
+# pip would compile on one core, and also the libraries' own tests, which no peer imports. Like pip,
+# the build passes over files that are for other versions of Python.
+ARG COMPILE="python3 -W ignore -m compileall -qq -j 0 -x /tests/ /opt/panmesh/lib"
 # torch in a layer of its own: it is by far the largest and changes least.
 COPY constraints.txt ./
-RUN /opt/panmesh/bin/pip install --no-cache-dir --constraint constraints.txt \
-    ${TORCH_INDEX:+--index-url "$TORCH_INDEX"} torch
+RUN /opt/panmesh/bin/pip install --no-cache-dir --no-compile --constraint constraints.txt \
+    ${TORCH_INDEX:+--index-url "$TORCH_INDEX"} torch \
+    && { $COMPILE || true; }
 COPY pyproject.toml README.md LICENSE ./
 COPY panmesh.py ./
 COPY peer peer
 COPY bootstrap bootstrap
 COPY simulations simulations
 ARG EXTRAS=dp,prometheus,web
-RUN /opt/panmesh/bin/pip install --no-cache-dir --constraint constraints.txt ".[$EXTRAS]" \
-    && /opt/panmesh/bin/pip uninstall --yes --quiet setuptools pip
+RUN /opt/panmesh/bin/pip install --no-cache-dir --no-compile --constraint constraints.txt ".[$EXTRAS]" \
+    && /opt/panmesh/bin/pip uninstall --yes --quiet setuptools pip \
+    && { $COMPILE || true; }
 
 FROM ${PYTHON_IMAGE}
 RUN useradd --system --uid 10001 --no-create-home --home-dir /state panmesh \
