@@ -15,6 +15,7 @@ import numpy as np
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
+from peer.learning.blend.extra_trees import grow_trees
 from peer.learning.training.scoring import class_weights
 from peer.plan import Plan
 
@@ -207,8 +208,6 @@ def fit_linear(plan: Plan, _index: int, data: PeerData) -> Linear:
 @_quietly()
 def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Forest:
     """Return `count` extra trees of the training rows of peer `index`."""
-    from sklearn.ensemble import ExtraTreesClassifier, ExtraTreesRegressor
-
     classifies = data.train_y.dtype.kind != "f"
     most = min(MOST_ROWS, _MOST_CELLS // len(np.unique(data.train_y)) if classifies else MOST_ROWS)
     rows, k = len(data.train_y), data.classes if classifies else 1
@@ -217,10 +216,9 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
         options["min_samples_leaf"] = -(-min(rows, most) * 100 * (40 + 8 * k) // _MOST_BYTES)
     if plan.final.sums and classifies:  # [choice] better than the default, which older plans keep
         options["max_features"] = 0.5
-    model = (ExtraTreesClassifier if classifies else ExtraTreesRegressor)(
-        count, random_state=integer_seed(plan.seed, Purpose.ESTIMATOR, index=index), **options
-    ).fit(data.train_x, data.train_y, sample_weight=row_weights(plan, data))
-    trees = [own.tree_ for own in model.estimators_]
+    seed = integer_seed(plan.seed, Purpose.ESTIMATOR, index=index)
+    weights = row_weights(plan, data)
+    trees = grow_trees(count, data.train_x, data.train_y, weights, seed=seed, **options)
     sizes = [tree.node_count for tree in trees]
     roots = np.cumsum([0, *sizes[:-1]])
 
@@ -240,7 +238,7 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
     values = at_leaves[distinct]
     if classifies:
         shares, values = values, np.zeros((len(values), data.classes))
-        values[:, model.classes_] = shares / shares.sum(axis=1, keepdims=True)
+        values[:, np.unique(data.train_y)] = shares / shares.sum(axis=1, keepdims=True)
     # Inputs are float32: a threshold that is rounded down parts them as before.
     exact = joined("threshold")
     near = exact.astype(np.float32)

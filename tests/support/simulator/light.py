@@ -1,7 +1,8 @@
 """Makes learning cheap, so that a story's time goes to the protocols. These stay as they are."""
 
-import sklearn.ensemble
+import sklearn
 
+from peer.learning.blend import estimators
 from peer.learning.sums import common, linear, personal, private, trees
 
 _FOREST = 4
@@ -20,6 +21,5 @@ def lighten(patch, trees_a_round=1):
 
 def shrink_forests(patch, size):
     """Give a site's own forests `size` trees."""
-    for name in ("ExtraTreesClassifier", "ExtraTreesRegressor"):
-        forest = getattr(sklearn.ensemble, name)
-        patch.setattr(sklearn.ensemble, name, lambda _, forest=forest, **rest: forest(size, **rest))
+    grow = estimators.grow_trees
+    patch.setattr(estimators, "grow_trees", lambda _, *rows, **rest: grow(size, *rows, **rest))
