@@ -5,7 +5,9 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Iterable
+from copy import deepcopy
 from dataclasses import replace
+from functools import cached_property
 from typing import Any, Self
 
 import numpy as np
@@ -231,13 +233,25 @@ class EstimatorLearner:
     def _estimator(self, model: Vector, t: int) -> Any:
         """Return an estimator that has the weights of `model` [e], ready for round t."""
         arrays = self._manifest.unflatten(model)
-        estimator = self._sgd(t) if self._kind == "sklearn-sgd" else self._mlp(t)
+        if self._kind == "sklearn-sgd":
+            estimator = deepcopy(self._primed_sgd)
+            estimator.eta0 = self._sgd(t).eta0
+        else:
+            estimator = self._primed(self._mlp(t))
+        for name, array in self._arrays(estimator).items():
+            array[...] = arrays[name]
+        return estimator
+
+    @cached_property
+    def _primed_sgd(self) -> Any:
+        """Copying it is much faster than priming another, and every loss needs one."""
+        return self._primed(self._sgd(1))
+
+    def _primed(self, estimator: Any) -> Any:
         # One step on a blank batch makes scikit-learn create its arrays; then ours replace them.
         blank = np.zeros((self._batch, self._train_x.shape[1]), dtype=np.float32)
         classes = {} if self._regression else {"classes": np.arange(self._data.classes)}
         estimator.partial_fit(blank, np.zeros(self._batch, self._data.train_y.dtype), **classes)
-        for name, array in self._arrays(estimator).items():
-            array[...] = arrays[name]
         # The blank step's momentum goes with the optimiser; partial_fit makes a new one.
         vars(estimator).pop("_optimizer", None)
         return estimator

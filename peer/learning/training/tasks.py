@@ -124,14 +124,17 @@ class Classification(Task):
 
 def class_metrics(labels: Array, predicted: Array, classes: int) -> Metrics:
     """Return the metrics that need only labels [m] and predicted classes [m], for m >= 1."""
-    from sklearn.metrics import precision_recall_fscore_support
-
-    # One call gives both; balanced_accuracy_score would warn of classes that a site lacks.
+    # Every round needs these. scikit-learn's checks take far longer than the counting, and a peer
+    # with a torch model would import the library for nothing else.
     seen = np.union1d(labels, predicted)
-    with _unchecked():
-        _, recall, f1, support = precision_recall_fscore_support(
-            labels, predicted, labels=seen, zero_division=0
-        )
+
+    def counts(values: Array) -> Array:
+        return np.bincount(np.searchsorted(seen, values), minlength=len(seen))
+
+    support = counts(labels)
+    hits = counts(labels[labels == predicted])
+    recall = hits / support.clip(1)
+    f1 = 2 * hits / (support + counts(predicted))
     binary: Metrics = {}
     if classes == 2:
         f1 = f1[seen == 1]
