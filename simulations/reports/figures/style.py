@@ -83,8 +83,12 @@ def save(figure: Figure, stem: Path) -> list[Path]:
     """Write `stem`.png and `stem`.svg and return both; the same figure gives the same files."""
     paths = [stem.with_suffix(".png"), stem.with_suffix(".svg")]
     with mpl.rc_context(STYLE):
+        engine = figure.get_layout_engine()
         figure.savefig(paths[0])
+        # The layout takes longer than the drawing, and the second file needs no other.
+        figure.set_layout_engine("none")
         figure.savefig(paths[1], metadata={"Date": None})
+        figure.set_layout_engine(engine)
     return paths
 
 
