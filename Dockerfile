@@ -4,32 +4,40 @@
 # is taken from. Empty: wherever pip looks anyway.
 ARG PYTHON_IMAGE=python:3.11-slim-bookworm
 
-FROM ${PYTHON_IMAGE} AS build
+# The libraries are a gigabyte. They come before the source, so a change of it installs none anew.
+FROM ${PYTHON_IMAGE} AS libraries
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 RUN python3 -m venv /opt/panmesh
 WORKDIR /src
 # pip would compile on one core, and also the libraries' own tests, which no peer imports. Like pip,
 # the build passes over files that are for other versions of Python.
+ARG INSTALL="/opt/panmesh/bin/pip install --no-cache-dir --no-compile"
 ARG COMPILE="python3 -W ignore -m compileall -qq -j 0 -x /tests/ /opt/panmesh/lib"
 # torch in a layer of its own: it is by far the largest and changes least.
 COPY constraints.txt ./
-RUN /opt/panmesh/bin/pip install --no-cache-dir --no-compile --constraint constraints.txt \
-    ${TORCH_INDEX:+--index-url "$TORCH_INDEX"} torch \
+RUN $INSTALL --constraint constraints.txt ${TORCH_INDEX:+--index-url "$TORCH_INDEX"} torch \
     && { $COMPILE || true; }
-COPY pyproject.toml README.md LICENSE ./
-COPY panmesh.py ./
+# pip installs a project's dependencies only with the project, so it gets one without any source.
+COPY pyproject.toml LICENSE ./
+ARG EXTRAS=dp,prometheus,web
+RUN touch README.md panmesh.py \
+    && $INSTALL --constraint constraints.txt ".[$EXTRAS]" \
+    && /opt/panmesh/bin/pip uninstall --yes --quiet panmesh setuptools pip \
+    && rm -r /src/* \
+    && { $COMPILE || true; }
+
+FROM libraries AS build
+RUN /opt/panmesh/bin/python -m ensurepip --default-pip
+COPY pyproject.toml README.md LICENSE panmesh.py ./
 COPY peer peer
 COPY bootstrap bootstrap
 COPY simulations simulations
-ARG EXTRAS=dp,prometheus,web
-RUN /opt/panmesh/bin/pip install --no-cache-dir --no-compile --constraint constraints.txt ".[$EXTRAS]" \
-    && /opt/panmesh/bin/pip uninstall --yes --quiet setuptools pip \
-    && { $COMPILE || true; }
+RUN /opt/panmesh/bin/pip install --no-cache-dir --no-deps --root /own .
 
-FROM ${PYTHON_IMAGE}
+FROM libraries
 RUN useradd --system --uid 10001 --no-create-home --home-dir /state panmesh \
     && install --directory --owner panmesh --group panmesh --mode 0700 /state /federation /authority
-COPY --from=build /opt/panmesh /opt/panmesh
+COPY --from=build /own/opt/panmesh /opt/panmesh
 # One thread a peer: containers share the machine's cores, and one thread repeats bit by bit.
 ENV PATH=/opt/panmesh/bin:$PATH \
     OMP_NUM_THREADS=1 \
