@@ -16,6 +16,7 @@ import socket
 import sys
 import tempfile
 import time
+import weakref
 from pathlib import Path
 from types import ModuleType
 
@@ -192,6 +193,10 @@ def main():
     if release is not None:
         preload(release)
     preloaded.update(sys.modules)
+    # At its exit a fork would take back each of torch's operators, and copy their pages for that.
+    for finalizer in weakref.finalize._registry.values():
+        if getattr(finalizer.func, "__module__", None) == "torch.library":
+            finalizer.atexit = False
     gc.freeze()
     words = with_own_server(serve(connection))
     gc.enable()
