@@ -31,6 +31,18 @@ not_run() {
   echo "== $1 NOT RUN: $2" | tee -a "$ledger/verdicts"
 }
 
+# temporary_files_in FOLDER GIB: make a TMPDIR there, if it has the room and lets programs run. The
+# tests replace small files all the time, and a worker that waits for a disk leaves a core idle.
+temporary_files_in() {
+  if [ "$(df --output=avail --block-size=1G "$1" | tail -n 1)" -ge "$2" ] &&
+    [[ $(findmnt --noheadings --output OPTIONS --target "$1") != *noexec* ]]; then
+    temporary=$(mktemp -d -p "$1" XXX) && chmod 1777 "$temporary" || exit 1
+    trap 'rm -rf "$ledger" "$temporary"' EXIT
+    export TMPDIR=$temporary
+  fi
+  echo "== temporary files are in ${TMPDIR:-/tmp}"
+}
+
 # finish: repeat all verdicts, and exit with 0 only if no step has failed.
 finish() {
   wait

@@ -65,6 +65,14 @@ def test_steps_that_pass_pass_and_what_did_not_run_is_said() -> None:
     assert all(said in summary for said in ("one passed", "two passed", "three NOT RUN: no engine"))
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="findmnt is Linux's")
+@pytest.mark.parametrize(("gibibytes", "is_used"), [(0, True), (10**9, False)])
+def test_temporary_files_go_where_there_is_room(tmp_path, gibibytes, is_used):
+    done = steps(f"temporary_files_in {tmp_path} {gibibytes}; mktemp --dry-run")
+    assert Path(done.stdout.splitlines()[1]).is_relative_to(tmp_path) == is_used
+    assert not any(tmp_path.iterdir())
+
+
 @needs_timeout
 @pytest.mark.parametrize(
     ("script", "verdict"),
