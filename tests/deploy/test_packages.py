@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 import sysconfig
-import tarfile
 import venv
 import zipfile
 from pathlib import Path
@@ -45,8 +44,7 @@ def test_the_wheel_has_what_a_run_needs_and_no_tests(made: Path) -> None:
 
 def test_the_source_archive_makes_the_same_wheel(made: Path, tmp_path: Path) -> None:
     (archive,) = made.glob("*.tar.gz")
-    with tarfile.open(archive) as opened:
-        opened.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-xzf", archive, "-C", tmp_path], check=True)
     (source,) = tmp_path.iterdir()
     build = [sys.executable, "-m", "build", "--wheel", "--outdir", str(tmp_path / "out")]
     subprocess.run([*build, str(source)], check=True, stdout=subprocess.DEVNULL)

@@ -336,10 +336,10 @@ async def test_two_processes_meet_one_is_killed_and_all_of_it_is_watched(
             a.kill()
             # Nobody but the broker can have cleared that: its last will.
             await members.until(lambda: set(members.held("peers")) == {who["b"]["peer"]})
-            await members.until(lambda: screen.rows(who["a"]["index"])[-1][1] == "gone")
+            await members.until(lambda: screen.rows(who["a"]["index"])[-1][1] == "dead")
             last, _ = screen.rows(who["b"]["index"])[-1]
             await members.until(lambda: screen.rows(who["b"]["index"])[-1] > (last + 5, "running"))
-            assert screen.rows(who["a"]["index"])[-1][1] == "gone"
+            assert screen.rows(who["a"]["index"])[-1][1] == "dead"
             watching.send(signal.SIGINT)
             await members.until(lambda: not watching.running)
     finally:
