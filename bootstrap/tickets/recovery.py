@@ -106,7 +106,11 @@ def _tell_of_members(before: MemberList, after: MemberList) -> None:
     found = []
     if names := [name for peer, name in present.items() if peer not in former]:
         found.append(f"the membership of {shown(names)}")
-    if names := [name for peer, name in before.present().items() if peer not in present]:
+    names = [name for peer, name in before.present().items() if peer not in present]
+    # A member may have joined and been revoked since the backup.
+    cards = (device.card for device in after.devices if device.revoked)
+    names += [card.name for card in cards if card.peer not in former]
+    if names:
         found.append(f"the revocation of {shown(names)}")
     elif after.revoked_ids() - before.revoked_ids():
         found.append("earlier revocations")

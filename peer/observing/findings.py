@@ -34,7 +34,7 @@ WORDS: Final[Mapping[str, str]] = {
     "its time",
     Cause.AWAITS_LISTED: "no sum is joined until two of the owner's --members are running",
     Cause.AWAITS_CONTRIBUTORS: "the next fit waits for {members}, whose rows it would lose; the "
-    "present models stay in use. Start them, or revoke a member that is gone for good",
+    "present models stay in use. Start an absent member, or revoke it if it will not return",
     Cause.FITTING: "a fit of the common models is running",
     Cause.FIT_FAILED: "the fit of the common models has failed, and is tried again",
     Cause.BUDGET_SPENT: "there is no common model, and too little epsilon is left to fit one; "

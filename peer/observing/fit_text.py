@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from peer.base.condition import Cause
 from peer.metrics.formatting import clock_time, peer_names
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import GONE, Presence
@@ -25,7 +26,8 @@ def fit_lines(log: FederationLog) -> list[str]:
             if plan.epsilon:
                 line += ". Another fit needs a higher total: bootstrap change --epsilon"
         lines.append(line)
-    if lines and plan.rolls and not plan.epsilon and not log.is_over:
+    is_held_up = any(found.cause == Cause.AWAITS_CONTRIBUTORS for found in log.findings)
+    if lines and plan.rolls and not is_held_up and not plan.epsilon and not log.is_over:
         renewal = plan.periods.end_of(log.round + 1)
         lines.append(
             f"If a table changes, that calls for a new fit at the next renewal, in round {renewal}"

@@ -333,6 +333,10 @@ class FederationObserver:
         answers = contact.answered is not None and not contact.silences
         if answers and self.log.sighting(index).refusal and self._has_path(index):
             reported = Presence.JOINING
+        is_outdated = report is not None and self.log.sighting(index).round > report.round
+        if reported is Presence.DEAD and is_outdated and contact.rumour is State.LEFT:
+            # The members have heard it later than the node, as after a restored backup.
+            reported, since = Presence.LEFT, None
         is_final = reported in (*GONE, *NO_MEMBER, Presence.FINISHED)
         if reported is not None and is_final and (self._are_reports_current or not answers):
             return reported, since

@@ -211,9 +211,13 @@ def partner_lines(log: FederationLog) -> list[str]:
     if _rests(log):
         return []
     groups: dict[frozenset[int], list[int]] = {}
+
+    def learns(index: int) -> bool:
+        return log.presence(index) not in GONE and not log.sighting(index).is_outside
+
     for index in log.members:
-        if log.presence(index) not in GONE and (partners := log.partners_of(index)) is not None:
-            circle = frozenset(j for j in (index, *partners) if log.presence(j) not in GONE)
+        if learns(index) and (partners := log.partners_of(index)) is not None:
+            circle = frozenset(filter(learns, (index, *partners)))
             groups.setdefault(circle, []).append(index)
     plan, lines = log.plan, []
     for circle, members in groups.items():

@@ -219,3 +219,19 @@ async def test_a_restored_site_catches_up_and_one_that_left_stays_out(tmp_path):
         assert await is_expelled(world, c)
         await learn_together(world, a, b, generation=2)
         assert world.node.directory.invitations.read().named("c").has_left
+
+
+@pytest.mark.parametrize(("end", "state"), [("stop", "left"), ("kill", "dead")])
+@simulated
+async def test_a_restored_node_tells_a_stop_from_a_death(tmp_path, end, state):
+    async with World(tmp_path, keys=QUICK) as world:
+        a, b, c = world.join("a", "b", "c")
+        await learn_together(world, a, b, c)
+        backup = world.node.back_up()
+        await world.wait(90)
+        await getattr(c, end)()
+        await restart_from(world, backup)
+        await world.wait(120)
+        said = await world.node.run(bootstrap_status(world.node.state))
+        assert said.summary["states"][state] == 1
+        assert said.code == (state == "dead")

@@ -261,3 +261,17 @@ async def test_the_round_is_that_of_the_learners_and_the_next_fit_is_named(tmp_p
         assert said.summary["round"] == a.round == b.round
         renewal = world.plan.periods.end_of(a.round + 1)
         assert f"calls for a new fit at the next renewal, in round {renewal}" in said.text
+        assert "a, b learn together" in said.text
+        assert "c learns" not in said.text
+
+
+@simulated
+async def test_no_round_is_named_for_a_fit_that_waits_for_a_member(tmp_path):
+    async with World(tmp_path, keys={"pace": 20}) as world:
+        a, _, _, d = await learning(world, "abcd")
+        await d.stop()
+        a.write(130)
+        await world.wait(300)
+        said = await status_of(world)
+        assert "the next fit waits for d" in said.text
+        assert "calls for a new fit" not in said.text
