@@ -19,7 +19,8 @@ def grow_trees(
     """Return the `tree_` of each of `count` extra trees, as scikit-learn's ensemble grows them.
 
     The inputs x are [m, inputs]. The labels y [m] are numbers if they are floats, and else classes.
-    `seed` and `options` are the ensemble's `random_state` and its further arguments.
+    `weights` [m] are those of the rows, or None. `seed` and `options` are the ensemble's
+    `random_state` and its further arguments. Raises ValueError if an input is infinite.
     """
     from sklearn.tree import ExtraTreeClassifier, ExtraTreeRegressor
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Iterable
-from copy import deepcopy
 from dataclasses import replace
 from functools import cached_property
 from typing import Any, Self
@@ -234,7 +233,7 @@ class EstimatorLearner:
         """Return an estimator that has the weights of `model` [e], ready for round t."""
         arrays = self._manifest.unflatten(model)
         if self._kind == "sklearn-sgd":
-            estimator = deepcopy(self._primed_sgd)
+            estimator = copy.deepcopy(self._primed_sgd)
             estimator.eta0 = self._sgd(t).eta0
         else:
             estimator = self._primed(self._mlp(t))
