@@ -123,6 +123,7 @@ class EstimatorLearner:
         """Return a learner of the same data that trains by another plan's schedule."""
         other = copy.copy(self)
         other._plan = plan
+        vars(other).pop("_primed_sgd", None)  # it has this plan's weight decay
         return other
 
     def _train(self, estimator: Any, order: npt.NDArray[np.int64]) -> None:

@@ -112,3 +112,12 @@ def test_errors() -> None:
         learner.fit(np.zeros(3, dtype=np.float32), 1)
     with pytest.raises(ValueError, match="inputs have shape"):
         learner.predict(learner.initial(), np.zeros((2, 7)))
+
+
+@pytest.mark.parametrize("kind", ESTIMATORS)
+def test_a_learner_that_has_trained_follows_another_plan_like_a_new_one(kind):
+    learner = EstimatorLearner(kind, make_data(), make_plan(), 0)
+    model = learner.fit(learner.initial(), 1)
+    plan = make_plan(lr=0.01, weight_decay=0.1)
+    expected = EstimatorLearner(kind, make_data(), plan, 0).fit(model, 2)
+    np.testing.assert_array_equal(learner.following(plan).fit(model, 2), expected)
