@@ -49,6 +49,8 @@ class DeviceLog:
         self._told: dict[int, _Told] = {}
         self._outside_until: dict[int, float] = {}
         """Until which monotonic time those are present that do not announce themselves yet."""
+        self._unheard: set[int] = set()
+        """The devices that this process knows only from its file."""
 
     def load(self) -> None:
         """Take over the stored reports. A damaged file is as good as none: devices report anew."""
@@ -63,6 +65,7 @@ class DeviceLog:
             return
         self._peers, self._heard = dict(saved.peers), dict(saved.heard)
         self._reports = {report.index: report for report in saved.devices}
+        self._unheard = set(self._reports)
         for index, report in self._reports.items():
             if report.state is DeviceState.FINISHED and report.round < self._plan.last:
                 self._set(index, state=DeviceState.LEFT)  # the rounds were raised
@@ -95,6 +98,7 @@ class DeviceLog:
 
     def _admit(self, index: int, peer: str) -> None:
         """Begin a report of a peer, unless the one at its index is of that peer."""
+        self._unheard.discard(index)
         if self._peers.get(index) != peer:
             self._peers[index] = peer
             told = self._told.get(index)
@@ -145,7 +149,12 @@ class DeviceLog:
         for index, report in self._reports.items():
             is_outside = time.monotonic() < self._outside_until.get(index, 0.0)
             if index not in present and not is_outside and report.state in _RUNNING:
-                self._set(index, state=DeviceState.DEAD, since=self._heard.get(index))
+                self._set(
+                    index,
+                    state=DeviceState.DEAD,
+                    since=self._heard.get(index),
+                    was_missed=True if index in self._unheard else None,
+                )
 
     def reports(self) -> list[DeviceReport]:
         """Return a report of every device that was heard, by index."""
@@ -175,6 +184,8 @@ class DeviceLog:
 
     def _set(self, index: int, **fields: object) -> None:
         before = self._reports[index]
+        if "state" in fields:
+            fields.setdefault("was_missed", None)
         self._reports[index] = before.model_copy(update=fields)
         if self._reports[index].state is not before.state:
             self._due = 0.0
@@ -201,6 +212,7 @@ def keeping_absences(state: Path) -> Iterator[None]:
             index=report.index,
             state=DeviceState.LEFT if report.state is DeviceState.FINISHED else report.state,
             since=report.since,
+            was_missed=report.was_missed,
             condition=report.condition and ToldCondition(ending=report.condition.ending),
         )
         for report in saved.devices

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from peer.errors import MisdirectedError, ProtocolError, RefusedError, UnreachableError
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import Answer, place
+from peer.network.wire.address import Answer, place, remedy_for
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Ping
 
@@ -108,5 +108,5 @@ class Reachability:
         if answered_by is not None:
             told = f"who answers at peer {record.index}'s address {place(address)} is another"
         self._transport.blame(
-            Fault.UNREACHABLE, ("unreachable", record.peer), f"{told}: check its --advertise"
+            Fault.UNREACHABLE, ("unreachable", record.peer), f"{told}: {remedy_for(address)}"
         )

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from peer.base.condition import Cause
 from peer.metrics.difference import Overall
-from peer.metrics.formatting import clock_time, peer_names
+from peer.metrics.formatting import peer_names
 from peer.metrics.headline import balanced_beside, headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import (
@@ -24,7 +24,7 @@ from peer.metrics.verdict_figures import (
 from peer.network.wire.conditions import ToldCondition, ToldFit
 from peer.network.wire.devices import DeviceReport
 from peer.observing.findings import ENDINGS, WORDS, Finding, findings
-from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text
+from peer.observing.presence import HERE, NO_MEMBER, Presence, Sighting, change_text, silence_text
 from peer.plan import Plan
 
 EVENTS = 1000
@@ -196,6 +196,7 @@ class FederationLog:
         seen = self._seen.setdefault(index, Sighting())
         self.version += seen.path != report.path
         seen.path = report.path
+        seen.was_missed = bool(report.was_missed)
         self.see_condition(index, report.condition)
         self._see_overall(report.verdict_round, report.overall)
         if report.verdict is not None and report.verdict_round > seen.verdict_round:
@@ -446,10 +447,7 @@ class FederationLog:
             return seen.texts.get(seen.failure) or ENDINGS[seen.failure]
         match seen.presence:
             case Presence.DEAD | Presence.SUSPECT:
-                word = "dead" if seen.presence is Presence.DEAD else "silent"
-                since = "" if seen.since is None else f" since {clock_time(seen.since)}"
-                last = f", last round {seen.round}" if seen.round else ""
-                return f"{word}{since}{last}"
+                return silence_text(seen)
             case Presence.LEFT if self.plan.n and self.plan.until != "open":
                 return "stopped before its last round"
             case Presence.WAITED if row is None:

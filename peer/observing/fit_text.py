@@ -22,7 +22,7 @@ def fit_lines(log: FederationLog) -> list[str]:
         line = f"The common models{where} hold the rows of {givers}{since}"
         outside = [index for index in log.members if index not in fit.members]
         if outside and not lines:
-            line += f"; {peer_names(plan, outside)} gave no rows"
+            line += f"; they were fitted without {peer_names(plan, outside)}"
             if plan.epsilon:
                 line += ". Another fit needs a higher total: bootstrap change --epsilon"
         lines.append(line)

@@ -32,7 +32,7 @@ from peer.network.wire.messages import (
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
 from peer.observing.presence import FORMER, GONE, NO_MEMBER, Presence
-from peer.observing.stored import presence_in, reports_in
+from peer.observing.stored import own_reports_in, presence_in, reports_in
 from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
 
@@ -126,7 +126,8 @@ class FederationObserver:
         observer = cls([], brief=brief)
         observer._sender = key.peer
         observer._make_overlay = partial(admission.overlay, key, None, data=False)
-        observer._reports = {report.index: report for report in reports_in(state)}
+        stored = reports_in(state) or own_reports_in(state)
+        observer._reports = {report.index: report for report in stored}
         return observer
 
     async def __aenter__(self) -> FederationObserver:
@@ -333,7 +334,9 @@ class FederationObserver:
         answers = contact.answered is not None and not contact.silences
         if answers and self.log.sighting(index).refusal and self._has_path(index):
             reported = Presence.JOINING
-        is_outdated = report is not None and self.log.sighting(index).round > report.round
+        is_outdated = report is not None and (
+            report.was_missed or self.log.sighting(index).round > report.round
+        )
         if reported is Presence.DEAD and is_outdated and contact.rumour is State.LEFT:
             # The members have heard it later than the node, as after a restored backup.
             reported, since = Presence.LEFT, None

@@ -163,7 +163,7 @@ def gain_lines(log: FederationLog) -> list[str]:
         due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
         due[0] += ", with their verdicts" * (not plan.hides_scores)
         if not log.round and plan.generation == 1 and plan.table.labels:
-            due.append("A device that has to wait for the others makes a model alone meanwhile")
+            due.append("While a device waits for the others, it learns from its own rows")
         due += ["Until then, each device uses its model from before the change"] * (
             plan.generation > 1
         )
@@ -188,7 +188,13 @@ def former_lines(log: FederationLog) -> list[str]:
             "This device is no longer a member, and any model of it stays usable. To join again, "
             "start it with a new ticket and the same --state."
         ]
-    former = [i for i in log.peers if log.presence(i) in FORMER and log.sighting(i).round]
+    # A restored node knows no round of one that has joined since the backup.
+    contributors = {index for fit in log.fits() for index in fit.members}
+    former = [
+        index
+        for index in log.peers
+        if log.presence(index) in FORMER and (log.sighting(index).round or index in contributors)
+    ]
     if not former or log.partial or plan.traits.is_alone:
         return []
     who = f"the former member{'s' * (len(former) > 1)} {peer_names(plan, former)}"

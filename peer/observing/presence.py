@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from peer.base.condition import Ending
+from peer.metrics.formatting import clock_time
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.network.wire.conditions import ToldCondition
 
@@ -54,7 +55,7 @@ class Sighting:
     """The newest that is known of a peer, from its rows or from others.
 
     `since`: Unix seconds from which `presence` holds; of a silent peer, when it was last heard.
-    `round`: its last finished one, with its `score`. `path`: see
+    `round`: its last finished one, with its `score`. `path` and `was_missed`: see
     `peer.network.wire.devices.DeviceReport`. `renewals`: the scores of its usable model and of its
     model alone, by the round of a verdict. `refusal`: why it takes no part, by its own answer to
     this observer. `condition`: the last that it has told. `texts`
@@ -66,6 +67,7 @@ class Sighting:
     round: int = 0
     score: float | None = None
     path: str = ""
+    was_missed: bool = False
     verdict: PeerVerdict | None = None
     verdict_round: int = 0
     left_out: frozenset[int] = frozenset()
@@ -93,6 +95,15 @@ class Sighting:
         if self.is_outside:
             return "waiting"
         return "failed" if self.failure else self.presence.word
+
+
+def silence_text(seen: Sighting) -> str:
+    """Return what is known of a peer that is dead or suspect."""
+    if seen.presence is Presence.DEAD and seen.was_missed:
+        return "dead, or stopped while the node was off or after its backup was made"
+    since = "" if seen.since is None else f" since {clock_time(seen.since)}"
+    last = f", last round {seen.round}" if seen.round else ""
+    return f"{seen.presence.word}{since}{last}"
 
 
 def change_text(before: Presence, now: Presence) -> str:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peer.errors import StateError
+from peer.network.wire.conditions import ToldCondition
 from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
-from peer.storage.run_directory import ADMISSION, LEFT
+from peer.storage.health_file import is_overdue
+from peer.storage.run_directory import ADMISSION, HEALTH, LEFT
 
 if TYPE_CHECKING:
     from peer.network.security.member_list import MemberList
@@ -42,6 +46,25 @@ def reports_in(directory: Path) -> Sequence[DeviceReport]:
     """Return the reports that the node of a federation's directory has stored; none elsewhere."""
     with suppress(OSError, StateError):
         return SavedDevices.load(directory / "run" / DEVICES).devices
+    return ()
+
+
+def own_reports_in(state: Path) -> Sequence[DeviceReport]:
+    """Return a report with the fit of the device that is learning in `state`; none without one.
+
+    While the node does not answer, nobody else can say whose rows the common models hold.
+    """
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        health = json.loads((state / HEALTH).read_text(encoding="utf-8"))
+        told = ToldCondition.model_validate(health["condition"])
+        is_running = not health.get("stopped") and not is_overdue(health, time.time())
+        if is_running and told.fit is not None and not told.is_outside:
+            report = DeviceReport(
+                index=health["index"],
+                state=DeviceState.ALIVE,
+                condition=ToldCondition(fit=told.fit),
+            )
+            return [report]
     return ()
 
 

@@ -235,3 +235,41 @@ async def test_a_restored_node_tells_a_stop_from_a_death(tmp_path, end, state):
         said = await world.node.run(bootstrap_status(world.node.state))
         assert said.summary["states"][state] == 1
         assert said.code == (state == "dead")
+
+
+@simulated
+async def test_a_restored_node_dates_only_a_death_that_it_has_seen(tmp_path):
+    async def status():
+        await world.wait(120)
+        return (await world.node.run(bootstrap_status(world.node.state))).text
+
+    async with World(tmp_path, keys=QUICK) as world:
+        a, b = world.join("a", "b")
+        await learn_together(world, a, b)
+        backup = world.node.back_up()
+        await a.stop()
+        await b.stop()
+        await restart_from(world, backup)
+        assert "a: dead, or stopped while" in await status()
+        a.start()
+        await world.wait(60)
+        await a.kill()
+        text = await status()
+        assert "a: dead since" in text
+        assert "b: dead, or stopped while" in text
+
+
+@simulated
+async def test_a_restored_node_names_a_member_that_came_and_went_since_the_backup(tmp_path):
+    async with World(tmp_path, keys={"pace": 600}) as world:
+        backup = world.node.back_up()
+        sites = world.join("a", "b", "c")
+        await world.until(lambda: all(site.has_model for site in sites))
+        world.revoke(sites[2])
+        assert await is_expelled(world, sites[2])
+        await world.wait(60)
+        await restart_from(world, backup)
+        await world.wait(120)
+        assert world.node.logged("the revocation of c")
+        said = await world.node.run(bootstrap_status(world.node.state))
+        assert "still hold what they learned from the former member c" in said.text

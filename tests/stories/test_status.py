@@ -10,7 +10,12 @@ from peer.cli.commands.checks import _health
 from peer.storage import state as state_module
 from tests.support.simulator import tables
 from tests.support.simulator.seams import simulated
-from tests.support.simulator.status import bootstrap_status, peer_status, status_by_address
+from tests.support.simulator.status import (
+    bootstrap_status,
+    member_status,
+    peer_status,
+    status_by_address,
+)
 from tests.support.simulator.world import World
 
 
@@ -201,7 +206,7 @@ async def test_late_sites_under_epsilon_are_no_fault_but_gave_no_rows(tmp_path):
                 assert said.code == 0, said.text
         assert said.fits == dict.fromkeys(range(5), (0, 1, 2))
         assert "hold the rows of a, b, c since " in said.text
-        assert "d, e gave no rows" in said.text
+        assert "they were fitted without d, e" in said.text
         late = world.sites["e"]
         before = peer_status(late.state).summary["fits"]
         await late.stop()
@@ -275,3 +280,26 @@ async def test_no_round_is_named_for_a_fit_that_waits_for_a_member(tmp_path):
         said = await status_of(world)
         assert "the next fit waits for d" in said.text
         assert "calls for a new fit" not in said.text
+
+
+@simulated
+async def test_a_member_names_the_rows_in_its_models_while_the_node_is_off(tmp_path):
+    async with World(tmp_path, keys={"pace": 60}) as world:
+        a, _, _ = await learning(world, "abc")
+        await world.node.stop()
+        said = await a.run(member_status(a.state))
+        assert "the bootstrap node does not answer" in said.text
+        assert "The common models hold the rows of a, b, c since" in said.text
+
+
+@simulated
+async def test_members_tell_of_a_stop_that_the_node_has_missed(tmp_path):
+    async with World(tmp_path, keys={"pace": 600}) as world:
+        _, _, c = await learning(world, "abc")
+        await world.node.stop()
+        await c.stop()
+        world.node.start()
+        await world.wait(120)
+        said = await status_of(world)
+        assert "(2 running, 1 stopped)" in said.text
+        assert said.code == 0

@@ -15,7 +15,7 @@ from peer.network.swarm.duplicates import Duplicates
 from peer.network.swarm.membership import Change, Membership
 from peer.network.swarm.reputation import Reputation
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import place
+from peer.network.wire.address import is_key_address, place, remedy_for
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Ping, Pong, Status, Update
 from peer.plan import Plan
@@ -261,10 +261,11 @@ class View:
     def warn_if_unanswered(self, addresses: Sequence[str], teller: str) -> None:
         """Log, once an address, that another finds nobody where this peer says that it is."""
         for address in {self.own.record.control, self.own.record.data}.intersection(addresses):
+            is_relayed = is_key_address(address)
+            remedy = "if that lasts, run peer doctor" if is_relayed else "check --advertise"
             self.transport.blame(
                 Fault.UNREACHABLE, ("unanswered", address),
-                f"others cannot reach this peer at {place(address)}, says {teller}: check "
-                "--advertise",
+                f"others cannot reach this peer at {place(address)}, says {teller}: {remedy}",
             )  # fmt: skip
 
     def notify(self) -> None:
@@ -274,8 +275,8 @@ class View:
                 where = " and ".join(map(place, self.membership.unanswered(record.peer)))
                 self.transport.blame(
                     Fault.UNREACHABLE, ("unreachable", record.peer),
-                    f"{self._title(record)} is alive, but nobody answers at {where}: check its "
-                    "--advertise",
+                    f"{self._title(record)} is alive, but nobody answers at {where}: "
+                    f"{remedy_for(record.control)}",
                 )  # fmt: skip
             else:
                 level = _LEVELS.get(change, logging.INFO)

@@ -143,6 +143,13 @@ def shown_address(address: str) -> str:
     return place(address) if is_key_address(address) else address
 
 
+def remedy_for(address: str) -> str:
+    """Return what to do about a peer that does not answer at its address."""
+    if is_key_address(address):  # such a peer is relayed, whatever it advertises
+        return "if that lasts, run peer doctor there"
+    return "check its --advertise"
+
+
 def node_title(address: str) -> str:
     """Return how a log calls a bootstrap node. One with tickets needs no address."""
     return "bootstrap node" if is_key_address(address) else f"bootstrap node {address}"

@@ -45,6 +45,7 @@ class DeviceReport(BaseModel):
     known. `verdict` is its newest, made after `verdict_round`, when it learned with `partners`.
     Under `share = "sums"` it tells only the `overall` verdict. A revoked device `has_left` if that
     was its own wish. `condition` is the last that it told; a device of release 0.4.0 tells none.
+    A dead device `was_missed` if it fell silent while the node was off, so it may have stopped.
     """
 
     model_config = ConfigDict(extra="ignore", frozen=True)
@@ -63,6 +64,7 @@ class DeviceReport(BaseModel):
     overall: Annotated[Overall | None, OMITTED_IF_NONE] = None
     has_left: Annotated[bool | None, OMITTED_IF_NONE] = None
     condition: Annotated[ToldCondition | None, OMITTED_IF_NONE] = None
+    was_missed: Annotated[bool | None, OMITTED_IF_NONE] = None
 
 
 REPORTS = TypeAdapter(list[DeviceReport])

@@ -12,6 +12,7 @@ from peer.observing.fit_text import fit_lines
 from peer.views.web import charts, intervals
 from peer.views.web.parts import Lines, PeerTable, heading, show_chart
 
+_ALL_WELL = "Nothing is wrong."
 _HEADINGS = {"wrong": "what is wrong"}
 _ON_PHONES = ("peer", "state", "round", "score")
 """What is wrong stands above the table, too."""
@@ -27,7 +28,7 @@ class Health:
         )
         self._problems.box.props("role=alert")
         self._warnings = Lines("w-full rounded p-3 mb-2 text-base bg-amber-200 text-black")
-        self._well = ui.label("Nothing is wrong.")
+        self._well = ui.label(_ALL_WELL)
         self._well.classes("w-full rounded p-3 mb-2 text-base bg-green-800 text-white")
         self._facts = ui.label().classes("text-base").props("role=status")
         self._fits = Lines("text-base")
@@ -43,7 +44,9 @@ class Health:
         line = overview.state_line(log)
         self._facts.text = f"{line[0].upper()}{line[1:]}."
         self._fits.show([f"{sentence}." for sentence in fit_lines(log)])
-        self._notes.show(overview.finding_lines(log, are_stuck=False))
+        notes = overview.finding_lines(log, are_stuck=False)
+        self._notes.show(notes)
+        self._well.text = "Nothing is stuck, but see the notes below." if notes else _ALL_WELL
 
 
 class Peers:

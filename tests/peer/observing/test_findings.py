@@ -92,7 +92,7 @@ def test_a_device_with_older_models_or_none_is_named():
     old = ToldCondition(fit=ToldFit(serial=1, members=(0, 1, 2)))
     new = ToldCondition(fit=ToldFit(serial=2, members=(1, 2, 3)))
     text = said_of(federation(old, new, new, new, WELL)).text
-    assert "The common models hold the rows of b, c, d; a, e gave no rows" in text
+    assert "The common models hold the rows of b, c, d; they were fitted without a, e" in text
     assert "The common models at a hold the rows of a, b, c" in text
     assert "no common models at e" in text
 

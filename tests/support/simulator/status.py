@@ -49,6 +49,11 @@ async def status_by_address(address: str) -> Said:
     return said_of(await look_once(FederationObserver([address], brief=True)))
 
 
+async def member_status(state: Path) -> Said:
+    """Run `peer --state STATE status`. Await it on that device's host."""
+    return said_of(await look_once(FederationObserver.of_state(state, brief=True)))
+
+
 def peer_status(state: Path) -> Said:
     """Run `peer status --state STATE`. Raises UserError before the device has a plan."""
     observer = Directories([state])
