@@ -233,8 +233,8 @@ def revoke(context: typer.Context, name: Name, state: State = None) -> None:
         else:
             print(f"revoked {found.name}; the members learn of it once the bootstrap node runs")
         print(
-            "Their networks keep what they learned from it. Models from sums are fitted again "
-            "without its rows, but only if three members remain. With epsilon they are not."
+            "Any shared networks keep what they learned from it. Models from sums are fitted "
+            "again without its rows, if three members remain and the plan has no epsilon."
         )
 
 

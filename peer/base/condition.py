@@ -105,6 +105,7 @@ class HeldFit:
     members: tuple[int, ...]
     since: float | None
     is_partial: bool = False  # a fit under epsilon has broken off, and will go on
+    dropped: tuple[int, ...] = ()  # those of the members that gave to only a part of the fit
 
 
 @dataclass

@@ -5,7 +5,10 @@ from __future__ import annotations
 from peer.base.condition import Cause
 from peer.metrics.formatting import clock_time, peer_names
 from peer.observing.federation_log import FederationLog
+from peer.observing.findings import PAUSED
 from peer.observing.presence import GONE, Presence
+
+_HOLD_UPS = (PAUSED, Cause.AWAITS_COMPANY, Cause.AWAITS_CONTRIBUTORS, Cause.AWAITS_THREE)
 
 
 def fit_lines(log: FederationLog) -> list[str]:
@@ -14,24 +17,24 @@ def fit_lines(log: FederationLog) -> list[str]:
     fits = log.fits()
     lines: list[str] = []
     for fit, holders in fits.items():
-        if lines and all(log.presence(index) in GONE for index in holders):
+        are_gone = all(log.presence(index) in GONE for index in holders)
+        if lines and are_gone:
             continue  # they get the newer models when they return
-        where = f" at {peer_names(plan, holders)}" if lines else ""
+        may_be_old = lines or (are_gone and holders != log.members)
+        where = f" at {peer_names(plan, holders)}" if may_be_old else ""
         since = "" if fit.since is None else f" since {clock_time(fit.since)}"
         givers = peer_names(plan, fit.members, most=20)
         line = f"The common models{where} hold the rows of {givers}{since}"
+        if fit.dropped:
+            line += f"; {peer_names(plan, fit.dropped)} took part in only some of the fit's sums"
         outside = [index for index in log.members if index not in fit.members]
         if outside and not lines:
             line += f"; they were fitted without {peer_names(plan, outside)}"
             if plan.epsilon:
                 line += ". Another fit needs a higher total: bootstrap change --epsilon"
         lines.append(line)
-    is_held_up = any(found.cause == Cause.AWAITS_CONTRIBUTORS for found in log.findings)
-    if lines and plan.rolls and not is_held_up and not plan.epsilon and not log.is_over:
-        renewal = plan.periods.end_of(log.round + 1)
-        lines.append(
-            f"If a table changes, that calls for a new fit at the next renewal, in round {renewal}"
-        )
+    if lines:
+        lines += _next_fit_lines(log)
     without = [
         index
         for index in log.members
@@ -44,3 +47,17 @@ def fit_lines(log: FederationLog) -> list[str]:
     elif without and plan.epsilon:
         lines.append("There are no common models")
     return lines
+
+
+def _next_fit_lines(log: FederationLog) -> list[str]:
+    """Return when a changed table would be learned, unless a finding says why it would not."""
+    plan = log.plan
+    absent = [index for index in log.members if not log.sighting(index).takes_part]
+    is_held_up = any(found.cause in _HOLD_UPS for found in log.findings) or absent == log.members
+    if not plan.rolls or plan.epsilon or log.is_over or is_held_up:
+        return []
+    renewal = plan.periods.end_of(log.round + 1)
+    line = f"If a table changes, that calls for a new fit at the next renewal, in round {renewal}"
+    if absent:
+        line += f"; the fit may have to wait for {peer_names(plan, absent)}"
+    return [line]

@@ -105,6 +105,7 @@ class FederationObserver:
         self._transport = Transport(data=False, credentials=credentials)
         self._make_overlay: Callable[[], Overlay] | None = None
         self._overlay: Overlay | None = None
+        self._state: Path | None = None
         self._toml = ""
         self._contacts: dict[int, _Contact] = {}
         self._reports: dict[int, DeviceReport] = {}
@@ -126,8 +127,8 @@ class FederationObserver:
         observer = cls([], brief=brief)
         observer._sender = key.peer
         observer._make_overlay = partial(admission.overlay, key, None, data=False)
-        stored = reports_in(state) or own_reports_in(state)
-        observer._reports = {report.index: report for report in stored}
+        observer._reports = {report.index: report for report in reports_in(state)}
+        observer._state = state
         return observer
 
     async def __aenter__(self) -> FederationObserver:
@@ -201,6 +202,8 @@ class FederationObserver:
             raise revoked_error(self._overlay.credentials.name)
         why = f"the bootstrap node does not answer: {troubles[0]}"
         self.log.set_trouble(why if all(troubles) else "")
+        if self._state is not None and all(troubles):
+            self._reports |= {report.index: report for report in own_reports_in(self._state)}
         self._take_lists()
         if not self._looks:  # later a peer's last rows must be in before it counts as finished
             self._judge()

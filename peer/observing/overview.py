@@ -159,7 +159,9 @@ def gain_lines(log: FederationLog) -> list[str]:
     if not plan.has_verdict:
         return []
     due = []
-    if log.round < (plan.rounds if plan.hides_scores else plan.last) and not summed:
+    # There are models after round T, though only the node may know of their verdicts.
+    last = plan.rounds if plan.hides_scores or log.trouble else plan.last
+    if log.round < last and not summed:
         due = [f"The first usable models come after round {plan.periods.end_of(log.round + 1)}"]
         due[0] += ", with their verdicts" * (not plan.hides_scores)
         if not log.round and plan.generation == 1 and plan.table.labels:
@@ -219,7 +221,9 @@ def partner_lines(log: FederationLog) -> list[str]:
     groups: dict[frozenset[int], list[int]] = {}
 
     def learns(index: int) -> bool:
-        return log.presence(index) not in GONE and not log.sighting(index).is_outside
+        seen = log.sighting(index)
+        # A device's own record names its partners, but does not know how they are.
+        return seen.takes_part or seen.presence is Presence.WAITED
 
     for index in log.members:
         if learns(index) and (partners := log.partners_of(index)) is not None:

@@ -90,10 +90,17 @@ class Sighting:
         return is_running and self.condition is not None and self.condition.is_outside
 
     @property
+    def takes_part(self) -> bool:
+        """Whether it is known to be in the rounds, or to have finished them."""
+        return self.presence in HERE and not self.is_outside
+
+    @property
     def word(self) -> str:
         """The state as people read it."""
         if self.is_outside:
             return "waiting"
+        if self.presence is Presence.DEAD and self.was_missed:
+            return "dead or stopped"
         return "failed" if self.failure else self.presence.word
 
 

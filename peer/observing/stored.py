@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from peer.errors import StateError
-from peer.network.wire.conditions import ToldCondition
 from peer.network.wire.devices import DEVICES, DeviceReport, DeviceState, SavedDevices
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
 from peer.plan import Plan
-from peer.storage.health_file import is_overdue
 from peer.storage.run_directory import ADMISSION, HEALTH, LEFT
 
 if TYPE_CHECKING:
@@ -50,21 +47,21 @@ def reports_in(directory: Path) -> Sequence[DeviceReport]:
 
 
 def own_reports_in(state: Path) -> Sequence[DeviceReport]:
-    """Return a report with the fit of the device that is learning in `state`; none without one.
+    """Return the report that a device's `state` gives of itself, if it has a readable one.
 
-    While the node does not answer, nobody else can say whose rows the common models hold.
+    While the node does not answer, nobody else may know of its round, its fit and its stop.
     """
-    with suppress(OSError, ValueError, KeyError, TypeError):
+    with suppress(OSError, ValueError, KeyError, TypeError, AttributeError):
         health = json.loads((state / HEALTH).read_text(encoding="utf-8"))
-        told = ToldCondition.model_validate(health["condition"])
-        is_running = not health.get("stopped") and not is_overdue(health, time.time())
-        if is_running and told.fit is not None and not told.is_outside:
-            report = DeviceReport(
-                index=health["index"],
-                state=DeviceState.ALIVE,
-                condition=ToldCondition(fit=told.fit),
-            )
-            return [report]
+        has_stopped = health.get("stopped")
+        report = DeviceReport(
+            index=health["index"],
+            state=DeviceState.LEFT if has_stopped else DeviceState.ALIVE,
+            since=health["time"] if has_stopped else None,
+            round=health["status"]["finished"],
+            condition=health["condition"],
+        )
+        return [report]
     return ()
 
 

@@ -256,6 +256,7 @@ async def test_a_restored_node_dates_only_a_death_that_it_has_seen(tmp_path):
         await a.kill()
         text = await status()
         assert "a: dead since" in text
+        assert "(1 dead, 1 dead or stopped)" in text
         assert "b: dead, or stopped while" in text
 
 

@@ -155,6 +155,8 @@ async def test_the_others_finish_when_a_member_and_then_the_collector_end(tmp_pa
         assert [len(site.logged(f"{FITTED} 3 members")) for site in others] == [1, 1, 1]
         assert min(map(from_sums, others)) > 0.3
         assert edition(others[0]).dropped == (3, 4)
+        await world.wait(10)
+        assert "d, e took part in only some of the fit's sums" in (await status(world)).text
 
 
 @pytest.mark.parametrize(("fault", "number"), [("sleep", 39), ("sleep", 3), ("kill", 25)])
@@ -190,6 +192,7 @@ async def test_the_two_that_remain_of_a_private_fit_use_what_they_have(tmp_path)
         assert a.common.digest == b.common.digest
         assert brier(common_model(load_model(a.state), a.state)[0]) < 0.19
         assert "waits until 3 members" in (await status(world)).text
+        assert a.logged("made from its sums so far")
         (d,) = world.join("d", rows=600)
         await agreed(world, [a, b, d], 3)
         assert (await status(world)).fits[0] == (0, 1, 2, 3)

@@ -267,6 +267,7 @@ async def test_the_round_is_that_of_the_learners_and_the_next_fit_is_named(tmp_p
         renewal = world.plan.periods.end_of(a.round + 1)
         assert f"calls for a new fit at the next renewal, in round {renewal}" in said.text
         assert "a, b learn together" in said.text
+        assert "the fit may have to wait for c" in said.text
         assert "c learns" not in said.text
 
 
@@ -285,11 +286,20 @@ async def test_no_round_is_named_for_a_fit_that_waits_for_a_member(tmp_path):
 @simulated
 async def test_a_member_names_the_rows_in_its_models_while_the_node_is_off(tmp_path):
     async with World(tmp_path, keys={"pace": 60}) as world:
-        a, _, _ = await learning(world, "abc")
+        a, b, c = await learning(world, "abc")
         await world.node.stop()
+        assert "learn together" not in (await status_of(world)).text
         said = await a.run(member_status(a.state))
         assert "the bootstrap node does not answer" in said.text
         assert "The common models hold the rows of a, b, c since" in said.text
+        last = a.round
+        for site in (a, b, c):
+            await site.stop()
+        said = await a.run(member_status(a.state))
+        assert f"(2 silent, 1 stopped); round {last}" in said.text
+        assert "The common models at a hold the rows of a, b, c since" in said.text
+        assert "The first usable models" not in said.text
+        assert "calls for a new fit" not in said.text
 
 
 @simulated

@@ -14,6 +14,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from peer.base.condition import Cause, Condition, Ending
 from peer.base.names import printable
+from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.wire.messages import Index, Pong
 from peer.plan import Plan
 
@@ -49,6 +50,7 @@ class ToldFit(_Told):
     serial: Annotated[int, Field(ge=0, lt=2**63)]
     members: _Members
     since: _Time | None = None
+    dropped: Annotated[_Members | None, OMITTED_IF_NONE] = None
 
 
 class ToldCondition(_Told):
@@ -76,7 +78,12 @@ class ToldCondition(_Told):
         )
         fit = None
         if (held := condition.fit) is not None:
-            fit = ToldFit(serial=held.serial, members=held.members[:MAX_MEMBERS], since=held.since)
+            fit = ToldFit(
+                serial=held.serial,
+                members=held.members[:MAX_MEMBERS],
+                since=held.since,
+                dropped=held.dropped[:MAX_MEMBERS] or None,
+            )
         return cls(notices=notices, fit=fit, ending=ending, is_outside=condition.is_outside)
 
     def notice(self, cause: Cause) -> ToldNotice | None:

@@ -270,7 +270,10 @@ class LiveSums:
             return self._await(Cause.AWAITS_THREE, text, level=logging.WARNING)
         else:
             text = f"the fit of the common models waits until {LEAST_MEMBERS} members are present"
-            text += "; until then they hold the rows of the last fit, also any removed since"
+            if held.is_partial:
+                text += "; until then they are made from its sums so far"
+            else:
+                text += "; until then they hold the rows of the last fit, also any removed since"
         return self._await(Cause.AWAITS_THREE, text)
 
     def _await(

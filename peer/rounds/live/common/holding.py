@@ -196,7 +196,9 @@ class Holding:
         fit = (
             None
             if edition is None
-            else HeldFit(edition.serial, edition.contributors, since, edition.is_partial)
+            else HeldFit(
+                edition.serial, edition.contributors, since, edition.is_partial, edition.dropped
+            )
         )
         self._context.state.condition.fit = fit
 
