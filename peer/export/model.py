@@ -51,7 +51,7 @@ from peer.learning.task_check import TASK_METRICS
 from peer.learning.training.tasks import Regression, task_of
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
-from peer.storage.generations import model_directory
+from peer.storage.generations import model_directory, warn_if_unfinished
 from peer.storage.made_alone import MARK
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
@@ -419,7 +419,10 @@ def load_model(
     if not fits:
         raise UserError(f"the model of {state} has changed: its factory makes another layout now")
     checkpoint.check_frozen(learner.manifest, state)
-    return LearnedModel(learner, card, checkpoint)
+    learned = LearnedModel(learner, card, checkpoint)
+    if not learned.is_made_alone:
+        warn_if_unfinished(state, checkpoint.t)
+    return learned
 
 
 def _with_base(card: ModelCard, model: str | None) -> ModelCard:

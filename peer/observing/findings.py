@@ -54,6 +54,7 @@ WORDS: Final[Mapping[str, str]] = {
 }
 """What others are told of each cause. An owner reads the notice's own text instead."""
 _RUNNING: Final = (Presence.ALIVE, Presence.JOINING)
+_UNSURE: Final = (Presence.SUSPECT, Presence.UNKNOWN)
 _ABOUT_ONE: Final = (Cause.PLAN_REFUSED, Cause.AWAITS_CONSENT)
 """Causes whose words have one device as their subject."""
 
@@ -108,7 +109,9 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
         return None
     why = "no device is running"
     if running:
-        why = f"it needs {needed} running devices, and has {running}"
+        is_unsure = any(seen.presence in _UNSURE for seen in members.values())
+        count = f"at most {running}" if is_unsure else running
+        why = f"it needs {needed} running devices, and has {count}"
     remedy = f"it waits for {peer_names(plan, absent)}" if absent else "more must join"
     return Finding(PAUSED, f"learning is paused: {why}; {remedy}", is_stuck=True)
 
@@ -116,16 +119,19 @@ def _pause(plan: Plan, members: Mapping[int, Sighting]) -> Finding | None:
 def _noticed(
     plan: Plan, members: Mapping[int, Sighting], now: float, *, partial: bool
 ) -> Iterator[Finding]:
-    """Yield a finding for each notice of a running device, but for columns that others tell of."""
+    """Yield a finding for each notice that still holds, but for columns that others tell of."""
     has_begun = any(seen.round for seen in members.values())
     has_begun |= not partial and len(members) >= plan.quorum
     # The others may have waited for long, but the awaited device needs a moment to meet them.
     has_begun &= partial or not any(_is_arriving(seen, now) for seen in members.values())
     for index, seen in members.items():
-        if seen.condition is None or seen.presence not in _RUNNING:
+        if seen.condition is None:
             continue
         stuck = stuck_causes(plan, seen.condition, now, has_begun=has_begun)
         for notice in seen.condition.notices:
+            # A class stays left out while its site is away.
+            if seen.presence not in _RUNNING and notice.cause != Cause.CLASSES_LEFT_OUT:
+                continue
             text = seen.texts.get(notice.cause)
             if not text and notice.cause != Cause.COLUMNS_LEFT_OUT:
                 text = _words(plan, notice)

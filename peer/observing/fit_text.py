@@ -7,6 +7,7 @@ from peer.metrics.formatting import clock_time, peer_names
 from peer.observing.federation_log import FederationLog
 from peer.observing.findings import PAUSED
 from peer.observing.presence import GONE, Presence
+from peer.plan.tables.common import LEAST_MEMBERS
 
 _HOLD_UPS = (PAUSED, Cause.AWAITS_COMPANY, Cause.AWAITS_CONTRIBUTORS, Cause.AWAITS_THREE)
 
@@ -54,10 +55,13 @@ def _next_fit_lines(log: FederationLog) -> list[str]:
     plan = log.plan
     absent = [index for index in log.members if not log.sighting(index).takes_part]
     is_held_up = any(found.cause in _HOLD_UPS for found in log.findings) or absent == log.members
-    if not plan.rolls or plan.epsilon or log.is_over or is_held_up:
+    if not plan.rolls or plan.epsilon or log.is_over or log.trouble or is_held_up:
         return []
     renewal = plan.periods.end_of(log.round + 1)
     line = f"If a table changes, that calls for a new fit at the next renewal, in round {renewal}"
+    if len(log.members) - len(absent) >= LEAST_MEMBERS:
+        newest = next(iter(log.fits()))
+        absent = [index for index in absent if index in newest.members]
     if absent:
         line += f"; the fit may have to wait for {peer_names(plan, absent)}"
     return [line]

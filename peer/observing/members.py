@@ -19,7 +19,8 @@ from peer.joining.agreement.requests import knows_agreement
 from peer.metrics.formatting import peer_title
 from peer.network.transport.transport import Transport
 from peer.network.wire.address import dial_address, is_key_address, place
-from peer.network.wire.devices import REPORTS, DeviceReport
+from peer.network.wire.conditions import ToldCondition
+from peer.network.wire.devices import REPORTS, DeviceReport, DeviceState
 from peer.network.wire.messages import (
     MAX_SHARED,
     Members,
@@ -73,6 +74,7 @@ class _Contact:
     silences: int = 0
     rumour: State | None = None
     oddity: str = ""
+    has_other_plan: bool = False
 
     def lost(self) -> Presence | None:
         """Return the state of a peer that is silent by two witnesses: this observer twice, or once
@@ -200,10 +202,7 @@ class FederationObserver:
             from peer.network.security.member_list import revoked_error
 
             raise revoked_error(self._overlay.credentials.name)
-        why = f"the bootstrap node does not answer: {troubles[0]}"
-        self.log.set_trouble(why if all(troubles) else "")
-        if self._state is not None and all(troubles):
-            self._reports |= {report.index: report for report in own_reports_in(self._state)}
+        self._take_own_record(is_node_off=all(troubles))
         self._take_lists()
         if not self._looks:  # later a peer's last rows must be in before it counts as finished
             self._judge()
@@ -222,6 +221,10 @@ class FederationObserver:
                 await self._ask_for_members(random.choice(living))
             except _FAILURES as error:
                 log.debug("no rumours: %s", error)
+        why = f"the bootstrap node does not answer: {troubles[0]}"
+        if any(contact.has_other_plan for contact in asked.values()):
+            why += "; some members follow another plan, so what is known here may be out of date"
+        self.log.set_trouble(why if all(troubles) else "")
         self._judge()
         self.log.review()
         self._looks += 1
@@ -230,6 +233,18 @@ class FederationObserver:
             own.silences and self.log.presence(i) not in (*GONE, Presence.FINISHED)
             for i, own in asked.items()
         )
+
+    def _take_own_record(self, *, is_node_off: bool) -> None:
+        """Go by this device's own record where the node cannot know better."""
+        for own in () if self._state is None else own_reports_in(self._state):
+            report = self._reports.get(own.index)
+            if is_node_off:
+                self._reports[own.index] = own
+            elif report is not None and report.was_missed and own.state is DeviceState.LEFT:
+                # Its round and fit may be of an earlier plan than the node's.
+                ending = ToldCondition(ending=own.condition.ending if own.condition else None)
+                stop = {"state": own.state, "since": own.since, "condition": ending}
+                self._reports[own.index] = report.model_copy(update=stop)
 
     async def _ask_node(self, address: str) -> str:
         """Take in a bootstrap node's plan, members and reports. Return why not; empty if it did."""
@@ -358,6 +373,7 @@ class FederationObserver:
         return (reported or Presence.UNKNOWN, since) if is_new else (before, None)
 
     async def _ask_for_rows(self, index: int, contact: _Contact) -> None:
+        contact.has_other_plan = False
         after = contact.heard
         if self._brief:
             after = max(after, self.log.sighting(index).round - RECENT)
@@ -374,7 +390,8 @@ class FederationObserver:
             contact.silences += 1
             return
         except RefusedError as refusal:
-            follows = refusal.reason == Reason.PLAN_MISMATCH and self.log.plan.generation > 1
+            contact.has_other_plan = refusal.reason == Reason.PLAN_MISMATCH
+            follows = contact.has_other_plan and self.log.plan.generation > 1
             self.log.see_stuck(index, is_stuck=refusal.reason == Reason.GONE, detail=refusal.detail)
             if refusal.reason not in (Reason.NOT_YET, Reason.GONE) and not follows:
                 self._note(index, contact, str(refusal))

@@ -230,12 +230,15 @@ def partner_lines(log: FederationLog) -> list[str]:
             circle = frozenset(filter(learns, (index, *partners)))
             groups.setdefault(circle, []).append(index)
     plan, lines = log.plan, []
+    lonely = (
+        "from the others by the common models, not by their networks" if log.fits() else "alone"
+    )
     for circle, members in groups.items():
         if len(members) == len(circle) > 1:
             lines.append(f"{peer_names(plan, members)} learn together")
             continue
         for index in members:
             others = peer_names(plan, sorted(circle - {index}))
-            company = f"with {others}" if others else "alone"
+            company = f"with {others}" if others else lonely
             lines.append(f"{peer_names(plan, [index])} learns {company}")
     return lines

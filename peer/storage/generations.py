@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import shutil
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from peer.base.files.atomic import sync_directory
@@ -66,6 +67,17 @@ def model_directory(state: Path, *, says_so: bool = False) -> Path:
             "the federation has changed, and its new model is not ready: this is the last one"
         )
     return earlier[-1]
+
+
+def warn_if_unfinished(folder: Path, t: int) -> None:
+    """Log if the model of round t in `folder` is a bare network, where the plan makes a blend."""
+    with suppress(UserError, StateError):  # a prediction needs no readable plan
+        plan = stored_plan(folder)
+        if plan is not None and plan.blends and not _has_finished_model(folder):
+            warn_once(
+                f"the first usable model is not ready: this is only the network of round {t}; "
+                "let the peer go on"
+            )
 
 
 def has_federated_model(state: Path) -> bool:

@@ -7,7 +7,7 @@ import pytest
 from peer.observing.stored import member_list_in
 from peer.plan import Plan
 from tests.support.simulator.seams import simulated
-from tests.support.simulator.status import bootstrap_status, peer_status
+from tests.support.simulator.status import bootstrap_status, member_status, peer_status
 from tests.support.simulator.world import World
 
 QUICK = {"method": "panm-loss", "pace": 30, "final": {"verdict": False}}
@@ -251,6 +251,7 @@ async def test_a_restored_node_dates_only_a_death_that_it_has_seen(tmp_path):
         await b.stop()
         await restart_from(world, backup)
         assert "a: dead, or stopped while" in await status()
+        assert "(1 dead or stopped, 1 stopped)" in (await a.run(member_status(a.state))).text
         a.start()
         await world.wait(60)
         await a.kill()

@@ -152,3 +152,18 @@ def test_the_commands_use_a_model_alone_and_say_so(tmp_path, monkeypatch, caplog
     assert "own rows alone" in run("export", "--out", "model.safetensors")
     assert "does not examine" not in run("report", "--out", "report.html")
     assert "own rows alone" in run("serve", "--listen", "127.0.0.1:0")
+
+
+@simulated
+async def test_a_network_from_before_the_first_blend_is_named_as_such(tmp_path, monkeypatch):
+    notes = []
+    monkeypatch.setattr("peer.storage.generations.warn_once", notes.append)
+    async with World(tmp_path, keys={"rounds": 30}) as world:
+        a, b, early = world.join("a", "b", "early")
+        await world.sent(early, lambda _: early.round >= 2)
+        await early.stop()
+        await world.until(lambda: a.has_model and b.has_model)
+        load_model(a.state)
+        assert not notes
+        load_model(early.state)
+        assert "the first usable model is not ready" in notes[0]

@@ -313,3 +313,17 @@ async def test_members_tell_of_a_stop_that_the_node_has_missed(tmp_path):
         said = await status_of(world)
         assert "(2 running, 1 stopped)" in said.text
         assert said.code == 0
+
+
+@simulated
+async def test_a_site_that_has_missed_a_change_is_told_that_its_record_may_be_old(tmp_path):
+    async with World(tmp_path, keys={"pace": 60}) as world:
+        a, b, c = await learning(world, "abc")
+        await c.stop()
+        world.change()
+        await world.until(lambda: all(site.generation == 2 and site.round for site in (a, b)))
+        await world.node.stop()
+        said = await c.run(member_status(c.state))
+        assert "some members follow another plan" in said.text
+        assert "calls for a new fit" not in said.text
+        assert "another plan" not in (await a.run(member_status(a.state))).text

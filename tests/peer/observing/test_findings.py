@@ -15,6 +15,7 @@ from peer.network.wire.devices import DeviceReport
 from peer.network.wire.messages import TellCondition, decode, encode
 from peer.network.wire.stuck import stuck_causes
 from peer.observing.findings import WORDS
+from peer.observing.presence import Presence
 from peer.observing.stored import log_of
 from peer.plan import Plan
 from tests.support.simulator.status import said_of
@@ -139,3 +140,19 @@ async def test_a_node_mends_a_wrong_clock_and_refuses_what_it_cannot_use():
             await router.answer(TellCondition(sender=sender, condition=bad, time=0.0))
     (report,) = devices.reports()
     assert report.condition.notices[0].since == pytest.approx(report.heard - 600, abs=60)
+
+
+def test_a_silent_device_is_not_said_to_run_and_its_class_stays_left_out():
+    log = federation(noting(Cause.CLASSES_LEFT_OUT, names=["rare"]), WELL)
+    log.see(0, Presence.SUSPECT)
+    log.see(1, Presence.LEFT)
+    text = said_of(log).text
+    assert "needs 2 running devices, and has at most 1" in text
+    assert "a: the rows of the class rare are left out" in text
+
+
+@pytest.mark.parametrize(("absent", "is_awaited"), [(0, True), (3, False)])
+def test_the_next_fit_may_wait_only_for_a_member_of_the_last(absent, is_awaited):
+    log = federation(*[ToldCondition(fit=ToldFit(serial=1, members=(0, 1, 2)))] * 4)
+    log.see(absent, Presence.LEFT)
+    assert ("may have to wait" in said_of(log).text) == is_awaited
