@@ -234,7 +234,7 @@ def revoke(context: typer.Context, name: Name, state: State = None) -> None:
             print(f"revoked {found.name}; the members learn of it once the bootstrap node runs")
         print(
             "Any shared networks keep what they learned from it. Models from sums are fitted "
-            "again without its rows, if three members remain and the plan has no epsilon."
+            "again without its rows, only if three members remain and the plan has no epsilon."
         )
 
 
