@@ -90,6 +90,9 @@ def test_late_and_dead_peers_leave_the_others_their_gain(staleness, tmp_path):
 @pytest.mark.system
 def test_live_processes_gain_after_kill_9(tmp_path):
     plan = changed(PLAN, {"rounds": 30, "training.epochs": 10, "network.history": 8})
+    # With 50 rows and so many epochs, one peer is as good alone, to one test row, even without a
+    # kill. The processor's rounding would then decide this test.
+    plan = changed(plan, {"partition.train_per_peer": 30})
     with FederationProcesses(plan, tmp_path) as federation:
         victim = federation.peers[1]
         federation.wait_for(lambda: finished(victim) >= 16, 120)
