@@ -309,8 +309,7 @@ class FederationLog:
     def round(self) -> int:
         """The round that all learning peers have finished; without any, the latest of anybody."""
         seen = self._seen.values()
-        inside = [own for own in seen if own.presence in HERE and not own.is_outside]
-        living = [own.round for own in inside if own.round]
+        living = [own.round for own in seen if own.takes_part and own.round]
         return min(living) if living else max((own.round for own in seen), default=0)
 
     def last(self, index: int) -> MetricRow | None:

@@ -30,7 +30,8 @@ WORDS: Final[Mapping[str, str]] = {
     Cause.AWAITS_COMPANY: "the rounds are paused, because too few other devices are within reach",
     Cause.AWAITS_COORDINATOR: "the rounds are paused, because the coordinator does not answer",
     Cause.AWAITS_THREE: f"a fit of the common models waits until {LEAST_MEMBERS} members are "
-    "running together; start or invite another. Any earlier common models stay in use",
+    "running together; start or invite another. Any earlier common models stay in use, and still "
+    "hold rows that were removed since",
     Cause.AWAITS_LISTED: "no sum is joined until two of the owner's --members are running",
     Cause.AWAITS_CONTRIBUTORS: "the next fit waits for {members}, whose rows it would lose; the "
     "present models stay in use. Start an absent member, or revoke it if it will not return",

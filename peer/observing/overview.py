@@ -230,7 +230,7 @@ def partner_lines(log: FederationLog) -> list[str]:
             circle = frozenset(filter(learns, (index, *partners)))
             groups.setdefault(circle, []).append(index)
     plan, lines = log.plan, []
-    lonely = (
+    without_partners = (
         "from the others by the common models, not by their networks" if log.fits() else "alone"
     )
     for circle, members in groups.items():
@@ -239,6 +239,6 @@ def partner_lines(log: FederationLog) -> list[str]:
             continue
         for index in members:
             others = peer_names(plan, sorted(circle - {index}))
-            company = f"with {others}" if others else lonely
+            company = f"with {others}" if others else without_partners
             lines.append(f"{peer_names(plan, [index])} learns {company}")
     return lines

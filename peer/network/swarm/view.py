@@ -15,7 +15,7 @@ from peer.network.swarm.duplicates import Duplicates
 from peer.network.swarm.membership import Change, Membership
 from peer.network.swarm.reputation import Reputation
 from peer.network.transport.transport import Transport
-from peer.network.wire.address import is_key_address, place, remedy_for
+from peer.network.wire.address import place, remedy_for
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Ping, Pong, Status, Update
 from peer.plan import Plan
@@ -261,8 +261,7 @@ class View:
     def warn_if_unanswered(self, addresses: Sequence[str], teller: str) -> None:
         """Log, once an address, that another finds nobody where this peer says that it is."""
         for address in {self.own.record.control, self.own.record.data}.intersection(addresses):
-            is_relayed = is_key_address(address)
-            remedy = "if that lasts, run peer doctor" if is_relayed else "check --advertise"
+            remedy = remedy_for(address, is_own=True)
             self.transport.blame(
                 Fault.UNREACHABLE, ("unanswered", address),
                 f"others cannot reach this peer at {place(address)}, says {teller}: {remedy}",

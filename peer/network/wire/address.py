@@ -143,11 +143,11 @@ def shown_address(address: str) -> str:
     return place(address) if is_key_address(address) else address
 
 
-def remedy_for(address: str) -> str:
-    """Return what to do about a peer that does not answer at its address."""
-    if is_key_address(address):  # such a peer is relayed, whatever it advertises
-        return "if that lasts, run peer doctor there"
-    return "check its --advertise"
+def remedy_for(address: str, *, is_own: bool = False) -> str:
+    """Return what to do about an address where nobody answers; `is_own` if it is this peer's."""
+    if is_key_address(address):  # a relay can reach such a peer, whatever it advertises
+        return "if that lasts, run peer doctor" + ("" if is_own else " there")
+    return "check --advertise" if is_own else "check its --advertise"
 
 
 def node_title(address: str) -> str:
