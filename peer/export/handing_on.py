@@ -40,7 +40,7 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     plan, checkpoint, card = Plan.load(state / PLAN), learned.checkpoint, learned.card
     dialect = card.dialect and with_rules(card.dialect, ())
     card = replace(card, own=None, dialect=dialect, left_out=card.labels, with_identifiers=())
-    card = replace(card, lacking=())
+    card = replace(card, lacking=(), site=None, threshold=None)
     blank = rebuild(card)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
     newest = within("common/", stored_sums(state / HELD, plan.digest))

@@ -173,6 +173,11 @@ class Plan(PlanTable):
         max_length=10_000,
         description="names of all classes in the order of their numbers, if a site may lack some",
     )
+    adaptive: bool = Field(
+        default=False,
+        description="fit the encoding and the models of a table to long tails, large offsets, idle "
+        "columns and many classes; bootstrap init and simulate sites set it",
+    )
     task: TaskPlan = TaskPlan()
     table: TablePlan = TablePlan()
     encoding: Encoding = Encoding()

@@ -50,7 +50,7 @@ _KEYS_BY_EFFECT: Final = {
         "start data classes class_names",
         task="kind infer",
         table="label text omit keep categorical positive group subject split_column",
-        encoding="columns clip classes target",
+        encoding="columns clip classes target log_target double",
         partition="names",
     ),
     Effect.ROWS: _keys(
@@ -58,7 +58,7 @@ _KEYS_BY_EFFECT: Final = {
     ),
     # Every device refuses the values of these that DP-SGD does not cover: see `check_privacy`.
     Effect.LEARNING: _keys(
-        "method model",
+        "method model adaptive",
         task="class_weights",
         pretrained="revision max_tokens image_size",
         lora="rank alpha targets",

@@ -44,6 +44,7 @@ class Start(NamedTuple):
                 card = read_card((file.metadata() or {})["card"], export)
                 # The rules that mend one site's table would spoil those of the others.
                 card = replace(card, dialect=card.dialect and with_rules(card.dialect, ()))
+                card = replace(card, site=None, threshold=None)
                 if card.data_version == 3:  # only that site's state keeps its earlier split
                     card = replace(card, data_version=None)
                 names = [name for name in file.keys() if not name.startswith(FINAL)]  # noqa: SIM118

@@ -53,9 +53,9 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 10)
+STATE = Format("state", 11)
 AUDIT = Format("audit", 1)
-CARD = Format("model card", 5)
+CARD = Format("model card", 6)
 RUN = Format("run directory", 3)
 TREE = Format("parameter tree", 1, key="version")
 FEDERATION = Format("federation file", 1)

@@ -49,6 +49,22 @@ class BaseCard:
         return f"hf:{self.name or self.folder}"
 
 
+@dataclass(frozen=True)
+class SiteTable:
+    """What a model remembers of one site's own table, by the names that its columns have there
+    after all mending. A model for other sites must not have it.
+
+    `order`: the columns as the table has them. `ranges`: the least and the largest number that
+    is like those of a column's training rows. `binary`: the columns of numbers that had only 0 and
+    1. `codes`: the value label of each code, where the file has stored codes.
+    """
+
+    order: tuple[str, ...] = ()
+    ranges: dict[str, tuple[float, float]] = field(default_factory=dict)
+    binary: tuple[str, ...] = ()
+    codes: dict[str, dict[str, str]] = field(default_factory=dict)
+
+
 @dataclass(frozen=True, kw_only=True)
 class Preprocessing:
     """How data became inputs and labels. A `Dataset` has it, and hands it on to its `ModelCard`.
@@ -88,7 +104,9 @@ class ModelCard(Preprocessing):
 
     `model` is the plan's name, `factory` the import path of a custom one. `schema`: the meaning of
     inputs and classes. `left_out`: the table's columns that were no features. `task`:
-    classification, regression, or the import path of a custom task.
+    classification, regression, or the import path of a custom task. `site`: what is known of the
+    site's table. `threshold`: of two classes, the probability from which the second one is the
+    answer, if the site has chosen one.
     """
 
     model: str
@@ -97,6 +115,8 @@ class ModelCard(Preprocessing):
     schema: Schema
     left_out: tuple[str, ...] = ()
     task: str = field(default="classification", kw_only=True)
+    site: SiteTable | None = field(default=None, kw_only=True)
+    threshold: float | None = field(default=None, kw_only=True)
     own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)
     """The site's own encoding. It is stored with the blend that uses it, because a card may be
     handed to other sites."""
@@ -118,8 +138,9 @@ class ModelCard(Preprocessing):
         """Keep the order of the keys: a card's bytes enter the digest of a model to start from."""
         first = "model factory seed schema left_out statistics encoding dialect labels task"
         stored = dict.fromkeys(first.split()) | dump(self)
-        if not self.lacking:
-            stored.pop("lacking", None)
+        for key in ("lacking", "site", "threshold"):
+            if not getattr(self, key):
+                stored.pop(key, None)
         return stored
 
 

@@ -23,6 +23,11 @@ Targets = Literal["classes", "number", "numbers"]
 the label columns as they are, float32 [m, labels]."""
 
 
+def _is_off(value: object) -> bool:
+    """Keep a key that is not set out of stored cards, whose bytes enter digests."""
+    return not value
+
+
 class TaskPlan(PlanTable):
     """What is predicted, and how it is scored."""
 
@@ -151,6 +156,20 @@ class Scale(PlanTable):
     )
 
 
+class LogScale(PlanTable):
+    """A long-tailed number x enters a model as (ln(x + shift) - centre) / scale."""
+
+    centre: float = Field(
+        default=0.0, ge=-100, le=100, description="what is subtracted from the logarithm"
+    )
+    scale: float = Field(
+        default=1.0, ge=1e-6, le=100, description="what the difference is divided by"
+    )
+    shift: float = Field(
+        default=0.0, ge=0, le=1e38, description="what is added first, so that 0 has a logarithm"
+    )
+
+
 class ColumnEncoding(Scale):
     """How one column becomes inputs of a model. Dates count days since 1970."""
 
@@ -166,17 +185,31 @@ class ColumnEncoding(Scale):
     )
     indicator: bool = Field(default=False, description="whether an input marks missing cells")
     optional: bool = Field(default=False, description="whether a table may lack the column")
+    clip: float | None = Field(
+        default=None,
+        gt=0,
+        le=64,
+        exclude_if=_is_off,
+        description="replaces the encoding's clip for this column",
+    )
+    log: LogScale | None = Field(
+        default=None,
+        exclude_if=_is_off,
+        description="scale of the logarithm, which then is a second input",
+    )
 
     @model_validator(mode="after")
     def _has_categories(self) -> Self:
         if (self.kind == "category") != bool(self.categories):
             raise ValueError('kind = "category" and categories go together')
+        if self.kind != "number" and (self.clip or self.log):
+            raise ValueError('clip and log are for kind = "number"')
         return self
 
     @property
     def is_plain(self) -> bool:
         """Whether the column is one number and becomes one input."""
-        return self.kind in ("number", "yes-no") and not self.indicator
+        return self.kind in ("number", "yes-no") and not self.indicator and self.log is None
 
 
 class Encoding(PlanTable):
@@ -192,12 +225,24 @@ class Encoding(PlanTable):
         default=(), max_length=100_000, description="the labels, unless class_names lists them"
     )
     target: Scale | None = Field(default=None, description="scale of the label (regression)")
+    log_target: LogScale | None = Field(
+        default=None,
+        exclude_if=_is_off,
+        description="scale of the label's logarithm, which the models from sums then predict",
+    )
+    double: bool = Field(
+        default=False,
+        exclude_if=_is_off,
+        description="whether cells are read as float64, because a column or the label varies by "
+        "little beside its size",
+    )
 
     @property
     def is_identity(self) -> bool:
         """Whether complete rows enter a model as they are."""
-        return self.clip is None and all(
-            column.is_plain and (column.centre, column.scale) == (0, 1) for column in self.columns
+        return (self.clip is None and not self.double) and all(
+            column.is_plain and (column.centre, column.scale, column.clip) == (0, 1, None)
+            for column in self.columns
         )
 
     @property
