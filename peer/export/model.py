@@ -9,6 +9,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import threading
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -35,6 +36,7 @@ from peer.data.tables.table import Dialect
 from peer.errors import UserError, install
 from peer.export.intervals import LEVEL, bounds
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs
+from peer.export.threshold import checked_threshold
 from peer.learning.blend.blend import own_encoding_in
 from peer.learning.blend.finishing import Finishing
 from peer.learning.learner import (
@@ -73,9 +75,26 @@ class LearnedModel:
             # A restart may have put newer rules on the card than this model was trained with.
             rules: dict[str, Any] = {key: dict(own.rules).get(key) for key in FORMS}
             dialect = replace(dialect, **rules)
+        if card.threshold is not None:
+            checked_threshold(card.threshold, card)
         self.card = replace(card, own=own, dialect=dialect)
         self.checkpoint = checkpoint
         self._learner = learner
+        # A learner loads each network's weights into one module, so it serves one call at a time.
+        self._lock = threading.RLock()
+
+    def with_threshold(self, threshold: float | None) -> LearnedModel:
+        """Return this model of two classes so that it answers with the second class wherever that
+        has at least the probability `threshold`. None keeps the model as it is.
+
+        Raises UserError for a number that is not between 0 and 1, and for any other model.
+        """
+        if threshold is None:
+            return self
+        card = replace(self.card, threshold=checked_threshold(threshold, self.card))
+        chosen = LearnedModel(self._learner, card, self.checkpoint)
+        chosen._lock = self._lock
+        return chosen
 
     @property
     def is_made_alone(self) -> bool:
@@ -122,9 +141,14 @@ class LearnedModel:
         if self.card.task == LANGUAGE_MODEL:
             import torch
 
-            adapted, texts = self._adapted(), counted(torch.tensor(inputs), len(inputs), "writing")
-            return np.array([*map(adapted.continuation, texts)], dtype=object)
-        return self._learner.predict(self.checkpoint.exported, inputs)
+            texts = counted(torch.tensor(inputs), len(inputs), "writing")
+            with self._lock:
+                return np.array([*map(self._adapted().continuation, texts)], dtype=object)
+        if self.card.threshold is not None:
+            is_positive = self.scores_of(inputs)[:, 1] >= self.card.threshold
+            return is_positive.astype(np.int64)
+        with self._lock:
+            return self._learner.predict(self.checkpoint.exported, inputs)
 
     def labels(self, classes: npt.NDArray[Any]) -> list[str]:
         """Return predictions as text: the names of classes, else numbers."""
@@ -139,7 +163,8 @@ class LearnedModel:
 
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the `scores` of inputs [m, *shape] as the model takes them."""
-        outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
+        with self._lock:
+            outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
         if self.card.task == LANGUAGE_MODEL:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         with user_code_errors("the task's scores failed"):
@@ -361,13 +386,21 @@ def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -
 
 
 def load_model(
-    state: Path | str, *, task: str | None = None, model: str | None = None
+    state: Path | str,
+    *,
+    task: str | None = None,
+    model: str | None = None,
+    threshold: float | None = None,
 ) -> LearnedModel:
     """Return the model that a state directory has in use, or that of a safetensors export.
 
     A device that goes on learning replaces this model at each renewal. An export's custom task is
     imported only if `task` names it. `model` says where a pretrained base is: hf:FOLDER, or hf:NAME
-    to allow its download. Raises UserError when there is none, StateError when it is damaged.
+    to allow its download. Of two classes, the second one is the answer from the probability
+    `threshold` on, which replaces the one that an export has stored.
+
+    Raises UserError when there is no model or the threshold does not fit it, and StateError when
+    the model is damaged.
 
     Examples:
         >>> import pandas as pd
@@ -380,7 +413,7 @@ def load_model(
 
     state = user_path(state)
     if state.is_file():
-        return _load_export(state, task, model)
+        return _load_export(state, task, model).with_threshold(threshold)
     state = model_directory(state, says_so=True)
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
@@ -422,7 +455,7 @@ def load_model(
     learned = LearnedModel(learner, card, checkpoint)
     if not learned.is_made_alone:
         warn_if_unfinished(state, checkpoint.t)
-    return learned
+    return learned.with_threshold(threshold)
 
 
 def _with_base(card: ModelCard, model: str | None) -> ModelCard:
