@@ -8,6 +8,7 @@ from typing import Literal
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
+from peer.data.tables.cells import canonical
 from peer.data.tables.rules import Rule, for_site, names_of_file, options_text, rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
@@ -50,4 +51,10 @@ def of_site(table: Table, site: str) -> Table:
     if not any(rule.site for rule in rules):
         return table
     names = [site] if site else names_of_file(table.source)
-    return replace(table, dialect=with_rules(table.dialect, for_site(rules, names)))
+    keys = (canonical(name).casefold() for name in names)
+    labels = (table.site_labels[key] for key in keys if key in table.site_labels)
+    return replace(
+        table,
+        dialect=with_rules(table.dialect, for_site(rules, names)),
+        value_labels=next(labels, table.value_labels),
+    )

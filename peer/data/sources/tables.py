@@ -21,7 +21,7 @@ from peer.data.sources.spec import Request, fraction
 from peer.data.tables.mending import NO_MATCH
 from peer.data.tables.reading import from_frame, named_files, read_table
 from peer.data.tables.rules import rules_of, with_rules
-from peer.data.tables.table import Column, Dialect, Table
+from peer.data.tables.table import Column, Dialect, Table, ValueLabels
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
 
@@ -239,9 +239,28 @@ def joined(tables: Sequence[Table]) -> Table:
         first.unit,
         reduce(frozenset.union, (table.index for table in tables)),
         with_rules(first.dialect, common),
+        value_labels=_joined_labels(tables),
+        site_labels={
+            site: _joined_labels(tables, site) for table in tables for site in table.site_labels
+        },
         sources=tuple(table.source for table in tables),
         owners=np.repeat(np.arange(len(tables)), [len(table) for table in tables]),
     )
+
+
+def _joined_labels(tables: Sequence[Table], site: str = "") -> ValueLabels:
+    """Return the value labels of all tables, without the codes whose meaning differs among them."""
+    meanings: dict[tuple[str, str], set[str]] = {}
+    for table in tables:
+        for name, cells in table.site_labels.get(site, table.value_labels).items():
+            if column := tables[0].find(name):
+                for code, cell in cells.items():
+                    meanings.setdefault((column.name, code), set()).add(cell)
+    labels: dict[str, dict[str, str]] = {}
+    for (name, code), found in meanings.items():
+        if len({cell.casefold() for cell in found}) == 1:
+            labels.setdefault(name, {})[code] = min(found)
+    return labels
 
 
 def _joined_column(parts: Sequence[Column]) -> Column:

@@ -137,6 +137,11 @@ def check_bytes(source: str, size: int, *, workbook: bool = False) -> None:
         raise UserError(f"{source} has more than {limit >> 20} MiB unpacked", "give a part of it")
 
 
+def not_utf_8(source: str) -> str:
+    """Return the note on a file whose encoding was guessed."""
+    return f"{source}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
+
+
 def unreadable(source: str, kind: str, error: BaseException) -> UserError:
     """Return a library's complaint about a file in one line."""
     why = getattr(error, "strerror", None) or str(error).strip().partition("\n")[0]

@@ -27,6 +27,7 @@ from peer.data.tables.options import (
     Retype,
     check_bytes,
     keys,
+    not_utf_8,
     unreadable,
     validated,
 )
@@ -196,8 +197,7 @@ def _read(path: Path, options: Options) -> Table:
         signatures.refuse_text(start[:1000], path)
         table = read_arff(copied(data), known) if is_arff(start) else read_delimited(data, known)
     if encoding == "cp1252" and not options.dialect.encoding:
-        note = f"{path}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
-        return replace(table, notes=(note, *table.notes))
+        return replace(table, notes=(not_utf_8(str(path)), *table.notes))
     return table
 
 

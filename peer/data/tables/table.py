@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
@@ -17,6 +17,9 @@ from peer.base.names import name_key
 
 _Rules = Annotated[str | None, Field(exclude_if=lambda rules: rules is None)]
 """A stored card without such a key keeps its bytes, which enter checksums and digests."""
+
+ValueLabels = Mapping[str, Mapping[str, str]]
+"""By the name of a column, the cell of each code, such as {"smoker": {"1": "Yes", "2": "No"}}."""
 
 
 @dataclass(frozen=True)
@@ -62,6 +65,11 @@ class Table:
     `header` names all columns, also those that were skipped. `places` [m] is the line or row
     (`unit`) of each data row in `source`. `index` names the columns that number the rows, as the
     file itself says. `dialect` is what was given or proved. `notes` tell the user what was skipped.
+
+    `value_labels` has the columns of SPSS, Stata and SAS whose codes were replaced by labels. It
+    gives the cell of each labelled code after all mending, also of codes that no row has, and ""
+    for a missing one. `site_labels` has the same for each site with rules of its own, by its
+    canonical name in lower case.
     """
 
     source: str
@@ -72,6 +80,8 @@ class Table:
     index: frozenset[str] = frozenset()
     dialect: Dialect = Dialect()
     notes: tuple[str, ...] = ()
+    value_labels: ValueLabels = field(default_factory=dict)
+    site_labels: Mapping[str, ValueLabels] = field(default_factory=dict)
 
     def __len__(self) -> int:
         return len(self.places)

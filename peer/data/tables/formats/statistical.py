@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import io
 import re
 import warnings
-from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,11 +13,20 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.base.names import printable
-from peer.data.tables.cells import canonical, clean, written
+from peer.base.names import name_key, printable, shown
+from peer.data.tables.cells import clean
+from peer.data.tables.columns import MAX_NOTES
+from peer.data.tables.formats.value_labels import Declared, Labelled, labelled, with_value_labels
 from peer.data.tables.frames import read_frame
-from peer.data.tables.options import MAX_OBJECT_CELLS, Options, check_bytes, check_shape, unreadable
-from peer.data.tables.rules import Rule, options_text
+from peer.data.tables.options import (
+    MAX_OBJECT_CELLS,
+    Options,
+    check_bytes,
+    check_shape,
+    not_utf_8,
+    ordinal,
+    unreadable,
+)
 from peer.data.tables.spellings import DAY
 from peer.data.tables.table import Table
 from peer.errors import UserError, install
@@ -52,12 +61,15 @@ _TIMES: dict[str, dict[str, tuple[float, bool]]] = {
 pyreadstat's own conversion knows fewer, and ends at the first date that Python cannot hold."""
 _UNKNOWN_ROWS = 100_000
 """Rows that pyreadstat allocates for a file that does not count its own."""
-_UNLABELLED = 0.05
-"""[choice] The share of a column of categories that may lack a value label."""
-_NO_ANSWER = re.compile(
-    r"(?i)refus|don.?t know|not (know|appl|ask|answ|stated)|unknown|no (answer|resp)|missing|^n/?a$"
-    r"|keine angabe|wei(ß|ss) nicht|unbekannt"
-)
+_TRANSPORT_HEADER = re.compile(rb"HEADER RECORD\*{7}(LIB|MEMB)\w* *HEADER RECORD!{7}")
+_RECORD = 80
+"""Bytes of a record in a transport file of SAS."""
+_ICONV = {"utf-8-sig": "utf-8", "mac-roman": "macintosh", "mac-latin2": "mac-centraleurope"}
+"""The codecs of Python that iconv, which pyreadstat uses, knows by quite another name."""
+
+
+class _UndecodableError(UserError):
+    """The text of a file is not in the encoding that was tried."""
 
 
 def format_of(start: bytes) -> Format | None:
@@ -69,23 +81,39 @@ def read_statistical(data: bytes, kind: Format, options: Options) -> Table:
     """Return the table of a file, in which declared and tagged missing codes are missing.
 
     The value labels of SAS are in a catalog beside the file: of its name, or formats.sas7bcat.
-    Raises UserError.
+    Of several tables in a transport file, the option `sheet` chooses one. Raises UserError.
     """
-    source, encoding = options.source, options.dialect.encoding
-    about = _parsed(data, kind, source, encoding=encoding, metadataonly=True)[1]
-    rows, width = about.number_rows or _UNKNOWN_ROWS, about.number_columns
-    check_shape(source, rows, width, most=MAX_OBJECT_CELLS)
-    check_bytes(source, (about.number_rows or 0) * sum(about.variable_storage_width.values()))
-    if kind.reader == "read_xport" and len(data) % 80:
-        raise UserError(f"cannot read {source!r} as SAS: it ends within a record", "copy it again")
+    if kind.reader == "read_xport":
+        data = _member(data, options)
+    try:
+        return _read(data, kind, options, options.dialect.encoding)
+    except _UndecodableError:
+        if options.dialect.encoding:
+            raise
+    table = _read(data, kind, options, "cp1252")
+    return replace(table, notes=(not_utf_8(options.source), *table.notes))
+
+
+def _read(data: bytes, kind: Format, options: Options, encoding: str | None) -> Table:
+    source = options.source
+    # Only with this argument does pyreadstat tell which codes are declared as missing.
+    asking = {"user_missing": True} if kind.reader == "read_sav" else {}
+    head = _parsed(data, kind, source, encoding, metadataonly=True, **asking)[1]
+    width = head.number_columns
+    check_shape(source, head.number_rows or _UNKNOWN_ROWS, width, most=MAX_OBJECT_CELLS)
+    check_bytes(source, (head.number_rows or 0) * sum(head.variable_storage_width.values()))
     columns, about = _parsed(
-        data, kind, source, encoding=encoding, disable_datetime_conversion=True,
+        data,
+        kind,
+        source,
+        encoding,
+        disable_datetime_conversion=True,
         row_limit=MAX_OBJECT_CELLS // max(1, width) + 1,
-    )  # fmt: skip
+    )
     check_shape(source, about.number_rows, width, most=MAX_OBJECT_CELLS)
     catalog = _catalog(Path(source), encoding) if kind.program == "SAS" else {}
     fitted = options.among([clean(str(name)) for name in columns])
-    notes: list[str] = []
+    coded: dict[str, Labelled] = {}
     for name, cells in columns.items():
         shown_as = (about.original_variable_types[name] or "").upper().rstrip("0123456789.")
         labels = about.variable_value_labels.get(name) or catalog.get(shown_as, {})
@@ -96,13 +124,62 @@ def read_statistical(data: bytes, kind: Format, options: Options) -> Table:
             values = np.array(cells, np.float32 if stored == "float" else np.float64)
             values = _in_time(values, kind.program, shown_as)
         if labels and values.dtype.kind in "fO":
-            values = _labelled(values, labels, clean(str(name)), fitted, notes)
+            level = about.variable_measure.get(name, "unknown")
+            declared = Declared(labels, level, head.missing_ranges.get(name, ()))
+            own = clean(str(name))
+            coded[own] = labelled(values, declared, own, fitted)
+            values = coded[own].values
         columns[name] = values
-    table = read_frame(columns, options)
-    return replace(table, notes=(*table.notes, *notes[:20]))
+    text = {fitted.mending.names[name] for name, found in coded.items() if found.is_text}
+    table = read_frame(columns, replace(options, text=options.text | text))
+    notes = [note for found in coded.values() for note in found.notes]
+    table = replace(table, notes=(*table.notes, *notes[:MAX_NOTES]))
+    replaced = {name: found.cells for name, found in coded.items() if found.cells}
+    return with_value_labels(table, replaced, fitted)
 
 
-def _parsed(data: bytes, kind: Format, source: str, **arguments: Any) -> tuple[Any, Any]:
+def _member(data: bytes, options: Options) -> bytes:
+    """Return a transport file with only the chosen table: pyreadstat would take the others for
+    rows of the first. Raises UserError."""
+    source = options.source
+    if len(data) % _RECORD:
+        raise UserError(f"cannot read {source!r} as SAS: it ends within a record", "copy it again")
+    headers = [own for own in _TRANSPORT_HEADER.finditer(data) if own.start() % _RECORD == 0]
+    ends = [*(own.start() for own in headers[1:]), len(data)]
+    library = b""
+    members = []
+    for header, end in zip(headers, ends, strict=False):
+        if header[1] == b"LIB":
+            library = data[header.start() : end]
+        else:
+            members.append((library, slice(header.start(), end)))
+    if len(members) < 2:
+        return data
+    # A member's name is in its third record, between the words SAS and SASDATA.
+    fields = (data[part.start : part.start + 3 * _RECORD][-72:-40] for _, part in members)
+    names = [field.partition(b"SASDATA")[0].decode("latin-1").strip() for field in fields]
+    known = [name_key(name) for name in names]
+    wanted = options.dialect.sheet
+    if wanted and name_key(wanted) in known:
+        place = known.index(name_key(wanted))
+    elif 1 <= ordinal(wanted) <= len(members):
+        place = ordinal(wanted) - 1
+    else:
+        cause = f"has no table {printable(wanted)!r}" if wanted else f"holds {len(names)} tables"
+        raise UserError(f"{source} {cause}", f"choose by #sheet=NAME among {shown(names)}")
+    library, part = members[place]
+    return library + data[part]
+
+
+def _iconv_name(encoding: str) -> str:
+    """Return the name that iconv has for a codec of Python."""
+    name = codecs.lookup(encoding).name.replace("_", "-")
+    return _ICONV.get(name, re.sub(r"^iso(?=\d)", "iso-", name)).upper()
+
+
+def _parsed(
+    data: bytes, kind: Format, source: str, encoding: str | None, **arguments: Any
+) -> tuple[Any, Any]:
     """Return pyreadstat's lists by column, which need no pandas, and its metadata."""
     try:
         import pyreadstat
@@ -110,17 +187,21 @@ def _parsed(data: bytes, kind: Format, source: str, **arguments: Any) -> tuple[A
         raise UserError(
             f"{source} is a file of {kind.program}, which needs pyreadstat", install("readstat")
         ) from None
+    if encoding:
+        arguments["encoding"] = _iconv_name(encoding)
     try:
         with warnings.catch_warnings():
             warnings.simplefilter("error", UserWarning)  # of a repeated name, which it would change
             read = getattr(pyreadstat, kind.reader)
-            given = {key: value for key, value in arguments.items() if value is not None}
-            columns, about = read(io.BytesIO(data), output_format="dict", **given)
+            columns, about = read(io.BytesIO(data), output_format="dict", **arguments)
     except MemoryError:
         raise
     except Exception as error:  # what a damaged file does to the library, it says in many ways
-        hint = "name its encoding: #encoding=NAME" if "encod" in str(error) else "save it again"
-        raise UserError(unreadable(source, kind.program, error).message, hint) from None
+        cause = unreadable(source, kind.program, error).message
+        if isinstance(error, UnicodeError) or re.search("encod|character set", str(error)):
+            hint = "name the encoding of its text, such as #encoding=cp1250"
+            raise _UndecodableError(cause, hint) from None
+        raise UserError(cause, "save it again") from None
     return columns, about
 
 
@@ -130,7 +211,7 @@ def _catalog(file: Path, encoding: str | None) -> dict[str, dict[Any, str]]:
         if path.is_file():
             check_bytes(str(path), path.stat().st_size)
             kind = Format("a SAS catalog", "read_sas7bcat")
-            about = _parsed(path.read_bytes(), kind, str(path), encoding=encoding)[1]
+            about = _parsed(path.read_bytes(), kind, str(path), encoding)[1]
             return {name.upper(): labels for name, labels in about.value_labels.items()}
     return {}
 
@@ -144,43 +225,4 @@ def _in_time(values: npt.NDArray[Any], program: str, shown_as: str) -> npt.NDArr
                 return np.asarray(spans / 3600)
             spans = np.rint(np.where(np.abs(spans) < 1e12, spans, np.nan) * 1000)
             return np.asarray(np.datetime64(_ORIGINS[program]) + spans.astype("timedelta64[ms]"))
-    return values
-
-
-def _labelled(
-    values: npt.NDArray[Any],
-    given: Mapping[Any, str],
-    name: str,
-    options: Options,
-    notes: list[str],
-) -> npt.NDArray[Any]:
-    """Return a column [m] with its value labels, unless it is a quantity of which only some values
-    have one, such as the ends of a scale. A code that a rule names stays, so that it matches."""
-    codes, places = np.unique(values, return_inverse=True)
-    cells = [canonical(written(code)) for code in codes]
-    labels = {canonical(written(code)): clean(label) for code, label in given.items()}
-    labels = {code: label for code, label in labels.items() if label not in ("", code)}
-    ruled = {
-        canonical(rule.parts[0]).casefold()
-        for rule, names in options.mending.columns
-        if name in names and rule.key != "convert"
-    }
-    rows = {cell: count for cell, count in zip(cells, np.bincount(places), strict=True) if cell}
-    bare = sum(count for cell, count in rows.items() if cell not in labels and cell not in ruled)
-    if (
-        values.dtype.kind == "O"
-        or name in options.text
-        or not ruled.isdisjoint(map(str.casefold, labels.values()))
-        or (name not in options.numbers and bare <= _UNLABELLED * sum(rows.values()))
-    ):
-        pairs = zip(cells, map(written, codes), strict=True)
-        names = [own if cell.casefold() in ruled else labels.get(cell, own) for cell, own in pairs]
-        return np.array(names, object)[places]
-    for code in (code for code in labels if code in rows and code not in ruled):
-        if _NO_ANSWER.search(labels[code]) and name not in options.skip:
-            notes.append(
-                f"{options.source}: {code} in column {printable(name)!r} is labelled "
-                f"{printable(labels[code])!r} ({rows[code]:,} cells), but counts as a number; "
-                f"{options_text([Rule('missing', name, (code,))])} makes it missing"
-            )
     return values
