@@ -6,16 +6,23 @@ import json
 import logging
 import re
 import sys
+import threading
+from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import UTC, datetime
-from functools import lru_cache
 from typing import Any, Literal, TextIO
 
 LogFormat = Literal["text", "json"]
 
 _context: ContextVar[dict[str, Any]] = ContextVar("log_fields", default={})  # noqa: B039 - never mutated
+_listening: ContextVar[tuple[list[str], ...]] = ContextVar("notes", default=())
+"""The lists of the `collected_warnings` that this thread or task has entered."""
+_open: dict[int, list[str]] = {}
+"""The lists of all `collected_warnings` that have not ended, by their identity."""
+_lock = threading.RLock()
+_MOST_REMEMBERED = 4096
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 
 
@@ -41,31 +48,54 @@ def configure_logging(form: LogFormat = "text", *, stream: TextIO | None = None)
     logging.basicConfig(level=logging.INFO, handlers=[handler], force=True)
 
 
-@lru_cache(maxsize=4096)
-def warn_once(message: str) -> None:
-    """Log a warning once in a process, however many peers or runs it is true for."""
-    logging.getLogger("peer").warning("%s", message)
+class _WarnOnce:
+    """The type of `warn_once`. It remembers the latest messages."""
 
-
-class _Collector(logging.Handler):
     def __init__(self) -> None:
-        super().__init__(logging.WARNING)
-        self.addFilter(lambda record: record.name == "peer")  # not those of its modules
-        self.notes: list[str] = []
+        self._said: OrderedDict[str, None] = OrderedDict()
 
-    def emit(self, record: logging.LogRecord) -> None:
-        self.notes.append(record.getMessage())
+    def __call__(self, message: str) -> None:
+        with _lock:
+            is_new = message not in self._said
+            self._said[message] = None
+            self._said.move_to_end(message)
+            if len(self._said) > _MOST_REMEMBERED:
+                self._said.popitem(last=False)
+            # A thread that collects nothing may work for one that does, as a peer's worker does.
+            hearers = _listening.get() or (tuple(_open.values()) if is_new else ())
+            for notes in hearers:
+                if id(notes) in _open and message not in notes:
+                    notes.append(message)
+        if is_new:
+            logging.getLogger("peer").warning("%s", message)
+
+    def cache_clear(self) -> None:
+        """Forget what was said, so that it is logged again."""
+        with _lock:
+            self._said.clear()
+
+
+warn_once = _WarnOnce()
+"""Logs a warning once in a process, however many peers or runs it is true for."""
 
 
 @contextmanager
 def collected_warnings() -> Iterator[list[str]]:
-    """Yield a list that grows by what `warn_once` says in the block, such as notes on the data."""
-    collector, logger = _Collector(), logging.getLogger("peer")
-    logger.addHandler(collector)
+    """Yield a list that grows by what `warn_once` says in the block, such as notes on the data.
+
+    It gets each note once, even if the log has had it before. Threads and tasks that collect at
+    the same time do not hear each other's notes.
+    """
+    notes: list[str] = []
+    token = _listening.set((*_listening.get(), notes))
+    with _lock:
+        _open[id(notes)] = notes
     try:
-        yield collector.notes
+        yield notes
     finally:
-        logger.removeHandler(collector)
+        with _lock:
+            del _open[id(notes)]
+        _listening.reset(token)
 
 
 def with_usage(text: str) -> str:
