@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from typing import Any, Protocol, Self
 
 import numpy as np
 from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
 from sklearn.frozen import FrozenEstimator
 
-from peer.base.names import name_key, shown
+from peer.base.names import shown
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.data.tables.cells import whole
-from peer.data.tables.rules import rules_of
-from peer.data.tables.table import Dialect
 from peer.errors import UserError
+from peer.export.columns import named_rows, table_columns, warn_of_order
 
 
 class Learned(Protocol):
@@ -40,13 +38,6 @@ def frozen_estimator(model: Learned) -> Any:
             "use its methods predict and scores",
         )
     return FrozenEstimator(kinds[task](model))
-
-
-def site_columns(card: ModelCard) -> list[str]:
-    """Return the names that the site's own table has for the model's columns."""
-    renames = (rule for rule in rules_of(card.dialect or Dialect()) if rule.key == "rename")
-    own = {name_key(rule.parts[0]): rule.column for rule in renames}
-    return [own.get(name_key(name), name) for name in card.columns]
 
 
 def class_labels(card: ModelCard) -> Array:
@@ -81,31 +72,34 @@ class _Fitted(BaseEstimator):  # type: ignore[misc]
 
     @property
     def feature_names_in_(self) -> Array:
-        """The columns [n_features_in_] as the site's table names them; only of a table."""
+        """The columns [n] as the site's table names and orders them; only of a table."""
         if not self.model.card.columns:
             raise AttributeError("a model that is not of a table has no feature_names_in_")
-        return np.array(site_columns(self.model.card), dtype=object)
+        return np.array(table_columns(self.model.card), dtype=object)
 
     @property
     def n_features_in_(self) -> int:
         """The number of columns, or of values in one input."""
-        return len(self.model.card.columns) or math.prod(self.model.card.schema.shape)
+        return len(table_columns(self.model.card)) or math.prod(self.model.card.schema.shape)
 
     def _raw(self, rows: Any) -> Any:
         """Return an array of a table as raw columns. `LearnedModel` would take its numbers as
         cells that are converted and numbered already."""
-        if not self.model.card.columns or not isinstance(rows, np.ndarray | list | tuple):
+        if not self.model.card.columns or named_rows(rows) is not None:
             return rows
-        if not isinstance(rows, np.ndarray):
-            if rows and isinstance(rows[0], Mapping):
-                return rows
-            rows = np.array(rows, dtype=object)
-        names = site_columns(self.model.card)
+        if hasattr(rows, "toarray"):  # a step of a pipeline may hand on a sparse matrix
+            rows = rows.toarray()
+        # Without the type object, numpy would make text of the numbers in a list of mixed rows.
+        rows = np.asanyarray(rows, dtype=object if isinstance(rows, list | tuple) else None)
+        if isinstance(rows, np.matrix):
+            rows = rows.A
+        names = table_columns(self.model.card)
         if rows.shape[1:] != (len(names),):
             raise UserError(
                 f"the inputs have the shape {rows.shape}, not (rows, {len(names)})",
                 f"give a data frame, or an array with the columns {shown(names)}",
             )
+        warn_of_order(names, stacklevel=3)
         return dict(zip(names, rows.T, strict=True))
 
 
@@ -118,7 +112,8 @@ class Classifier(ClassifierMixin, _Fitted):  # type: ignore[misc]
         return np.sort(class_labels(self.model.card))
 
     def predict(self, X: Any) -> Array:
-        """Return the most probable label [m] of each row. Raises UserError."""
+        """Return the label [m] of each row: the most probable one, unless the model has a
+        threshold. Raises UserError."""
         return class_labels(self.model.card)[self.model.predict(self._raw(X))]
 
     def score(self, X: Any, y: Any, sample_weight: Any = None) -> float:

@@ -26,7 +26,8 @@ from peer.data.sources.tables import DIALECT, Tables, categorical, joined, read_
 from peer.data.tables.rules import FORMS, rules_of
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
-from peer.export.estimator import class_labels, site_columns
+from peer.export.columns import site_columns, table_columns
+from peer.export.estimator import class_labels
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
 from peer.plan.tables.data import TablePlan
@@ -54,9 +55,9 @@ class HeldOut(NamedTuple):
 def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, Any]:
     """Return the rows that a peer has never trained on, and their labels, for scikit-learn.
 
-    The rows are a pandas data frame [m, columns] with the names and units of the site's own table,
-    as `load_model(state).estimator()` takes them. Its index counts the table's rows from 0. The
-    labels are a series [m] in the federation's words and unit, as the predictions are.
+    The rows are a pandas data frame [m, columns] with the names, order and units of the site's own
+    table, as `load_model(state).estimator()` takes them. Its index counts the table's rows from 0.
+    The labels are a series [m] in the federation's words and unit, as the predictions are.
 
     `data` is what `--data` takes; by default, the data that the peer was last started with. Rows
     that were added or changed since the peer read them are left out. The peer may be running.
@@ -68,7 +69,7 @@ def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, An
         >>> from panmesh import held_out, load_model
         >>> X, y = held_out("state", data="mine.csv")
         >>> list(X.columns), y.name
-        (['age', 'sex', 'temp'], 'diagnosis')
+        (['age', 'temp', 'sex'], 'diagnosis')
         >>> accuracy = load_model("state").estimator().score(X, y)
     """
     try:
@@ -160,7 +161,8 @@ def _raw_columns(local: TableData, site: Site, card: ModelCard) -> dict[str, Arr
         assert isinstance(found, Tables)
         table = joined(found.tables)
         rows = np.searchsorted(_lines(table), _lines(site.table)[rows])
-    return {name: _cells(table.find(name), rows) for name in names} or None
+    ordered = names if card.base else table_columns(card)
+    return {name: _cells(table.find(name), rows) for name in ordered} or None
 
 
 def _lines(table: Table) -> Array:

@@ -6,14 +6,9 @@ structure. A safetensors export holds both, too. Training data are not needed.
 
 from __future__ import annotations
 
-import io
-import json
-import logging
 import threading
-import warnings
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -21,21 +16,24 @@ import numpy as np
 import numpy.typing as npt
 from pydantic import ValidationError
 from safetensors import SafetensorError, safe_open
-from safetensors.numpy import save
+from safetensors.numpy import load, save
 
 from peer.base.files.atomic import OWNER_ONLY
-from peer.base.files.user_files import unwritable, user_path, write_output
-from peer.base.names import printable
+from peer.base.files.user_files import user_path, write_output
+from peer.base.logs import collected_warnings
 from peer.base.progress import counted
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.card import ModelCard, card_text, read_card
-from peer.data.dataset.partition import blank_inputs
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
-from peer.errors import UserError, install
+from peer.errors import UserError
+from peer.export import programs
+from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs
+from peer.export.printing import digits_for, prediction_cells
+from peer.export.programs import first_line
 from peer.export.threshold import checked_threshold
 from peer.learning.blend.blend import own_encoding_in
 from peer.learning.blend.finishing import Finishing
@@ -50,7 +48,7 @@ from peer.learning.learner import (
 )
 from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import TASK_METRICS
-from peer.learning.training.tasks import Regression, task_of
+from peer.learning.training.tasks import task_of
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
 from peer.storage.generations import model_directory, warn_if_unfinished
@@ -63,11 +61,15 @@ if TYPE_CHECKING:
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
 _OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
-_OUTPUTS = {"classification": "logits", "regression": "prediction"}
+_BASES = threading.RLock()
+"""The lock of all models with a pretrained base, since they share its tokeniser and weights."""
 
 
 class LearnedModel:
-    """What a peer has learned, as `load_model` has read it. It does not change afterwards."""
+    """What a peer has learned, as `load_model` has read it. It does not change afterwards.
+
+    Threads may share it, and pickle, joblib and `copy.deepcopy` give a model with the same answers.
+    """
 
     def __init__(self, learner: Learner, card: ModelCard, checkpoint: Checkpoint) -> None:
         own, dialect = own_encoding_in(checkpoint.local), card.dialect
@@ -81,7 +83,20 @@ class LearnedModel:
         self.checkpoint = checkpoint
         self._learner = learner
         # A learner loads each network's weights into one module, so it serves one call at a time.
-        self._lock = threading.RLock()
+        self._lock = threading.RLock() if card.base is None else _BASES
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle what an export holds. The learner itself cannot be copied: its weights are views
+        of one vector, and pickle would give each a memory of its own."""
+        checkpoint = self.checkpoint
+        manifest = self._learner.manifest
+        tensors = save(manifest.named(checkpoint.exported, checkpoint.local))
+        facts = {
+            "index": checkpoint.index,
+            "frozen": manifest.frozen_digest,
+            "is_made_alone": self.is_made_alone,
+        }
+        return _unpickled, (tensors, export_marks(self.card, checkpoint.plan, checkpoint.t), facts)
 
     def with_threshold(self, threshold: float | None) -> LearnedModel:
         """Return this model of two classes so that it answers with the second class wherever that
@@ -115,17 +130,20 @@ class LearnedModel:
         takes texts, or images as paths, images of Pillow or an array. A language model returns how
         each text goes on.
 
+        A table's model takes an array as its `cells`, and gives a UserWarning that names the order
+        of the columns. With a threshold, class 1 is the answer from that probability on.
+
         Raises UserError when the inputs have another shape or scale, or are not finite numbers.
         """
-        return self.classes_of(model_inputs(inputs, self.card))
+        return self.classes_of(self._read(inputs))
 
     def estimator(self) -> Any:
         """Return the model as a fitted classifier or regressor of scikit-learn.
 
-        It takes raw data frames, or arrays with the columns `feature_names_in_`. A classifier
-        answers with labels, and has `predict_proba` in the order of its sorted `classes_`. It is
-        a `FrozenEstimator`: `fit` and `clone` change nothing. Raises UserError for a custom task
-        or a language model.
+        It takes raw data frames, or with a UserWarning arrays with the columns `feature_names_in_`,
+        which have the order of the site's table. A classifier answers with labels, and has
+        `predict_proba` in the order of its sorted `classes_`. It is a `FrozenEstimator`: `fit` and
+        `clone` change nothing. Raises UserError for a custom task or a language model.
         """
         from peer.export.estimator import frozen_estimator
 
@@ -134,7 +152,20 @@ class LearnedModel:
     def inputs(self, inputs: Any) -> npt.NDArray[Any]:
         """Return what `predict` takes as the model takes it, [m, *shape]: of a frozen base, the
         features. Raises UserError."""
-        return model_inputs(inputs, self.card)
+        return self._read(inputs)
+
+    def _read(self, inputs: Any) -> npt.NDArray[Any]:
+        """Return the `inputs` for a public method, whose caller is warned of an array's order."""
+        card = self.card
+        if card.base is not None:
+            with self._lock, collected_warnings():
+                return model_inputs(inputs, card)
+        named = named_rows(inputs) if card.columns else None
+        with collected_warnings():  # or a thread that collects notes would hear those on these rows
+            found = model_inputs(inputs if named is None else named, card)
+        if card.columns and named is None:
+            warn_of_order(cell_columns(card, np.shape(inputs)[-1]), stacklevel=3)
+        return found
 
     def classes_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the class [m] of each input [m, *shape] as the model takes it."""
@@ -152,14 +183,13 @@ class LearnedModel:
 
     def labels(self, classes: npt.NDArray[Any]) -> list[str]:
         """Return predictions as text: the names of classes, else numbers."""
-        return [
-            " ".join(cells) for cells in prediction_cells(classes, self.card.schema.class_names)
-        ]
+        rows = prediction_cells(classes, self.card.schema.class_names, self.card.target)
+        return [" ".join(cells) for cells in rows]
 
     def scores(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the task's scores of inputs as in `predict`: probabilities [m, classes], or values
         [m] in the label's unit, or a language model's perplexity [m, 1]. Raises UserError."""
-        return self.scores_of(model_inputs(inputs, self.card))
+        return self.scores_of(self._read(inputs))
 
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the `scores` of inputs [m, *shape] as the model takes them."""
@@ -175,16 +205,29 @@ class LearnedModel:
         as in `predict`. Of rows like the site's own, about the share `level` (0.5 to 0.99) lie
         within them. Raises UserError where the model has stored too few held-out errors, or none.
         """
-        return self.around(self.predict(inputs), level)
+        found = self._read(inputs)
+        return self.around(self.classes_of(found), level, inputs=found)
 
-    def around(self, predicted: npt.NDArray[Any], level: float = LEVEL) -> npt.NDArray[Any]:
-        """Return the `interval` [m, 2] of predictions [m] that are made already."""
-        return bounds(predicted, level, self.card, self.checkpoint.local)
+    def around(
+        self,
+        predicted: npt.NDArray[Any],
+        level: float = LEVEL,
+        *,
+        inputs: npt.NDArray[Any] | None = None,
+    ) -> npt.NDArray[Any]:
+        """Return the `interval` [m, 2] of predictions [m] that are made already. Give their
+        `inputs` [m, *shape] as the model takes them, since a width may depend on the row."""
+        return bounds(predicted, level, self.card, self.checkpoint.local, inputs)
 
-    def cells(self, rows: Any) -> npt.NDArray[np.float32]:
+    def cells(self, rows: Any) -> npt.NDArray[np.floating[Any]]:
         """Return a data frame, or the table at a path, as an exported module takes it: [m,
-        `columns`]. Raises UserError."""
-        return read_cells(user_path(rows) if isinstance(rows, str) else rows, self.card)
+        `columns`], of float32, or of float64 where `inputs_text` says so. Raises UserError."""
+        if isinstance(rows, str):
+            rows = user_path(rows)
+        named = named_rows(rows)
+        with collected_warnings():
+            cells = read_cells(rows if named is None else named, self.card)
+        return cells.astype(programs.cell_type(self.card), copy=False)
 
     @property
     def columns(self) -> tuple[str, ...]:
@@ -194,22 +237,9 @@ class LearnedModel:
 
     def inputs_text(self) -> str:
         """Say in a line what an exported module takes, which cannot notice a wrong order."""
-        schema, base = self.card.schema, self.card.base
         if self.has_adapter:
             return f"is an adapter: {self._adapted().how_to_load()}"
-        if base is not None:
-            return (
-                f"is a head, and takes the features [rows, {schema.shape[0]}] of {base.title}: "
-                "panmesh.load_model(STATE).inputs(...) makes them"
-            )
-        if not self.columns:
-            shape = ", ".join(map(str, ("rows", *schema.shape)))
-            return f"takes {'token ids' if schema.text else 'scaled inputs'} [{shape}]"
-        names = ", ".join(map(printable, self.columns))
-        return (
-            f"takes float32 [rows, {len(self.columns)}], with the columns in this order, which may "
-            f"not be your table's: {names}"
-        )
+        return programs.inputs_text(self.card)
 
     def records(self, inputs: npt.NDArray[Any], *, interval: bool = False) -> Iterator[list[str]]:
         """Yield a header, then row number, prediction and probabilities (a custom task's scores)
@@ -227,11 +257,14 @@ class LearnedModel:
             scores = np.empty((len(inputs), 0))
         word = "probability" if card.task == "classification" else "score"
         scored = headings(word, scores.shape[1], names or card.labels)
+        digits = 7
         if interval:
-            scored, scores = ["lower", "upper"], self.around(predicted)
+            scored = ["lower", "upper"]
+            scores = self.around(predicted, inputs=inputs)
+            digits = digits_for(card.target, digits)
         yield header + (["perplexity"] if card.task == LANGUAGE_MODEL else scored)
-        for row, cells in enumerate(prediction_cells(predicted, names)):
-            yield [str(row), *cells, *(f"{score:.7g}" for score in scores[row])]
+        for row, cells in enumerate(prediction_cells(predicted, names, card.target)):
+            yield [str(row), *cells, *(f"{score:.{digits}g}" for score in scores[row])]
 
     def export(self, out: Path, form: str) -> None:
         """Write the model as safetensors, torch (torch.export) or onnx, or a LoRA adapter as the
@@ -241,78 +274,25 @@ class LearnedModel:
         that are scaled, but not standardised yet: it does that itself. That of a table takes its
         `cells`, and that of a regression answers in the label's unit. Beside the card, a module
         lists its `columns`, and under `cells` their kinds and categories: as JSON, in the extra
-        files columns.json and cells.json, or in ONNX's metadata.
+        files columns.json and cells.json, or in ONNX's metadata. A `threshold` stands there, too,
+        for the caller to apply, since a module gives logits.
         """
         writers: dict[str, Callable[[Path], None]] = {
             "safetensors": self._write_safetensors,
-            "torch": self._write_torch,
-            "onnx": self._write_onnx,
-            "peft": lambda folder: self._adapted().save(folder, self._card),
+            "torch": lambda file: programs.write_torch(self._traceable(), self.card, file),
+            "onnx": lambda file: programs.write_onnx(self._traceable(), self.card, file),
+            "peft": lambda folder: self._adapted().save(folder, card_text(self.card)),
         }
         if form not in writers:
             raise UserError(f"there is no format {form!r}", f"there are {', '.join(writers)}")
         if not out.parent.is_dir():
             raise UserError(f"cannot write {out}: there is no folder {out.parent}")
-        writers[form](out)
+        with self._lock:
+            writers[form](out)
 
     def _write_safetensors(self, out: Path) -> None:
         metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
         write_output(out, save(self.arrays, metadata=metadata), mode=OWNER_ONLY)
-
-    def _write_torch(self, out: Path) -> None:
-        import torch
-
-        module, example, dynamic = self._traceable()
-        file = io.BytesIO()  # of files that it cannot write, torch says so in many ways, too
-        with warnings.catch_warnings():
-            # torch's own doubts about the views that its exporter, or an LSTM, made of the weights.
-            warnings.simplefilter("ignore", UserWarning)
-            try:
-                program = torch.export.export(module, (example,), dynamic_shapes=dynamic)
-            except Exception as error:  # what torch cannot trace, it says in many ways
-                raise UserError(f"torch.export does not take this model: {_line(error)}") from error
-            extra = {f"{name}.json": text for name, text in self._descriptions.items()}
-            torch.export.save(program, file, extra_files=extra)
-        write_output(out, file.getvalue(), mode=OWNER_ONLY)
-
-    def _write_onnx(self, out: Path) -> None:
-        import torch
-
-        try:
-            import_module("onnxscript")  # torch's exporter needs it
-        except ImportError:
-            raise UserError("ONNX export needs extra packages", install("onnx")) from None
-        module, example, dynamic = self._traceable()
-        try:
-            # The exporter names each library that it could support, and warns of its own code.
-            logging.getLogger("torch.onnx._internal.exporter._registration").setLevel(logging.ERROR)
-            with warnings.catch_warnings(action="ignore", category=FutureWarning):
-                program = torch.onnx.export(
-                    module, (example,), dynamo=True, dynamic_shapes=dynamic, verbose=False,
-                    output_names=[_OUTPUTS.get(self.card.task, "outputs")],
-                )  # fmt: skip
-            assert program is not None
-            program.model.metadata_props.update(self._descriptions)
-            program.model.doc_string = f"This model {self.inputs_text()}"
-            write_output(out, b"", mode=OWNER_ONLY)  # the exporter keeps a file's mode
-            program.save(out)
-        except OSError as error:
-            if out.is_file():
-                out.unlink()
-            raise unwritable(out, error) from None
-        except Exception as error:
-            raise UserError(f"ONNX does not take this model: {_line(error)}") from error
-
-    @property
-    def _card(self) -> str:
-        return card_text(self.card)
-
-    @property
-    def _descriptions(self) -> dict[str, str]:
-        """What an exported module says of itself, as JSON."""
-        columns = () if self.card.cells is None else self.card.cells.columns
-        cells = [own.model_dump(include={"name", "kind", "categories"}) for own in columns]
-        return {"card": self._card, "columns": json.dumps(self.columns), "cells": json.dumps(cells)}
 
     @property
     def has_adapter(self) -> bool:
@@ -342,13 +322,8 @@ class LearnedModel:
         final = learner if isinstance(learner, Finishing) else whole
         return final_module(final, model, classifies=self.card.task == "classification")
 
-    def _traceable(self) -> tuple[Any, Any, Any]:
-        """Return a torch module with the weights, an example batch, and its free dimension."""
-        import torch
-
-        from peer.export.modules import Encoded, Unscaled
-        from peer.learning.modules.models import Standardised
-
+    def _traceable(self) -> programs.Traceable:
+        """Return what an exporter traces. Raises UserError."""
         if self.has_adapter:
             raise UserError("an adapter is not exported as a program", "use --format peft")
         if len(self.card.fields) > 1:
@@ -356,33 +331,12 @@ class LearnedModel:
                 "a model with several inputs is not exported as a program",
                 "use --format safetensors, and load_state_dict",
             )
-        module = self._module()
-        schema, encoding = self.card.schema, self.card.encoding
-        shape = schema.shape
-        if encoding is not None and schema.features is not None:
-            module, shape = Encoded(module, encoding, self.card.own).eval(), (len(self.columns),)
-        elif self.card.statistics is not None:
-            module = Standardised(module, self.card.statistics, shape).eval()
-        if self.card.target and isinstance(task_of(self.card.task), Regression):
-            module = Unscaled(module, self.card.target).eval()
-        example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
-        # torch 2.6 cannot trace the encoding of a table for batches without a bound.
-        return module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},)
+        return programs.traceable(self._module(), self.card)
 
 
 def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:
     """Return the metadata of a safetensors export, made in round t of the plan of a digest."""
     return {"card": card_text(card), "plan": plan, "round": str(t)}
-
-
-def prediction_cells(predicted: npt.NDArray[Any], names: Sequence[str] | None) -> list[list[str]]:
-    """Return predictions [m] or [m, labels] as text; class numbers become their `names`."""
-    rows = (predicted[:, None] if predicted.ndim == 1 else predicted).tolist()
-    if predicted.dtype.kind == "f":
-        return [[f"{value:.8g}" for value in row] for row in rows]
-    if predicted.dtype.kind not in "biu":
-        return [list(map(str, row)) for row in rows]
-    return [[str(int(c)) if names is None else names[c] for c in row] for row in rows]
 
 
 def load_model(
@@ -436,7 +390,7 @@ def load_model(
         ) from None
     except ValidationError as error:
         raise UserError(
-            f"{state / MODEL_CARD} does not say what the model is: {_line(error)}"
+            f"{state / MODEL_CARD} does not say what the model is: {first_line(error)}"
         ) from None
     card = _with_base(card, model)
     learner = rebuild(card, checkpoint.local)
@@ -489,17 +443,42 @@ def _load_export(path: Path, task: str | None, model: str | None) -> LearnedMode
         raise UserError(f"{path} is not a safetensors file of peer export", hint) from None
 
 
-def model_of_tensors(card: ModelCard, tensors: LocalState, plan: str, t: int) -> LearnedModel:
+def model_of_tensors(
+    card: ModelCard, tensors: LocalState, plan: str, t: int, *, with_frozen: bool = False
+) -> LearnedModel:
     """Return the model of its named tensors, made in round t of the plan of a digest.
+    `with_frozen`: its frozen weights are those among the tensors, not those that its factory makes.
 
     Raises ValueError for the tensors of another model, UserError when the card's cannot be built.
     """
     from peer.learning.build import rebuild
 
     learner = rebuild(card, tensors)
+    follow_layout(learner, None, asked=with_frozen)
     model = take_tensors(learner, tensors)
     checkpoint = Checkpoint(plan, 0, t, model, model, {}, {}, local=local_state(learner))
     return LearnedModel(learner, card, checkpoint)
+
+
+def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> LearnedModel:
+    """Return the model of `LearnedModel.__reduce__`. Stored pickles name this function and give it
+    these arguments. Raises UserError when the model's own code makes another model now."""
+    card = read_card(marks["card"], Path("the pickle"))
+    changed = UserError(
+        "the pickled model does not fit what its factory makes now",
+        "restore the factory's code and its frozen weights as they were",
+    )
+    try:
+        model = model_of_tensors(
+            card, load(tensors), marks["plan"], int(marks["round"]), with_frozen=not facts["frozen"]
+        )
+    except ValueError as error:
+        raise changed from error
+    if model._learner.manifest.frozen_digest != facts["frozen"]:
+        raise changed
+    matcher = dict(MARK) if facts["is_made_alone"] else {}
+    model.checkpoint = replace(model.checkpoint, index=facts["index"], matcher=matcher)
+    return model
 
 
 def export_model(state: Path | str, out: Path | str, form: str | None = None) -> str:
@@ -559,7 +538,3 @@ def predict_file(
     dialect = dialect or Dialect()
     given = Given(label, omit, replace(dialect, separator=separator or dialect.separator))
     return model.labels(model.classes_of(read_inputs(user_path(file), model.card, given)))
-
-
-def _line(error: Exception) -> str:
-    return str(error).strip().partition("\n")[0][:200]

@@ -34,9 +34,10 @@ from peer.data.sources.tables import categorical, quantities
 from peer.data.sources.texts import lines_of, read_prompts
 from peer.data.tables.cells import clean
 from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose, read_table
-from peer.data.tables.rules import options_text, rules_of, with_rules
+from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
+from peer.export.stored_rules import notes_on
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
 
@@ -287,8 +288,7 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     else:
         table = read(**options)
     check_sites(given.dialect, [table])
-    _tell_of_label(card)
-    for note in table.notes:
+    for note in notes_on(table, card, is_file=isinstance(source, Path)):
         warn_once(note)
     for name in omitted:
         if name_key(name) not in map(name_key, table.header):
@@ -340,18 +340,6 @@ def kept_cells(file: Path, card: ModelCard, given: Given, rows: int) -> list[tup
             "give a table with a header and nothing but rows, or leave out --keep",
         )
     return list(zip(*found, strict=True))
-
-
-def _tell_of_label(card: ModelCard) -> None:
-    """Say so where the predictions are not in the unit or the words of the site's own labels."""
-    rules = rules_of(card.dialect or Dialect())
-    names = set(map(name_key, card.labels))
-    names |= {name_key(r.column) for r in rules if r.key == "rename" and r.parts[0] in card.labels}
-    if own := [r for r in rules if r.key in ("recode", "convert") and name_key(r.column) in names]:
-        warn_once(
-            f"predictions are in the federation's unit and words, as your labels are after "
-            f"{options_text(own)}"
-        )
 
 
 def _by_position(

@@ -1,30 +1,29 @@
-"""Predictions over HTTP, as JSON, by the standard library's server."""
+"""Predictions over HTTP, as JSON: the routes, and what they answer."""
 
 from __future__ import annotations
 
 import json
-import logging
-import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
+from wsgiref.types import WSGIEnvironment
 
 import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
+from peer.data.tables.rules import options_text
 from peer.errors import StateError, UserError
-from peer.export.estimator import class_labels, site_columns
+from peer.export.columns import site_columns
+from peer.export.estimator import class_labels
+from peer.export.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.export.model import LearnedModel
-from peer.network.wire.address import HostPort, is_loopback, parse_address
+from peer.export.stored_rules import conversions, standing_notes
+from peer.network.wire.address import is_loopback, parse_address
 from peer.storage.made_alone import MADE_ALONE
 
-log = logging.getLogger(__name__)
-
-MOST_BYTES = 1 << 20
-"""The size of a request's body at most."""
 _HOW = 'send {"COLUMN": VALUE, ...}, or a list of such'
+_METHODS = {"/": ("GET", "HEAD", "OPTIONS"), "/predict": ("POST", "OPTIONS")}
 
 
 def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
@@ -49,15 +48,43 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
         names = model.labels(np.arange(len(labels)))
         found["probabilities"] = [dict(zip(names, own, strict=True)) for own in scores]
     with suppress(UserError):  # not every model has intervals
-        found["lower"], found["upper"] = model.around(predicted).T.tolist()
+        found["lower"], found["upper"] = model.around(predicted, inputs=inputs).T.tolist()
     return [dict(zip(found, own, strict=True)) for own in zip(*found.values(), strict=True)]
 
 
-class ModelServer(ThreadingHTTPServer):
-    """Answers by one `model` at HOST:PORT. Raises UserError where it cannot listen.
+def description(model: LearnedModel) -> dict[str, Any]:
+    """Return what a caller must know of a model. Columns have the names of the site's table."""
+    card = model.card
+    kinds: dict[str, str] = {}
+    categories: dict[str, list[str]] = {}
+    cells = card.cells.columns if card.cells is not None and card.columns else ()
+    for name, column in zip(site_columns(card), cells, strict=False):
+        # A name comes twice where the site's own models read its column as another kind.
+        kinds.setdefault(name, column.kind)
+        if column.categories:
+            categories.setdefault(name, list(column.categories))
+    found = {
+        "task": card.task,
+        "columns": [*dict.fromkeys(site_columns(card))],
+        "round": model.checkpoint.t,
+        "kinds": kinds,
+        "categories": categories,
+        "conversions": [options_text([rule]).removeprefix("#") for rule in conversions(card)],
+        "threshold": card.threshold,
+    }
+    if card.task == "classification":
+        found["classes"] = class_labels(card).tolist()
+    return found
+
+
+class ModelServer(JsonServer):
+    """Answers by one `model` at HOST:PORT.
 
     If the model was made alone, `successor` is asked at each request, until it returns the
-    federation's first model.
+    federation's first model. `hosts` are the names that requests may give to the server beside
+    those of loopback. Without any, a server that is open to the network takes every name.
+
+    Raises UserError where it cannot listen, and for a host that is no name.
     """
 
     def __init__(
@@ -65,86 +92,84 @@ class ModelServer(ThreadingHTTPServer):
         model: LearnedModel,
         address: str,
         successor: Callable[[], LearnedModel | None] = lambda: None,
+        hosts: Iterable[str] = (),
     ) -> None:
+        self.model = model
         self._successor = successor
-        host, port = parse_address(address, listening=True)
-        self.model, self.lock, self.is_local = model, threading.Lock(), _is_local(host)
-        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        try:
-            super().__init__((host, port), _Handler)
-        except OSError as error:
-            raise UserError(
-                f"cannot listen at {address}: {error.strerror}",
-                "give --listen an address of this machine with a free port",
-            ) from None
-        self.url = f"http://{HostPort(host, self.server_port)}"
+        self._succession = threading.Lock()
+        self._hosts = frozenset(map(_allowed_host, hosts))
+        listen = parse_address(address, listening=True)
+        self.is_local = is_loopback(listen.host.lower())
+        super().__init__(listen, self._answer)
+        _introduce(model)
 
     def model_in_use(self) -> LearnedModel:
         """Return the model for the next answer."""
-        if self.model.is_made_alone:
-            # A state that cannot be read just now must not cost an answer.
-            with self.lock, suppress(UserError, StateError):
-                self.model = self._successor() or self.model
-        return self.model
+        with self._succession:
+            if self.model.is_made_alone:
+                try:
+                    self.model = self._successor() or self.model
+                except (UserError, StateError) as error:
+                    # A state that cannot be read just now must not cost an answer.
+                    warn_once(f"the model that was made alone stays in use: {error}")
+                _introduce(self.model)
+            return self.model
 
-
-def _is_local(host: str) -> bool:
-    return host.lower() == "localhost" or is_loopback(host)
-
-
-class _Handler(BaseHTTPRequestHandler):
-    server: ModelServer
-    timeout = 30
-
-    def do_GET(self) -> None:
-        try:
-            status, content = self._answer()
-        except UserError as error:
-            status, content = 400, _refusal(error.message, error.hint)
-        body = json.dumps(content).encode() + b"\n"
-        with suppress(OSError):  # the client has gone
-            self.send_response(status)
-            self.send_header("Content-Type", "application/json")
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-            self.connection.shutdown(socket.SHUT_WR)
-            # Closing before a refused body is read would lose the answer, too.
-            for _ in range(64 * (status != 200)):
-                self.rfile.read(MOST_BYTES)
-
-    do_POST = do_GET  # noqa: N815 - http.server's own name
-
-    def _answer(self) -> tuple[int, Any]:
-        model, size = self.server.model_in_use(), self.headers.get("Content-Length", "")
-        host = self.headers.get("Host", "localhost")
+    def _answer(self, request: WSGIEnvironment) -> Reply:
+        """Raises UserError."""
         # A page in a browser could reach this machine under a name of its own (DNS rebinding).
-        if self.server.is_local and not _is_local(parse_address(host, default_port=80).host):
-            return 421, _refusal("this model answers its own machine only", "call it localhost")
-        if (self.command, self.path) == ("GET", "/"):
-            columns = [*dict.fromkeys(site_columns(model.card))]
-            return 200, {"task": model.card.task, "columns": columns, "round": model.checkpoint.t}
-        if (self.command, self.path) != ("POST", "/predict"):
-            return 404, _refusal("there is no such route", "there are GET / and POST /predict")
-        if not size.isdecimal():
-            return 411, _refusal("the request does not say its size", "send Content-Length")
-        if float(size) > MOST_BYTES:
-            return 413, _refusal(f"the request has over {MOST_BYTES:,} bytes", "send fewer rows")
-        try:
-            asked = json.loads(self.rfile.read(int(size)))
-        except (ValueError, RecursionError) as error:
-            raise UserError(f"the request is no JSON: {error}", _HOW) from None
-        # The networks of a blend share one module.
-        with self.server.lock, collected_warnings() as notes:
-            warn_once.cache_clear()  # each caller must hear what is odd in its own rows
-            found = {"predictions": answers(model, asked)}
-        if model.is_made_alone:
-            notes.append(MADE_ALONE)
-        return 200, found | ({"warnings": notes} if notes else {})
-
-    def log_message(self, format: str, *args: Any) -> None:
-        log.debug(format, *args)
+        if self.is_local or self._hosts:
+            host = _host_of(request.get("HTTP_HOST", "localhost"))
+            if not is_loopback(host) and host not in self._hosts:
+                return refusal(
+                    421,
+                    f"this model does not answer to the name {host}",
+                    "call it localhost, or start peer serve with --allow-host for that name",
+                )
+        method = request["REQUEST_METHOD"]
+        path = request["PATH_INFO"]
+        if method not in _METHODS.get(path, ()):
+            return refusal(404, "there is no such route", "there are GET / and POST /predict")
+        if method == "OPTIONS":
+            return Reply(204, None, (("Allow", ", ".join(_METHODS[path])),))
+        with collected_warnings():  # what a new model says of itself is for the log alone
+            model = self.model_in_use()
+        if path == "/":
+            return Reply(200, description(model))
+        body = request["wsgi.input"].read(MOST_BYTES + 1)
+        return TOO_LARGE if len(body) > MOST_BYTES else Reply(200, _predictions(model, body))
 
 
-def _refusal(message: str, hint: str) -> dict[str, str]:
-    return {"error": message, "hint": hint}
+def _predictions(model: LearnedModel, body: bytes) -> dict[str, Any]:
+    """Return the answers to a request's body, with the notes on its rows. Raises UserError."""
+    try:
+        asked = json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise UserError(f"the request is no JSON: {error}", _HOW) from None
+    with collected_warnings() as notes:
+        found = {"predictions": answers(model, asked)}
+    standing = standing_notes(model.card)
+    warnings = [note for note in notes if note not in standing]
+    if model.is_made_alone:
+        warnings.append(MADE_ALONE)
+    return found | ({"warnings": warnings} if warnings else {})
+
+
+def _introduce(model: LearnedModel) -> None:
+    for note in standing_notes(model.card):
+        warn_once(note)
+
+
+def _host_of(text: str) -> str:
+    """Return the name in HOST or HOST:PORT. Raises UserError."""
+    return parse_address(text, default_port=80).host.lower().removesuffix(".")
+
+
+def _allowed_host(text: str) -> str:
+    try:
+        return _host_of(text)
+    except UserError:
+        raise UserError(
+            f"--allow-host {text!r} is no name of a host",
+            "give the name in the callers' URL, such as model.clinic.example",
+        ) from None

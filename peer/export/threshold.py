@@ -29,12 +29,20 @@ def checked_threshold(threshold: object, card: ModelCard) -> float:
     if not isinstance(threshold, Real | np.floating) or not 0 < float(threshold) < 1:
         raise UserError(
             f"the threshold {threshold!r} is no probability between 0 and 1",
-            f"give 0.2, say, for the answer {positive_class(card)!r} from 20 % on",
+            f"give 0.2, say, for the answer {_positive_class(card)!r} from 20 % on",
         )
     return float(threshold)
 
 
-def positive_class(card: ModelCard) -> str:
+def threshold_text(card: ModelCard) -> str:
+    """Say in a line what the threshold of a card does."""
+    return (
+        f"the answer is {_positive_class(card)!r} where its probability is at least "
+        f"{card.threshold}"
+    )
+
+
+def _positive_class(card: ModelCard) -> str:
     """Return the name of the second of two classes, for a message."""
     names = card.schema.class_names
     return "1" if names is None else printable(names[1])

@@ -21,6 +21,12 @@ Pretrained = Annotated[
     str | None,
     typer.Option(help="The pretrained model: hf:FOLDER, or hf:NAME to allow its download."),
 ]
+Threshold = Annotated[
+    float | None,
+    typer.Option(
+        metavar="P", help="Of two classes, the probability from which the second is the answer."
+    ),
+]
 
 
 def export(
@@ -36,6 +42,7 @@ def export(
     common: Annotated[
         bool, typer.Option("--common", help="Write the federation's common model alone.")
     ] = False,
+    threshold: Threshold = None,
 ) -> None:
     """Write a peer's model to a file, and say what the file can reveal.
 
@@ -44,18 +51,26 @@ def export(
     """
     from peer.export.handing_on import common_model, risk_of
     from peer.export.model import format_of, load_model
+    from peer.export.threshold import threshold_text
 
     path = settings_of(context, state=state).state
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
     learned = load_model(path, model=model)
     learned, risk = common_model(learned, path) if common else (learned, risk_of(learned, path))
+    learned = learned.with_threshold(threshold)
     learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
     print(f"wrote {out} ({kind})")
     if kind != "safetensors":
         print(harmless(f"it {learned.inputs_text()}"))
         if learned.columns:
             print("panmesh.load_model(STATE).cells(TABLE) makes these inputs of a table")
+    if learned.card.threshold is not None:
+        print(harmless(threshold_text(learned.card)))
+        if kind in ("torch", "onnx"):
+            print(
+                "the file has this threshold in its metadata: apply it to the softmax of its logits"
+            )
     print(risk)
 
 
@@ -84,6 +99,7 @@ def predict(
     interval: Annotated[
         bool, typer.Option("--interval", help="Write CSV with a 90 % interval for each number.")
     ] = False,
+    threshold: Threshold = None,
     model: Pretrained = None,
     task: Annotated[
         str | None, typer.Option(help="The custom task of an export, to allow its import.")
@@ -113,7 +129,7 @@ def predict(
     state = settings_of(context, state=state).state
     with table.in_terms_of_flags():
         written, count = predictions(
-            load_model(state, task=task, model=model), paths, text or (),
+            load_model(state, task=task, model=model, threshold=threshold), paths, text or (),
             Given(label, omit or (), Dialect(**dialect), keep or ()),
             scores=as_csv or interval or bool(keep), interval=interval,
             as_csv=out is not None and out.suffix.lower() == ".csv",

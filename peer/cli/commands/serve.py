@@ -9,7 +9,8 @@ from typing import Annotated
 
 import typer
 
-from peer.cli.commands.model import Pretrained
+from peer.cli.commands.model import Pretrained, Threshold
+from peer.cli.process import harmless
 from peer.cli.setting_options import settings_of
 
 
@@ -22,6 +23,13 @@ def serve(
     listen: Annotated[
         str, typer.Option(metavar="HOST:PORT", help="Where to answer. There is no password.")
     ] = "127.0.0.1:8000",
+    allow_host: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME", help="Host name by which a reverse proxy is called; repeatable."
+        ),
+    ] = None,
+    threshold: Threshold = None,
     model: Pretrained = None,
 ) -> None:
     """Answer requests for predictions over HTTP: POST rows as JSON to /predict.
@@ -31,19 +39,25 @@ def serve(
     """
     from peer.export.model import LearnedModel, load_model
     from peer.export.serving import ModelServer
+    from peer.export.threshold import threshold_text
     from peer.storage.generations import has_federated_model
 
     path = settings_of(context, state=state).state
 
-    def successor() -> LearnedModel | None:
-        return load_model(path, model=model) if has_federated_model(path) else None
+    def loaded() -> LearnedModel:
+        return load_model(path, model=model, threshold=threshold)
 
-    with ModelServer(load_model(path, model=model), listen, successor) as server:
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    def successor() -> LearnedModel | None:
+        return loaded() if has_federated_model(path) else None
+
+    with ModelServer(loaded(), listen, successor, allow_host or ()) as server:
+        signal.signal(signal.SIGTERM, lambda *_: server.shutdown())
         if not server.is_local:
             print(
                 "warning: whoever reaches this address can use the model, and nothing is encrypted",
                 file=sys.stderr,
             )
         print(f"serving {path}: POST rows as JSON to {server.url}/predict", flush=True)
+        if server.model.card.threshold is not None:
+            print(harmless(threshold_text(server.model.card)), flush=True)
         server.serve_forever()

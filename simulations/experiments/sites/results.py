@@ -12,7 +12,7 @@ from peer.base.names import printable
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import deal
 from peer.data.loading.table_data import TableData
-from peer.export.model import prediction_cells
+from peer.export.printing import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
 from peer.learning.blend.comparison import compare, with_parts
 from peer.learning.training.scoring import Scorer
@@ -66,7 +66,7 @@ class Results:
                 for index, score in final_scores(trial.folder(method), self.headline).items():
                     found[index].setdefault(self.headline.name, score)
             self.metrics.setdefault(method, {})[plan.seed] = found
-            cells = prediction_cells(task.predict(scores), dataset.class_names)
+            cells = prediction_cells(task.predict(scores), dataset.class_names, dataset.target)
             self.predictions += [
                 (method, plan.seed, *place, " ".join(own))
                 for place, own in zip(places, cells, strict=True)

@@ -1,0 +1,168 @@
+"""A model as a program that runs without panmesh: a file of torch.export, or of ONNX.
+
+Such a file is handed on, so it must name no path of the machine that has written it.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import logging
+import warnings
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from peer.base.files.atomic import OWNER_ONLY
+from peer.base.files.user_files import unwritable, write_output
+from peer.base.names import printable
+from peer.data.dataset.card import ModelCard, card_text
+from peer.data.dataset.partition import blank_inputs
+from peer.errors import UserError, install
+from peer.learning.training.tasks import Regression, task_of
+
+_OUTPUTS = {"classification": "logits", "regression": "prediction"}
+
+
+class Traceable(NamedTuple):
+    """A torch module with its weights, an example batch [2, ...], and its free dimension."""
+
+    module: Any
+    example: Any
+    dynamic: Any
+
+
+def cell_type(card: ModelCard) -> np.dtype[Any]:
+    """Return the type of a table's cells: float64 where float32 would lose what varies in them."""
+    is_double = card.cells is not None and card.cells.double
+    return np.dtype(np.float64 if is_double else np.float32)
+
+
+def traceable(module: Any, card: ModelCard) -> Traceable:
+    """Return a model's `module` with the encoding of its inputs and the unit of its label."""
+    import torch
+
+    from peer.export.modules import Encoded, Unscaled
+    from peer.learning.modules.models import Standardised
+
+    schema = card.schema
+    shape = schema.shape
+    is_double = cell_type(card) == np.float64
+    if card.encoding is not None and schema.features is not None:
+        module = Encoded(module, card.encoding, card.own).eval()
+        shape = (len(card.columns),)
+    elif card.statistics is not None:
+        module = Standardised(module, card.statistics, shape).eval()
+    if card.target and isinstance(task_of(card.task), Regression):
+        module = Unscaled(module, card.target, double=is_double).eval()
+    example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
+    if is_double and card.columns:
+        example = example.double()
+    # torch 2.6 cannot trace the encoding of a table for batches without a bound.
+    return Traceable(module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},))
+
+
+def inputs_text(card: ModelCard) -> str:
+    """Say in a line what the program of a card takes, which cannot notice a wrong order."""
+    schema = card.schema
+    if card.base is not None:
+        return (
+            f"is a head, and takes the features [rows, {schema.shape[0]}] of {card.base.title}: "
+            "panmesh.load_model(STATE).inputs(...) makes them"
+        )
+    if not card.columns:
+        shape = ", ".join(map(str, ("rows", *schema.shape)))
+        return f"takes {'token ids' if schema.text else 'scaled inputs'} [{shape}]"
+    names = ", ".join(map(printable, card.columns))
+    return (
+        f"takes {cell_type(card)} [rows, {len(card.columns)}], with the columns in this order, "
+        f"which may not be your table's: {names}"
+    )
+
+
+def write_torch(model: Traceable, card: ModelCard, out: Path) -> None:
+    """Write a file for `torch.export.load`. Raises UserError."""
+    import torch
+
+    file = io.BytesIO()  # of files that it cannot write, torch says so in many ways, too
+    with warnings.catch_warnings():
+        # torch's own doubts about the views that its exporter, or an LSTM, made of the weights.
+        warnings.simplefilter("ignore", UserWarning)
+        try:
+            program = torch.export.export(
+                model.module, (model.example,), dynamic_shapes=model.dynamic
+            )
+        except Exception as error:  # what torch cannot trace, it says in many ways
+            raise UserError(
+                f"torch.export does not take this model: {first_line(error)}"
+            ) from error
+        for part in program.graph_module.modules():
+            for node in part.graph.nodes if isinstance(part, torch.fx.GraphModule) else ():
+                node.meta.pop("stack_trace", None)
+        extra = {f"{name}.json": text for name, text in _descriptions(card).items()}
+        torch.export.save(program, file, extra_files=extra)
+    write_output(out, file.getvalue(), mode=OWNER_ONLY)
+
+
+def write_onnx(model: Traceable, card: ModelCard, out: Path) -> None:
+    """Write a file for an ONNX runtime. Raises UserError."""
+    import torch
+
+    try:
+        import_module("onnxscript")  # torch's exporter needs it
+    except ImportError:
+        raise UserError("ONNX export needs extra packages", install("onnx")) from None
+    try:
+        # The exporter names each library that it could support, and warns of its own code.
+        logging.getLogger("torch.onnx._internal.exporter._registration").setLevel(logging.ERROR)
+        with warnings.catch_warnings(action="ignore", category=FutureWarning):
+            program = torch.onnx.export(
+                model.module,
+                (model.example,),
+                dynamo=True,
+                dynamic_shapes=model.dynamic,
+                verbose=False,
+                output_names=[_OUTPUTS.get(card.task, "outputs")],
+            )
+        assert program is not None
+        # Each node's metadata hold the stack that has traced it.
+        import_module("onnx_ir.passes.common").ClearMetadataAndDocStringPass()(program.model)
+        program.model.metadata_props.update(_descriptions(card))
+        program.model.doc_string = f"This model {inputs_text(_without_paths(card))}"
+        write_output(out, b"", mode=OWNER_ONLY)  # the exporter keeps a file's mode
+        program.save(out)
+    except OSError as error:
+        if out.is_file():
+            out.unlink()
+        raise unwritable(out, error) from None
+    except Exception as error:
+        raise UserError(f"ONNX does not take this model: {first_line(error)}") from error
+
+
+def _descriptions(card: ModelCard) -> dict[str, str]:
+    """Return what a program says of itself, as JSON."""
+    columns = () if card.cells is None else card.cells.columns
+    cells = [own.model_dump(include={"name", "kind", "categories"}) for own in columns]
+    found = {
+        "card": card_text(_without_paths(card)),
+        "columns": json.dumps(card.columns),
+        "cells": json.dumps(cells),
+    }
+    if card.threshold is not None:
+        found["threshold"] = json.dumps(card.threshold)
+    return found
+
+
+def _without_paths(card: ModelCard) -> ModelCard:
+    """Return a card that has only the name of its pretrained base's folder."""
+    if card.base is None or card.base.folder is None:
+        return card
+    return replace(card, base=replace(card.base, folder=Path(card.base.folder).name))
+
+
+def first_line(error: Exception) -> str:
+    """Return the beginning of what another library's error says."""
+    return str(error).strip().partition("\n")[0][:200]
