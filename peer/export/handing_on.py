@@ -2,25 +2,34 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 from pathlib import Path
-from typing import NoReturn
+from typing import NoReturn, cast
 
+import numpy as np
+
+from peer.data.dataset.dataset import Array
 from peer.data.tables.rules import with_rules
 from peer.errors import UserError
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.blend import Blend, shares_of, within
+from peer.learning.blend.estimators import Linear
+from peer.learning.blend.logarithm import Exponential
 from peer.learning.blend.summed import estimator_of
 from peer.learning.build import rebuild
 from peer.learning.learner import MAKING, frozen_tensors, local_state
 from peer.learning.sums.common import Common
 from peer.learning.training.tasks import output_count, task_of
 from peer.plan import Plan
+from peer.plan.tables.data import LogScale, Scale
 from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.run_directory import PLAN, read_metrics
 from peer.storage.sums import HELD, stored_sums
 
 _COMMON = "peer export --common writes the federation's common model alone"
+_MOST_DEVIATIONS = 6.0
+"""[choice] How far the logarithm of a common model's prediction may be above the labels' mean."""
 
 
 def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]:
@@ -43,14 +52,19 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     card = replace(card, lacking=(), site=None, threshold=None)
     blank = rebuild(card)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
-    newest = within("common/", stored_sums(state / HELD, plan.digest))
-    if stored := newest or within(f"{MAKING}common/", checkpoint.local):
-        k = output_count(task_of(card.task), card.schema.classes)
-        common = Common.of(stored, card.schema.shape[0], k)
+    remark = ""
+    if (common := _from_sums(learned, state, plan)) is not None:
         name = "common-linear" if common.trees is None else "common-trees"
-        estimator = estimator_of(common.trees or common.linear, k)
-        tensors |= Blend({name: 1.0}, {name: estimator}).tensors(_no_networks)
+        estimator = estimator_of(common.trees or common.linear, _outputs(learned))
         source = f"fitted from the sums of {len(common.members)} sites"
+        least = None
+        if card.target and card.encoding and (logs := card.encoding.log_target):
+            estimator = Exponential(estimator, _common_link(logs, card.target))
+            least = -card.target.centre / card.target.scale  # no long-tailed label is negative
+            remark = (
+                "; it predicts a typical value of the long-tailed label, which is below the mean"
+            )
+        tensors |= Blend({name: 1.0}, {name: estimator}, least=least).tensors(_no_networks)
         risk = "a leaf of its trees can stand for few rows"
     else:
         source, model = _source_of_network(plan, learned, state), checkpoint.model
@@ -58,7 +72,41 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     tensors |= blank.manifest.unflatten(model)
     said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
     found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t)
-    return found, f"it is the common model, {source}, without this site's own parts; {said}"
+    return found, f"it is the common model, {source}, without this site's own parts; {said}{remark}"
+
+
+def _common_link(logs: LogScale, target: Scale) -> Array:
+    """Return the link [4] of an `Exponential` from the encoding alone. A site's own link is
+    corrected by its errors and bounded by its labels, which must not be handed on."""
+    centre = logs.centre - math.log(target.scale)
+    highest = min(centre + _MOST_DEVIATIONS * logs.scale, 60.0)  # float32 ends at e to the 88
+    return np.array([logs.scale, centre, highest, -(logs.shift + target.centre) / target.scale])
+
+
+def common_linear(learned: LearnedModel, state: Path) -> Linear | None:
+    """Return the federation's common linear model as a state directory has it; None without one.
+
+    Its weights are [inputs, classes], or [inputs, 1] for a number, or for its logarithm if the
+    encoding has a `log_target`. Raises UserError if the state's plan cannot be read.
+    """
+    if learned.is_made_alone:
+        return None
+    state = _directory_of(learned, state)
+    if (common := _from_sums(learned, state, Plan.load(state / PLAN))) is None:
+        return None
+    return cast(Linear, estimator_of(common.linear, _outputs(learned)))
+
+
+def _from_sums(learned: LearnedModel, state: Path, plan: Plan) -> Common | None:
+    """Return the newest models from sums, which may be newer than the checkpoint."""
+    newest = within("common/", stored_sums(state / HELD, plan.digest))
+    if stored := newest or within(f"{MAKING}common/", learned.checkpoint.local):
+        return Common.of(stored, learned.card.schema.shape[0], _outputs(learned))
+    return None
+
+
+def _outputs(learned: LearnedModel) -> int:
+    return output_count(task_of(learned.card.task), learned.card.schema.classes)
 
 
 def _directory_of(learned: LearnedModel, state: Path) -> Path:

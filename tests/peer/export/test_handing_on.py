@@ -1,6 +1,7 @@
 """What `peer export` says of a file, the common model alone, and who can read what."""
 
 import numpy as np
+import pandas as pd
 import pytest
 from safetensors.numpy import load_file
 from typer.testing import CliRunner
@@ -46,6 +47,19 @@ def test_the_common_model_is_the_same_file_at_every_site(noise, tmp_path):
     inside = [own for state in states for own in state.rglob("*") if own.is_file()]
     for path in (*states, *inside, *files, program):
         assert not path.stat().st_mode & 0o077, path
+
+
+@pytest.mark.system
+def test_the_common_model_of_a_logarithm_answers_in_the_labels_unit(tmp_path):
+    data = str(tmp_path / "{}.csv")
+    out = tmp_path / "common.safetensors"
+    for site in range(3):
+        a = np.random.default_rng(site).normal(size=100)
+        pd.DataFrame({"a": a, "y": np.exp(5 + 1.5 * a)}).to_csv(data.format(site), index=False)
+    result, *_ = federate(summed_plan(share="sums", adaptive=True), tmp_path, data)
+    assert "a typical value" in export(result.state, out, "--common")
+    found = load_model(out).predict(pd.DataFrame({"a": [-1, 0, 1]}))
+    np.testing.assert_allclose(found, np.exp([3.5, 5, 6.5]), rtol=0.1)
 
 
 def test_two_sites_get_their_own_models_and_no_common_one(tmp_path):
