@@ -23,6 +23,14 @@ def report(
         str | None,
         typer.Option(metavar="FILE", help="The peer's data, if they have moved since it started."),
     ] = None,
+    threshold: Annotated[
+        float | None,
+        typer.Option(
+            metavar="P",
+            help="Of two classes, score the model that answers with the second from this "
+            "probability on.",
+        ),
+    ] = None,
     out: Annotated[Path, typer.Option(help="The page to write.")] = Path("report.html"),
 ) -> None:
     """Write a page for this site's own people, which opens offline.
@@ -42,5 +50,5 @@ def report(
         import_module(module, "--import")
     from peer.views.report.page import site_report
 
-    write_output(out, site_report(path, settings.data), mode=OWNER_ONLY)
+    write_output(out, site_report(path, settings.data, threshold), mode=OWNER_ONLY)
     print(f"wrote {out}; it is made of this site's rows, so treat it as you treat your data")

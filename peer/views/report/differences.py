@@ -15,6 +15,7 @@ from peer.data.loading.checks.notes import MOST_COLUMNS
 from peer.data.loading.sites import Site
 from peer.plan import Plan
 from peer.plan.tables.data import Encoding, Scale
+from peer.views.report.digits import number
 
 
 def differences(site: Site, card: ModelCard, plan: Plan) -> Any:
@@ -24,7 +25,7 @@ def differences(site: Site, card: ModelCard, plan: Plan) -> Any:
         return None
     # A plan's scales come from a public example or an earlier model, and say nothing of the sites.
     is_measured = not (plan.has_noise or plan.encoding.columns or plan.start)
-    cells = cells_of(site.table, site.train, Encoding(columns=columns))
+    cells = cells_of(site.table, site.train, Encoding(columns=columns, double=True))
     means, shares = [], []
     if card.target is not None:
         means.append(
@@ -51,4 +52,13 @@ def _mean(name: str, values: Array, scale: Scale, is_measured: bool) -> dict[str
     ours = moments and moments.mean
     distance = None if ours is None or theirs is None else (ours - theirs) / scale.scale
     missing = np.isnan(values).mean()
-    return {"name": name, "ours": ours, "theirs": theirs, "distance": distance, "missing": missing}
+    spread = moments.deviation if moments else 0
+    return {
+        "name": name,
+        "ours": ours,
+        "theirs": theirs,
+        "spread": spread,
+        "is_long": len(number(ours or 0, spread)) > 9,  # a phone then has no room for the bar
+        "distance": distance,
+        "missing": missing,
+    }

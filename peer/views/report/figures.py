@@ -11,6 +11,7 @@ from collections.abc import Callable
 import matplotlib.style
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.ticker import ScalarFormatter
 
 from peer.base.names import printable
 
@@ -27,10 +28,23 @@ def figure(draw: Callable[[Axes], object], x: str, y: str, height: float = 3.3) 
         axes = Figure((3.7, height), layout="constrained").subplots()
         draw(axes)
         axes.set(xlabel=wrapped(x, 36), ylabel=wrapped(y, 32))
+        _write_in_full(axes)
         axes.spines[["top", "right"]].set_visible(False)
         axes.figure.savefig(file, format="svg", metadata={"Creator": None})  # type: ignore[union-attr]
     source = f"data:image/svg+xml;base64,{base64.b64encode(file.getvalue()).decode()}"
     return {"src": source, "alt": f"A chart of {y} against {x}"}
+
+
+def _write_in_full(axes: Axes) -> None:
+    """Give ticks all their digits where matplotlib would put a "+1.7e9" into a corner."""
+    for axis in (axes.xaxis, axes.yaxis):
+        low, high = axis.get_view_interval()
+        formatter = axis.get_major_formatter()
+        if isinstance(formatter, ScalarFormatter) and abs(high - low) < abs(high) / 100:
+            formatter.set_useOffset(False)
+            formatter.set_scientific(False)
+            if axis is axes.xaxis:
+                axes.tick_params("x", labelrotation=30)
 
 
 def wrapped(name: object, width: int) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
+from matplotlib.axes import Axes
 from sklearn.inspection import partial_dependence, permutation_importance
 from sklearn.metrics import mean_squared_error
 
@@ -25,11 +26,11 @@ def importance(estimator: Any, columns: Mapping[str, Array], y: Array, positive:
     one whose probability is drawn, if there are two."""
     if (most := min(MOST_ROWS, MOST_CELLS // (REPEATS * len(columns) ** 2))) < LEAST_ROWS:
         return None
-    rows, names = np.random.default_rng(0).permutation(len(y))[:most], list(columns)
+    rows = np.random.default_rng(0).permutation(len(y))[:most]
+    names = estimator.feature_names_in_.tolist()
     # Python's own dates, because numpy would turn its dates into numbers beside other columns.
-    parts = [
-        own[rows].astype(object if own.dtype.kind == "M" else own.dtype) for own in columns.values()
-    ]
+    parts = [columns[name][rows] for name in names]
+    parts = [own.astype(object) if own.dtype.kind == "M" else own for own in parts]
     x, classes = np.column_stack(parts), getattr(estimator, "classes_", None)
     truth = y[rows] if classes is None else y[rows, None] == classes
     predict = estimator.predict if classes is None else estimator.predict_proba
@@ -71,9 +72,14 @@ def _curve(estimator: Any, x: Array, at: int, name: str, positive: Any) -> dict[
     if not is_text:
         return figure(lambda axes: axes.plot(values, mean, "o-", color=BLUE), name, answer, 2.8)
     ticks = [wrapped(value[:24], 14) for value in values]
-    return figure(
-        lambda axes: axes.barh(range(len(mean)), mean, tick_label=ticks, color=BLUE),
-        answer,
-        name,
-        2.8,
-    )
+
+    def bars(axes: Axes) -> None:
+        if np.ptp(mean) >= np.abs(mean).max() / 100 or positive is not None:
+            axes.barh(range(len(mean)), mean, tick_label=ticks, color=BLUE)
+            return
+        # Bars start at 0, and would all look alike.
+        axes.plot(mean, range(len(mean)), "o", color=BLUE)
+        axes.set_yticks(range(len(mean)), ticks)
+        axes.margins(0.15)
+
+    return figure(bars, answer, name, 2.8)

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import logging
+import math
 import re
 import time
-from contextlib import suppress
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,11 +18,13 @@ import numpy as np
 
 from peer.base.logs import collected_warnings, warn_once
 from peer.base.names import printable
+from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import to_inputs
 from peer.errors import UserError
 from peer.export.estimator import class_labels
 from peer.export.held_out import HeldOut, find_held_out
 from peer.export.model import LearnedModel, load_model
+from peer.export.rows import any_rows
 from peer.learning.training.tasks import unscaled
 from peer.metrics.formatting import human_bytes, percent
 from peer.observing.directories import Directories
@@ -29,7 +34,10 @@ from peer.storage.generations import model_directory, stored_plan
 from peer.storage.state import NOTES
 from peer.views.report import quality, records
 from peer.views.report.differences import differences
+from peer.views.report.digits import number, odds, points
+from peer.views.report.effects import effects
 from peer.views.report.importance import importance
+from peer.views.report.thresholds import Tested, of_two_classes
 
 log = logging.getLogger(__name__)
 
@@ -37,12 +45,15 @@ MOST_ROWS = 10_000
 """[choice] Held-out samples that are scored. More would change no figure that is shown."""
 
 
-def site_report(state: Path, data: str | None = None) -> str:
+def site_report(state: Path, data: str | None = None, threshold: float | None = None) -> str:
     """Return the HTML page of a peer's state, which may be in use.
 
     `data` replaces the data that the state remembers. Where those cannot be used, the page says
-    why, and has what the state alone can tell. Raises UserError for `data` that cannot be used and
-    for a directory that is no state, and StateError for a damaged one.
+    why, and has what the state alone can tell. With a `threshold`, the second of two classes is
+    the answer from that probability on.
+
+    Raises UserError for `data` or a `threshold` that cannot be used and for a directory that is no
+    state, and StateError for a damaged one.
     """
     folder = model_directory(state)
     records_of = Directories([folder])
@@ -51,9 +62,9 @@ def site_report(state: Path, data: str | None = None) -> str:
     page: dict[str, Any] = {"notes": [], "why_not": "the peer has not finished a round yet"}
     with suppress(OSError):
         page["notes"] = (folder / NOTES).read_text("utf-8", "replace").splitlines()
-    if usable_checkpoint(folder) is not None:
+    if threshold is not None or usable_checkpoint(folder) is not None:
         try:
-            model = load_model(folder)
+            model = load_model(folder, threshold=threshold)
             warn_once.cache_clear()
             with collected_warnings() as notes:
                 found = find_held_out(folder, model, data)
@@ -61,8 +72,9 @@ def site_report(state: Path, data: str | None = None) -> str:
                 re.sub(r"^(\w+:)?/[^:]*/", "", note) for note in notes
             ]  # a file's name will do
             page |= {"notes": notes, "found": found, **_of_model(model, found, plan)}
+            page |= effects(model, folder, found, plan)
         except UserError as error:
-            if data is not None:
+            if data is not None or threshold is not None:
                 raise
             page["why_not"] = "; ".join(filter(None, (error.message, error.hint)))
             log.warning("the report does not examine the model: %s", page["why_not"])
@@ -85,9 +97,7 @@ def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]
         return page | {"why_not": "its task is neither a class nor a number"}
     columns = {name: own[rows] for name, own in (found.columns or {}).items() if model.columns}
     y, positive = dataset.test_y[rows], None
-    # What is odd in these rows was said as they were read, and shuffled rows are odd on purpose.
-    logging.getLogger("peer").addFilter(silent := lambda _: False)
-    try:
+    with _unchecked():
         inputs = (
             model.inputs(columns) if columns else to_inputs(dataset.test_x[rows], dataset.scale)
         )
@@ -98,13 +108,44 @@ def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]
         else:
             labels = class_labels(card)
             names = [*map(str, card.schema.class_names or labels)]
-            page["classes"] = quality.of_classes(y, model.scores_of(inputs), dataset.train_y, names)
+            answers = model.classes_of(inputs)
+            shares = model.scores_of(inputs)
+            page["classes"] = quality.of_classes(y, answers, shares, dataset.train_y, names)
+            if len(names) == 2:
+                tested = Tested(y == 1, shares[:, 1], _units(found)[rows])
+                page["binary"] = of_two_classes(tested, answers == 1, card.threshold, names)
             y, positive = labels[y], labels[1]
         if columns:
             page["importance"] = importance(model.estimator(), columns, y, positive)
+    return page
+
+
+@contextmanager
+def _unchecked() -> Iterator[None]:
+    """Predict without notes and refusals. What is odd in the held-out rows was said as they were
+    read, shuffled rows are odd on purpose, and their arrays are in the estimator's order."""
+    logging.getLogger("peer").addFilter(silent := lambda _: False)
+    try:
+        with any_rows(), warnings.catch_warnings(action="ignore", category=UserWarning):
+            yield
     finally:
         logging.getLogger("peer").removeFilter(silent)
-    return page
+
+
+def _units(found: HeldOut) -> Array:
+    """Return a number [m] for each test row, which is equal for rows that are not independent."""
+    site, count = found.site, len(found.dataset.test_y)
+    unit = found.dataset.test_unit
+    if site is not None and site.unit is not None:
+        # A site that is a single subject is judged for that subject, as the split does it.
+        unit = site.unit[site.test] if np.ptp(site.unit) else None
+    if unit is None or len(unit) != count:
+        unit = np.arange(count)
+    if not any(found.dataset.in_time):
+        return unit
+    # Neighbours in time have like errors, so a block of them is one observation.
+    _, first, number = np.unique(unit, return_index=True, return_inverse=True)
+    return np.asarray(first.argsort().argsort()[number] // math.isqrt(len(first)))
 
 
 def _template() -> jinja2.Template:
@@ -114,7 +155,9 @@ def _template() -> jinja2.Template:
         "bytes": human_bytes,
         "percent": lambda share: percent(share).replace(" ", "\N{NO-BREAK SPACE}"),
         "count": "{:,}".format,
-        "number": lambda value: f"{value:,.0f}" if 100 <= abs(value) < 1e9 else f"{value:.3g}",
+        "number": number,
+        "points": points,
+        "odds": odds,
         "day": lambda when: time.strftime("%Y-%m-%d", time.localtime(when)),
         "name": partial(printable, most=200),
     }

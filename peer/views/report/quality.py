@@ -17,10 +17,11 @@ MOST_CLASSES = 8
 """[choice] Classes whose confusion a phone can show. The rarest of more are shown as one."""
 
 
-def of_classes(y: Array, shares: Array, train: Array, names: list[str]) -> Any:
-    """Return the figures of probabilities [m, classes] for class numbers y [m]. `train` [n] are
-    those of the training rows. Of two classes, the second is the positive one."""
-    answers, usual = shares.argmax(axis=1), int(np.bincount(train).argmax())
+def of_classes(y: Array, answers: Array, shares: Array, train: Array, names: list[str]) -> Any:
+    """Return the figures of a model's `answers` [m] and probabilities [m, classes] for class
+    numbers y [m]. `train` [n] are those of the training rows. Of two classes, the second is the
+    positive one."""
+    usual = int(np.bincount(train).argmax())
     counts = np.bincount(np.concatenate([y, answers]))
     shown = np.flatnonzero(counts) if len(names) > 2 else np.arange(2)
     if has_rest := len(shown) > MOST_CLASSES:
@@ -41,7 +42,7 @@ def of_classes(y: Array, shares: Array, train: Array, names: list[str]) -> Any:
     is_binary = len(names) == 2
     event = f"'{names[1]}'" if is_binary else "a right answer"
     truth = y == (1 if is_binary else answers)
-    chance = (shares[:, 1] if is_binary else shares.max(axis=1)).clip(0, 1)
+    chance = (shares[:, 1] if is_binary else shares[np.arange(len(y)), answers]).clip(0, 1)
 
     def calibration(axes: Axes) -> None:
         bins = int(np.clip(len(y) // 15, 2, 10))
@@ -54,7 +55,6 @@ def of_classes(y: Array, shares: Array, train: Array, names: list[str]) -> Any:
         "accuracy": metrics.accuracy_score(y, answers),
         "usual": names[usual],
         "trivial": np.mean(y == usual),
-        "auc": metrics.roc_auc_score(truth, chance) if is_binary and np.ptp(y) else None,
         "classes": [
             (names[c], (y == c).sum(), (answers == c).sum(), matrix[at, at])
             for at, c in enumerate(shown)

@@ -6,6 +6,7 @@ import base64
 import html
 import re
 import shutil
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -62,10 +63,35 @@ def test_the_page_answers_offline_and_names_stay_text(
     for said in ("This is the verdict after round 2", "The model is right for", "have left, in"):
         assert said in text
     assert f"relies most on {COLUMN}" in text or "relies most on age" in text
+    assert "Which threshold suits" in text and "plan fits no common models" in text
     assert COLUMN in text and ILL in text and "not examined" not in text
     assert not re.search(r"<i>|<u>|<script|https?:", page)
     charts = [base64.b64decode(own).decode() for own in re.findall(r'base64,([^"]+)', page)]
     assert any("&lt;u&gt;ill $a_$" in chart for chart in charts)
+
+
+@pytest.mark.system
+def test_the_page_of_a_threshold_has_that_models_answers(
+    site: tuple[Path, str], tmp_path: Path
+) -> None:
+    state, data = site
+    rows, labels = panmesh.held_out(state, data)
+    usual = panmesh.load_model(state).estimator().predict(rows)
+    answers = panmesh.load_model(state, threshold=0.999).estimator().predict(rows)
+    assert (answers != usual).any()
+    out = tmp_path / "report.html"
+    flags = ["report", "--state", str(state), "--data", data, "--out", str(out)]
+    with warnings.catch_warnings(record=True, action="always", category=UserWarning) as warned:
+        CliRunner().invoke(app, [*flags, "--threshold", "0.999"], catch_exceptions=False)
+    assert not warned
+    text = text_of(out.read_text())
+    right = f"{100 * np.mean(answers == labels):.1f} %"
+    assert f"With the threshold 0.999, the model is right for {right}" in text
+    found = answers[labels == "well"] == "well"
+    assert f"rows of 'well' the model finds.{found.sum()} of {len(found)}" in text
+    assert "--threshold 0.999 FILE" in text
+    with pytest.raises(UserError, match="no probability"):
+        site_report(state, threshold=30)
 
 
 @pytest.mark.system
@@ -94,13 +120,28 @@ def test_errors_of_numbers_learned_from_sums(tmp_path: Path) -> None:
     data = table(tmp_path)
     text = text_of(site_report(learned(tmp_path, data, n=3, share="sums", **NUMBERS), data))
     assert "the model is off by" in text and "exchanges masked sums" in text
+    assert "These effects are penalised" in text and "yes against no" in text
+    assert COLUMN in text.partition("Column and change")[2].partition("How does this site")[0]
+
+
+@pytest.mark.system
+def test_empty_rows_are_scored_and_a_subjects_rows_count_as_fewer(tmp_path: Path) -> None:
+    frame = clinic(0, 200)[["age", "blood pressure", "state"]].assign(who=np.arange(200) // 4)
+    frame.loc[::4, ["age", "blood pressure"]] = np.nan
+    frame.to_csv(data := str(tmp_path / "mine.csv"), index=False)
+    state = learned(tmp_path, data, table={"label": "state", "subject": "who"})
+    rows, _ = panmesh.held_out(state, data)
+    assert rows.isna().all(axis=1).any()
+    text = text_of(site_report(state, data))
+    assert f"of {len(rows)} test rows" in text and "Each column was shuffled" in text
+    assert f"The test rows form {len(rows) // 4} such groups" in text
 
 
 def test_the_rarest_of_many_classes_are_one_in_the_chart() -> None:
     y = np.repeat(np.arange(12), np.arange(12) + 1)
-    found = quality.of_classes(y, np.eye(12)[y], y, [f"c{at}" for at in range(12)])
+    found = quality.of_classes(y, y, np.eye(12)[y], y, [f"c{at}" for at in range(12)])
     assert [own[0] for own in found["classes"]] == [f"c{at}" for at in range(5, 12)]
-    assert (found["accuracy"], found["usual"], found["auc"]) == (1, "c11", None)
+    assert (found["accuracy"], found["usual"]) == (1, "c11")
 
 
 @pytest.mark.system
