@@ -337,7 +337,9 @@ class Coordinator:
             )
         if (reply.round, reply.number, reply.size) != (task.round, task.model, expected):
             raise ProtocolError("not the vector that was asked for")
-        return decode_vector(chunks, size, network.precision, network.norm_limit)
+        return decode_vector(
+            chunks, size, network.precision, network.norm_limit, self._layout.trainable
+        )
 
     # The rounds.
 

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import MAX_SHOWN
+from peer.base.norms import model_norm
 from peer.errors import UserError
 from peer.learning.learner import (
     Learner,
@@ -163,9 +164,7 @@ class PartlyPersonal(Wrapper):
 
         [choice] If any of it diverged, all of it has.
         """
-        with np.errstate(all="ignore"):
-            square = np.einsum("i,i->", trained, trained, dtype=np.float64)
-        if not square <= self._norm_limit**2:
+        if not model_norm(trained, self.whole.manifest.trainable) <= self._norm_limit:
             return np.full(self.manifest.size, np.nan, dtype=np.float32)
         shared, self._values = self._parted(trained)
         return shared

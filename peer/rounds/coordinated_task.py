@@ -72,10 +72,11 @@ class Translation:
     def sent(self, before: Vector, trained: Vector, p: Permutation | None = None) -> Vector | None:
         """Return the vector [e] for the coordinator, of a model [e] before and after training.
         None if the training has diverged."""
-        sent = trained
-        if self.plan.traits.sends_updates:
-            sent = trained - before if p is None else p.apply(trained - before)
-        return None if has_diverged(sent, self.plan) else sent
+        sends_updates = self.plan.traits.sends_updates
+        sent = trained - before if sends_updates else trained
+        if has_diverged(sent, self.plan, self.manifest):
+            return None
+        return p.apply(sent) if sends_updates and p is not None else sent
 
 
 def initial_model(initial: Vector, manifest: Manifest, seed: int, j: int, draw: int = 0) -> Vector:

@@ -28,7 +28,7 @@ def fine_tuned(plan: Plan, learner: Learner, model: Vector) -> Vector:
     """
     for t in range(plan.last + 1, plan.last + 1 + plan.training.fine_tune):
         trained = learner.fit(model, t)
-        if not is_sound(trained, plan.network.norm_limit):
+        if not is_sound(trained, plan.network.norm_limit, learner.manifest.trainable):
             break
         model = trained
     return model

@@ -99,7 +99,11 @@ class LocalWork:
                 case Personalise(t, anew):
                     last = None if anew else self.state.personal
                     self.state.personal = rules.personal_model(
-                        self.plan, last, self.state.model, partial(self._fit_near, t)
+                        self.plan,
+                        last,
+                        self.state.model,
+                        partial(self._fit_near, t),
+                        self.learner.manifest,
                     )
                 case Finish(step):
                     made = step(self.learner, self.state.exported)
@@ -119,7 +123,9 @@ class LocalWork:
     ) -> tuple[rules.Divergence, memoryview | None]:
         """Train by `rules.train`. Return the answer to `Train`, and w^{t-1/2} if quantised."""
         plan, state = self.plan, self.state
-        done = rules.train(partial(self._fit, t), state.model, state.own, plan, first=first)
+        done = rules.train(
+            partial(self._fit, t), state.model, state.own, plan, self.learner.manifest, first=first
+        )
         state.model = done.start
         state.own, encoded = self.as_sent(t, done.start, done.model)
         self._outer_step = rules.outer_step(plan, t, done, state.previous, self._trainable)
@@ -154,7 +160,7 @@ class LocalWork:
         """Return what this peer gives to an `AddUp`."""
         if of is Of.NETWORKS:
             weight = self.learner.samples if self.plan.matching.weighting == "samples" else 1
-            return Part((self.initial.size,), self.state.own, weight)
+            return Part((self.initial.size,), self.state.own, weight, self.learner.manifest)
         if of is Of.VERDICTS:
             errors = self._errors()
             return Part(VERDICT_SIZES, None if errors is None else np.array(terms_of(errors)))
@@ -174,7 +180,7 @@ class LocalWork:
     def _take(self, t: int, mean: Mean | None) -> bool:
         state = self.state
         state.t, state.model = t, state.own
-        if mean is None or not is_sound(mean.values, self.plan.network.norm_limit):
+        if mean is None or not is_sound(mean.values, self.plan.network.norm_limit, self._trainable):
             return False
         state.model = mean.values
         if self.plan.training.statistics == "local":

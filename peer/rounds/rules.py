@@ -15,7 +15,7 @@ import numpy as np
 from peer.aggregation.defence import admitted, refusals
 from peer.base.rng import Purpose, generator
 from peer.errors import UserError
-from peer.learning.learner import Vector
+from peer.learning.learner import Manifest, Vector
 from peer.matching.base import Choice, Evidence, Losses, Matcher, PulledModels, choice_of
 from peer.matching.selection import draw
 from peer.matching.similarity import (
@@ -27,8 +27,9 @@ from peer.matching.similarity import (
 )
 from peer.metrics.rows import WENT_BACK
 from peer.network.wire.quantisation import Quantised, quantise, step_size
-from peer.network.wire.vectors import WIDTH, Precision, is_sound
+from peer.network.wire.vectors import WIDTH, Precision
 from peer.plan import NetworkPlan, Plan
+from peer.rounds.large_values import is_usable
 
 Fit = Callable[[Vector], Vector]
 """Trains a model [e] for the round in question."""
@@ -57,13 +58,20 @@ class Trained(NamedTuple):
 
 
 def train(
-    fit: Fit, model: Vector, own: Vector, plan: Plan, *, first: Vector | None = None
+    fit: Fit,
+    model: Vector,
+    own: Vector,
+    plan: Plan,
+    manifest: Manifest | None = None,
+    *,
+    first: Vector | None = None,
 ) -> Trained:
     """Train `model`, w^{t-1} [e]. If that diverges, train `own` [e], the last model that this peer
     trained itself (w_0 before its first). If that diverges, too, `own` stays as it is.
 
     `first`: the result of `fit` for `model`, if it is known. Training diverges when its model has
-    values that are not finite, or a norm above the plan's network.norm_limit.
+    values that are not finite, or a norm above the plan's network.norm_limit. The `manifest` tells
+    which values are running statistics, and may be larger.
 
     [choice] Training most likely diverges because of the neighbours' models. Going back to w^{t-1}
     would keep their part and pass it on; the last own model does not contain it. A checkpoint
@@ -71,11 +79,11 @@ def train(
     training again would spend epsilon. The same training is never repeated: it would diverge again.
     """
     trained = fit(model) if first is None else first
-    if is_sound(trained, plan.network.norm_limit):
+    if is_usable(trained, plan, manifest):
         return Trained(model, trained)
     if not np.array_equal(model, own):
         trained = fit(own)
-        if is_sound(trained, plan.network.norm_limit):
+        if is_usable(trained, plan, manifest):
             return Trained(own, trained, diverged=True, went_back=True)
     return Trained(own, own, diverged=True)
 
@@ -108,10 +116,10 @@ def quantised(
     return quantise(model, initial, delta, rng)
 
 
-def has_diverged(sent: Vector, plan: Plan) -> bool:
+def has_diverged(sent: Vector, plan: Plan, manifest: Manifest | None = None) -> bool:
     """Tell whether a training gave no usable vector for a coordinator. The round goes on without
     the peer, which begins the next one with its cluster's model, as always."""
-    return not is_sound(sent, plan.network.norm_limit)
+    return not is_usable(sent, plan, manifest)
 
 
 def compares_updates(evidence: Evidence) -> bool:
@@ -222,7 +230,11 @@ def choose(plan: Plan, matcher: Matcher, index: int, t: int, pulled: PulledModel
 
 
 def personal_model(
-    plan: Plan, last: Vector | None, shared: Vector, fit_near: Callable[[Vector, Vector], Vector]
+    plan: Plan,
+    last: Vector | None,
+    shared: Vector,
+    fit_near: Callable[[Vector, Vector], Vector],
+    manifest: Manifest | None = None,
 ) -> Vector | None:
     """Return the model [e] that a peer evaluates and exports instead of w^t, `shared` [e]; None
     where the plan has none. `last` [e] is that of the round before, None at the start and after
@@ -238,7 +250,7 @@ def personal_model(
         average: Vector = shared + np.float32(plan.ema) * (last - shared)
         return average
     trained = fit_near(last, shared)
-    return trained if is_sound(trained, plan.network.norm_limit) else last
+    return trained if is_usable(trained, plan, manifest) else last
 
 
 def notes_of(

@@ -125,7 +125,7 @@ class ModelAlone:
         model = learner.initial()
         for t in range(1, plan.rounds + 1):
             fit = partial(learner.fit, t=t)
-            trained = await self._in_worker(rules.train, fit, model, model, plan)
+            trained = await self._in_worker(rules.train, fit, model, model, plan, learner.manifest)
             if trained.diverged and not plan.blends:  # a blend has other candidates
                 raise UserError("its training has diverged")
             model = trained.model

@@ -161,7 +161,11 @@ class Shard(Engine):
             for j, own in zip(peers.tolist(), part.reshape(len(peers), -1), strict=True):
                 try:
                     found[j] = decode_vector(
-                        [own.data], size, precision, self.plan.network.norm_limit
+                        [own.data],
+                        size,
+                        precision,
+                        self.plan.network.norm_limit,
+                        self.manifest.trainable,
                     )
                 except ProtocolError:
                     found[j] = None

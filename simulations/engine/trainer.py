@@ -20,6 +20,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from peer.base.norms import STATISTICS
 from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.partition import Ties
 from peer.learning.blend.networks import Network
@@ -138,7 +139,7 @@ class StackTrainer:
             else:
                 self._train(results, clients, t, None if anchors is None else anchors[places])
             for place, result in zip(places, results, strict=True):
-                if not norm(result) <= self._plan.network.norm_limit:
+                if not norm(result, self._trainable) <= self._plan.network.norm_limit:
                     replaced[place] = trained[place].clone()
                 trained[place] = result
         return replaced
@@ -302,8 +303,13 @@ def _stacked(networks: Sequence[Network | None], initial: Tensor) -> Tensor:
     return torch.from_numpy(vectors).to(initial.device)
 
 
-def norm(model: Tensor) -> float:
-    """Return the Euclidean norm of a model [e]; in float64 only where float32 overflows."""
+def norm(model: Tensor, trainable: int) -> float:
+    """Return what `peer.base.norms.model_norm` does of a model [e], on the model's device."""
+    return math.hypot(_length(model[:trainable]), _length(model[trainable:]) / STATISTICS)
+
+
+def _length(model: Tensor) -> float:
+    """Return the Euclidean norm of some values [n]; in float64 only where float32 overflows."""
     found = float(torch.linalg.vector_norm(model))
     if math.isinf(found):
         return float(torch.linalg.vector_norm(model, dtype=torch.float64))

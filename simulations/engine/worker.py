@@ -214,6 +214,7 @@ class Worker(Gauges):
                     self.fetch("models", i).copy(),
                     replaced[i].cpu().numpy(),
                     self._job.plan,
+                    self._job.manifest,
                     first=self.fetch("trained", i).copy(),
                 )
                 if result.diverged:
@@ -223,7 +224,9 @@ class Worker(Gauges):
                     if self._previous is not None:
                         self._previous[i] = self._models[i]
             replaced.pop(i, None)
-            self._arena["norms"][i] = trainer.norm(self._wire(self._trained[i]))
+            self._arena["norms"][i] = trainer.norm(
+                self._wire(self._trained[i]), self._job.manifest.trainable
+            )
         return told
 
     def _train_stacked(self, own: Sequence[int], t: int) -> dict[int, Tensor]:
@@ -282,7 +285,9 @@ class Worker(Gauges):
         for i in range(*self._job.peers):
             anew = t == 1 or self._job.first + i in restarted
             last, fit = None if anew else personal[i], partial(self.fit_alone, i, t=t)
-            personal[i] = rules.personal_model(self._plan, last, self.fetch("models", i), fit)
+            personal[i] = rules.personal_model(
+                self._plan, last, self.fetch("models", i), fit, self._job.manifest
+            )
 
     def finish(self, steps: Sequence[Step]) -> None:
         """Replace the exported models of the worker's peers by what their final steps, by the

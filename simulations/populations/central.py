@@ -180,7 +180,7 @@ class CentralPopulation(Population):
         """Return a current model [e] as it arrives at peers: of cfl w_0 + u_v, else an initial one
         until it is trained."""
         known = self.method.models()[number]
-        received = None if known is None else offered(known, self.plan)
+        received = None if known is None else offered(known, self.plan, self.manifest.trainable)
         return self._translation.model(number, self.method.draw, received, self._p)
 
     def tensors(self, i: int, model: Vector) -> LocalState:
@@ -239,7 +239,7 @@ class CentralPopulation(Population):
         if (sent := self._translation.sent(before, trained, self._p)) is None:
             self._diverged.add(i)
             return None
-        return arrive(sent, self.plan)
+        return arrive(sent, self.plan, trainable=self.manifest.trainable)
 
     def _row(
         self, i: int, assignment: ClusterAssignment, attempt: Attempt | None, scores: Scores | None

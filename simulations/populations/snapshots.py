@@ -17,23 +17,30 @@ from peer.plan import Plan
 from peer.rounds import rules
 
 
-def arrive(vector: Vector, plan: Plan, precision: Precision | None = None) -> Vector | None:
+def arrive(
+    vector: Vector, plan: Plan, precision: Precision | None = None, *, trainable: int | None = None
+) -> Vector | None:
     """Return a vector as it arrives, with the plan's precision unless told otherwise.
 
-    None when the receiver would refuse it: not finite, or of a norm over the limit.
+    None when the receiver would refuse it: not finite, or of a norm over the limit. Of a model,
+    only the first `trainable` values count as weights.
     """
     precision = precision or plan.network.precision
     try:
         return decode_vector(
-            [encode_vector(vector, precision)], vector.size, precision, plan.network.norm_limit
+            [encode_vector(vector, precision)],
+            vector.size,
+            precision,
+            plan.network.norm_limit,
+            trainable,
         )
     except ProtocolError:
         return None
 
 
-def offered(vector: Vector, plan: Plan) -> Vector:
+def offered(vector: Vector, plan: Plan, trainable: int) -> Vector:
     """Return a vector that nobody refuses, such as a coordinator's mean, as it arrives."""
-    sent = arrive(vector, plan)
+    sent = arrive(vector, plan, trainable=trainable)
     return vector if sent is None else sent
 
 
@@ -72,7 +79,7 @@ class SimulatedSnapshot:
     @cached_property
     def model(self) -> Vector | None:
         """The model [e] as it arrives."""
-        return arrive(self.sent, self.rules.plan)
+        return arrive(self.sent, self.rules.plan, trainable=len(self.rules.initial))
 
     @cached_property
     def own(self) -> GradientEvidence:

@@ -209,7 +209,7 @@ class StackedPopulation(Lockstep):
         """Return w_j^{t-1/2} [e] as peer i has it."""
         model = self.engine.trained_by(j)
         unchanged = i == j or self.plan.network.precision == "float32"
-        return model if unchanged else offered(model, self.plan)
+        return model if unchanged else offered(model, self.plan, self.manifest.trainable)
 
     def _mix(self, choices: Sequence[Choice]) -> None:
         """Compute w_i^t of all peers on the engine, by `peer.aggregation.defence`'s rules."""

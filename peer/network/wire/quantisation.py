@@ -91,11 +91,11 @@ def quantise(
 def dequantise(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit: float) -> Vector:
     """Return the model [size] that `quantise` has encoded around w_0, `initial` [trainable].
 
-    Raises ProtocolError for any other bytes, for values that are not finite, and for a Euclidean
-    norm above `norm_limit`. It never unpacks more than the bytes of such a model.
+    Raises ProtocolError for any other bytes, for values that are not finite, and for a
+    `model_norm` above `norm_limit`. It never unpacks more than the bytes of such a model.
     """
     if sum(memoryview(chunk).nbytes for chunk in chunks) >= 4 * size:
-        return decode_vector(chunks, size, "float32", norm_limit)
+        return decode_vector(chunks, size, "float32", norm_limit, initial.size)
     encoded, trainable = memoryview(b"".join(chunks)), initial.size
     head = 4 * (1 + size - trainable)
     halves = np.frombuffer(_unpacked(encoded[head:], 2 * trainable), np.int8)
@@ -106,7 +106,7 @@ def dequantise(chunks: Sequence[Buffer], initial: Vector, size: int, norm_limit:
         low, high = halves.reshape(2, -1)[:, block].astype(np.int16)
         with np.errstate(all="ignore"):
             model[block] = initial[block] + ((high << 8) + low) * plain[0]
-    check_values(model, norm_limit)
+    check_values(model, norm_limit, trainable)
     return model
 
 

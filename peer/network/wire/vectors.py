@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.norms import model_norm
 from peer.errors import ProtocolError
-from peer.network.wire.messages import CHUNK
 
 if TYPE_CHECKING:
     from peer.network.wire.messages import Buffer
@@ -54,18 +54,26 @@ def encode_vector(vector: Vector, precision: Precision) -> memoryview:
 
 
 def decode_vector(
-    buffers: Sequence[Buffer], size: int, precision: Precision, norm_limit: float
+    buffers: Sequence[Buffer],
+    size: int,
+    precision: Precision,
+    norm_limit: float,
+    trainable: int | None = None,
 ) -> Vector:
     """Return the float32 vector [size] that the chunks hold, one after the other.
 
     Raises ProtocolError when their total length is not exactly that of `size` values, a chunk
-    splits a value, a value is NaN or infinite, or the Euclidean norm exceeds `norm_limit`.
+    splits a value, a value is NaN or infinite, or the norm exceeds `norm_limit`: see `is_sound`.
     """
-    return take_vector(list(buffers), size, precision, norm_limit)
+    return take_vector(list(buffers), size, precision, norm_limit, trainable)
 
 
 def take_vector(
-    buffers: list[Buffer], size: int, precision: Precision, norm_limit: float
+    buffers: list[Buffer],
+    size: int,
+    precision: Precision,
+    norm_limit: float,
+    trainable: int | None = None,
 ) -> Vector:
     """Return what `decode_vector` does, and empty the list: each chunk's memory can go as soon as
     it is copied, so that chunks and vector are not there in full both. Raises as it does."""
@@ -83,12 +91,16 @@ def take_vector(
         part = vector[filled : filled + len(view) // width]
         widen(view, precision, out=part)
         filled += len(part)
-    check_values(vector, norm_limit)
+    check_values(vector, norm_limit, trainable)
     return vector
 
 
 async def receive_vector(
-    chunks: Sequence[Buffer], size: int, precision: Precision, norm_limit: float
+    chunks: Sequence[Buffer],
+    size: int,
+    precision: Precision,
+    norm_limit: float,
+    trainable: int | None = None,
 ) -> Vector:
     """Return what `take_vector` does of a reply's chunks; a large vector does not hold the event
     loop up. Raises ProtocolError."""
@@ -96,14 +108,14 @@ async def receive_vector(
     if isinstance(chunks, list):
         chunks.clear()
     if size <= INLINE:
-        return take_vector(taken, size, precision, norm_limit)
-    return await asyncio.to_thread(take_vector, taken, size, precision, norm_limit)
+        return take_vector(taken, size, precision, norm_limit, trainable)
+    return await asyncio.to_thread(take_vector, taken, size, precision, norm_limit, trainable)
 
 
-def is_sound(vector: Vector, norm_limit: float) -> bool:
-    """Tell whether a receiver would take a vector: its values are finite, and its Euclidean norm is
-    at most `norm_limit`."""
-    return _is_far_below(vector, norm_limit) or _squared_norm(vector) <= norm_limit**2
+def is_sound(vector: Vector, norm_limit: float, trainable: int | None = None) -> bool:
+    """Tell whether a receiver would take a vector: its values are finite, and its `model_norm` is
+    at most `norm_limit`. Its first `trainable` values are weights; if not given, all are."""
+    return _is_far_below(vector, norm_limit) or model_norm(vector, trainable) <= norm_limit
 
 
 def _by_blocks(
@@ -154,24 +166,13 @@ def _is_far_below(vector: Vector, norm_limit: float) -> bool:
         return len(vector) <= ROUGH and float(np.dot(vector, vector)) + 1 < norm_limit**2 / 2
 
 
-def _squared_norm(vector: Vector) -> float:
-    """Return the squared norm; what is not finite where a value is not."""
-    square = 0.0
-    with np.errstate(all="ignore"):
-        # By parts, so that a check of float64 accuracy needs no second copy of the vector.
-        for start in range(0, len(vector), CHUNK // 8):
-            part = vector[start : start + CHUNK // 8].astype(np.float64)
-            square += float(np.dot(part, part))
-    return square
-
-
-def check_values(vector: Vector, norm_limit: float) -> None:
+def check_values(vector: Vector, norm_limit: float, trainable: int | None = None) -> None:
     """Raise ProtocolError unless a received vector [e] `is_sound`."""
     if _is_far_below(vector, norm_limit):
         return
-    square = _squared_norm(vector)
+    norm = model_norm(vector, trainable)
     # One pass for both: a NaN or an infinity anywhere makes the sum neither finite nor small.
-    if not np.isfinite(square):
+    if not np.isfinite(norm):
         raise ProtocolError("a vector with values that are not finite")
-    if square > norm_limit**2:
-        raise ProtocolError(f"a vector of norm {square**0.5:.3g}, above {norm_limit:.3g}")
+    if norm > norm_limit:
+        raise ProtocolError(f"a vector of norm {norm:.3g}, above {norm_limit:.3g}")

@@ -442,4 +442,6 @@ class Coordinated(LiveRounds):
             raise ProtocolError(f"a model of {reply.size} bytes, not {expected}")
         # An update of CFL is the sum of one mean a round, each below the limit.
         limit = network.norm_limit * max(1, version)
-        return await receive_vector(chunks, size, network.precision, limit)
+        return await receive_vector(
+            chunks, size, network.precision, limit, self.learner.manifest.trainable
+        )

@@ -384,7 +384,7 @@ class SnapshotExchange:
             g = await receive_vector(last, self._trainable, network.precision, network.norm_limit)
         if not self._plan.quantisation:
             return await receive_vector(
-                chunks, self._size, network.precision, network.norm_limit
+                chunks, self._size, network.precision, network.norm_limit, self._trainable
             ), g
         decode = partial(dequantise, chunks, self._start, self._size, network.norm_limit)
         return decode() if self._size <= INLINE else await asyncio.to_thread(decode), g

@@ -237,7 +237,7 @@ class GossipRounds(LiveRounds):
                     answer = self.swarm.trusted(self.plan.horizon), reached
                 case program.PullNewest(front, sources) if self.plan.by_sums:
                     await self._skip_to(front + 1)
-                    found = await self._means.newest(sources, self._work.initial.size)
+                    found = await self._means.newest(sources, self._work.learner.manifest)
                     answer = found, await self._reached()
                 case program.PullNewest(front, sources):
                     await self._skip_to(front + 1)

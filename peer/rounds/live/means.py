@@ -14,7 +14,7 @@ import numpy as np
 
 from peer.base.quorum import Quorum
 from peer.errors import RefusedError
-from peer.learning.learner import Vector
+from peer.learning.learner import Manifest, Vector
 from peer.network.wire.messages import Collect, Reason, Response
 from peer.network.wire.vectors import is_sound
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -65,8 +65,11 @@ class LiveMeans:
             ready = await self._ready(request.t)
             if Quorum(LEAST_MEMBERS).is_met(len(ready) + 1):
                 company = LiveCompany(self._context, among=ready)
-                session = company.session(index, request.number % (2**31 - 1) + 1)
-                steps = session.run(lambda members, _: mean_of({index: part}, members))
+                serial = request.number % (2**31 - 1) + 1
+                session = company.session(index, serial, offers_wide=True)
+                steps = session.run(
+                    lambda members, _: mean_of({index: part}, members, is_wide=session.is_wide)
+                )
                 mean = await answered(steps, self._board, company)
         finally:
             self._stand_at(request.number, is_adding=False)
@@ -74,14 +77,14 @@ class LiveMeans:
             self._network = mean.values.astype("<f4").tobytes()
         return mean
 
-    async def newest(self, sources: Sequence[int], size: int) -> dict[int, Vector]:
-        """Return the last mean of the networks [size] as some peers have it, by peer."""
+    async def newest(self, sources: Sequence[int], manifest: Manifest) -> dict[int, Vector]:
+        """Return the last mean of the networks [e] as some peers have it, by peer."""
+        size = manifest.size
+        limit = self._context.plan.network.norm_limit
         found = await self._board.read(Read(dict.fromkeys(sources, MEAN), 4 * size))
         whole = {j: own for j, own in sorted(found.items()) if own and len(own) == 4 * size}
         models = {j: np.frombuffer(own, "<f4").astype(np.float32) for j, own in whole.items()}
-        return {
-            j: w for j, w in models.items() if is_sound(w, self._context.plan.network.norm_limit)
-        }
+        return {j: w for j, w in models.items() if is_sound(w, limit, manifest.trainable)}
 
     def _stand_at(self, number: int, *, is_adding: bool) -> None:
         self._board.mean, self._is_adding = number, is_adding

@@ -8,14 +8,19 @@ from typing import NamedTuple
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import ErrorSummary
+from peer.learning.learner import Manifest
 from peer.learning.sums.rows import Numbers, Program, Regrouped, Sum
 from peer.metrics.difference import TERMS
 from peer.plan.tables.common import LEAST_MEMBERS
+from peer.rounds.large_values import STANDARDISE, tensor_at
 
 _UNIT, _LARGEST = 2.0**30, 2.0**20
 """A mean has so many steps for each 1, and none of its values is larger."""
+_LARGEST_STATISTIC = 2.0**50
+"""The bound of a network's values that are not trained. Their whole part has a sum of its own."""
 _AT_ONCE = 2**18
 """Values in one sum. So a collector holds 2 MB of each member, and large models take turns."""
 _MOST_ROWS, _LARGEST_ERROR = 300, 10.0
@@ -36,11 +41,13 @@ class Of(IntEnum):
 
 class Part(NamedTuple):
     """What a member gives to a mean: its `values`, if it has any, with a whole `weight`. `sizes`
-    are those that the values can have, and are the same for all members."""
+    are those that the values can have, and are the same for all members. A network has its
+    `manifest`."""
 
     sizes: tuple[int, ...]
     values: Numbers | None = None
     weight: int = 1
+    manifest: Manifest | None = None
 
 
 class Mean(NamedTuple):
@@ -52,14 +59,19 @@ class Mean(NamedTuple):
     members: tuple[int, ...]
 
 
-def mean_of(parts: Mapping[int, Part], members: tuple[int, ...]) -> Program[Mean | None]:
+def mean_of(
+    parts: Mapping[int, Part], members: tuple[int, ...], *, is_wide: bool = True
+) -> Program[Mean | None]:
     """Return the mean of the members' values of the most usual size. This program has the `parts`
     of some of them, by member.
 
     There is none if fewer than three give to it. Nor is there one if a member drops out: the same
     sum without that member would differ by exactly its values.
+
+    Unless the mean `is_wide`, which older peers cannot take, a network's statistics are bounded as
+    its weights are. Values within that bound have the same mean either way, bit by bit.
     """
-    sizes = next(iter(parts.values())).sizes
+    sizes, _, _, manifest = next(iter(parts.values()))
     given = [(own.values, own.weight) for own in parts.values() if own.values is not None]
     counted = yield Sum(np.array([sum(v.size == size for v, _ in given) for size in sizes]))
     if isinstance(counted, Regrouped) or (givers := int(counted.small.max())) < LEAST_MEMBERS:
@@ -70,16 +82,41 @@ def mean_of(parts: Mapping[int, Part], members: tuple[int, ...]) -> Program[Mean
     if isinstance(weighed, Regrouped) or (whole := int(weighed.large[0])) < givers:
         return None
     mean = np.empty(size, np.float32)
+    narrow = manifest.trainable if manifest and is_wide else size
     for start in range(0, size, _AT_ONCE):
         place = slice(start, start + _AT_ONCE)
-        total = np.zeros(len(mean[place]), np.int64)
+        count = len(mean[place])
+        wide = slice(min(count, max(0, narrow - start)), count)
+        bounds = np.full(count, _LARGEST)
+        bounds[wide] = _LARGEST_STATISTIC
+        total = np.zeros(count + len(bounds[wide]), np.int64)
         for values, weight in given:
-            bounded = np.nan_to_num(values[place].astype(np.float64)).clip(-_LARGEST, _LARGEST)
-            total += np.rint(bounded * (min(1, weight / whole) * _UNIT)).astype(np.int64)
+            numbers = np.nan_to_num(values[place].astype(np.float64))
+            if (excess := np.abs(numbers) - bounds).max() > 0:
+                at = int(excess.argmax())
+                _warn_of_clipping(start + at, bounds[at], manifest)
+            steps = np.rint(numbers.clip(-bounds, bounds) * (min(1, weight / whole) * _UNIT))
+            # All statistics are split: a sum of only the large ones might be that of one member.
+            ones = np.rint(steps[wide] / _UNIT)
+            steps[wide] -= ones * _UNIT
+            total += np.append(steps, ones).astype(np.int64)
         if isinstance(answer := (yield Sum(large=total)), Regrouped):
             return None
-        mean[place] = answer.large / _UNIT
+        found = answer.large[:count] / _UNIT
+        found[wide] += answer.large[count:]
+        mean[place] = found
     return Mean(mean, whole, givers, members)
+
+
+def _warn_of_clipping(place: int, bound: float, manifest: Manifest | None) -> None:
+    clipped = f"is clipped at {bound:.3g} in the masked sum"
+    if manifest is None:
+        warn_once(f"a figure of this site {clipped}, so the verdict over all sites is unreliable")
+        return
+    remedy = f'{STANDARDISE}, or set share = "models"'
+    if place >= manifest.trainable and bound == _LARGEST:
+        remedy = f"a member has an older release: upgrade it, or {STANDARDISE}"
+    warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; {remedy}")
 
 
 def errors_part(summary: ErrorSummary | None) -> Part:

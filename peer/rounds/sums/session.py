@@ -27,6 +27,7 @@ from peer.rounds.sums.roster import (
     COUNTS_INPUTS,
     LIST_BYTES,
     OFFER_BYTES,
+    WIDE,
     Offer,
     Roster,
     collectors_of,
@@ -96,7 +97,8 @@ class Session:
     gives only to groups with three such members. A member that `counts_inputs` says so to the
     others, and `meeting` tells its program whether all do. Only members that have the same
     `resumes`, the digest of what an earlier session has left, meet. `laggards()` returns those
-    that were far slower than the rest in the last `Read`.
+    that were far slower than the rest in the last `Read`. In a mean, a member `offers_wide` sums of
+    statistics, and `is_wide` tells its program whether all do.
     """
 
     def __init__(
@@ -107,6 +109,7 @@ class Session:
         *,
         is_trusted: Callable[[Offer], bool] | None = None,
         counts_inputs: bool = False,
+        offers_wide: bool = False,
         resumes: bytes = b"",
         laggards: Callable[[], Collection[int]] = tuple,
     ) -> None:
@@ -118,7 +121,8 @@ class Session:
         self.steps = 0  # totals so far
         self._total = b""  # the last of them
         self._history = sha256(b"panmesh" + resumes).digest()
-        self._before = COUNTS_INPUTS if counts_inputs else bytes(32)
+        self._before = COUNTS_INPUTS if counts_inputs else WIDE if offers_wide else bytes(32)
+        self.is_wide = False
         self._missed: set[int] = set()
         self._key = ""
         self._laggards = laggards
@@ -142,10 +146,12 @@ class Session:
             if asked_of == grouping and (trusted or 0) < (self.meeting.trusted or 0):
                 return None  # a stranger has taken a member's place, and the noise is drawn already
             self.meeting.trusted = trusted
-            is_other_fit = not ahead.steps and roster.counts_inputs != self.meeting.counts_inputs
+            agreed = self.meeting.counts_inputs, self.is_wide
+            is_other_fit = not ahead.steps and (roster.counts_inputs, roster.is_wide) != agreed
             if program is None or is_other_fit:
                 self.serial = median_high(offer.serial for offer in roster.offers.values())
                 self.meeting.counts_inputs = roster.counts_inputs
+                self.is_wide = roster.is_wide
                 program = begin(members, self.serial)
                 asked_of = grouping
                 question = next(program)

@@ -327,7 +327,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
 
     def _pulled(self, peer: CoordinatedPeer, pull: VectorPull) -> None:
         assert pull.result.vector is not None
-        vector = arrive(pull.result.vector, self.plan)
+        vector = arrive(pull.result.vector, self.plan, trainable=self.learning.manifest.trainable)
         self._decisions.answer(pull.opened, peer.index, vector)
         self._end_pull(pull)
 
@@ -464,7 +464,11 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         assert number is not None
         if (number, task.draw) not in self._offers:
             known = self._decisions.models[number]
-            received = None if known is None else offered(known, self.plan)
+            received = (
+                None
+                if known is None
+                else offered(known, self.plan, self.learning.manifest.trainable)
+            )
             self._offers[number, task.draw] = self._translation.model(number, task.draw, received)
         return self._offers[number, task.draw]
 
