@@ -15,7 +15,8 @@ import numpy as np
 
 from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
-from peer.base.names import shown
+from peer.base.names import printable, shown
+from peer.data.tables.cells import clean
 from peer.data.tables.frames import read_frame
 from peer.data.tables.options import (
     MAX_LINE,
@@ -95,16 +96,68 @@ def read_parquet_set(folder: Path, options: Options) -> Table:
         texts = {f.name for p in parts for f in p.physical_schema if "string" in str(f.type)[-6:]}
         form = dataset.ParquetFileFormat(dictionary_columns=texts, **_INT96)
         schemas = [dataset.dataset(str(file), format=form).schema for file in files]
-        stored = pa.unify_schemas(schemas, promote_options="permissive")
+        stored = {name for schema in schemas for name in schema.names}
         # As text, so that a code keeps its leading zeros.
-        named = pa.schema([(key, pa.string()) for key in keys if key not in stored.names])
-        whole = dataset.dataset(
-            [*map(str, files)], pa.unify_schemas([stored, named]), form,
-            partitioning=dataset.partitioning(named, flavor="hive"), partition_base_dir=str(folder),
-        )  # fmt: skip
-        return read_frame(whole.to_table(use_threads=False), options)
+        named = pa.schema([(key, pa.string()) for key in keys if key not in stored])
+        tables = [
+            dataset.dataset(
+                [str(file)],
+                pa.unify_schemas([schema, named]),
+                form,
+                partitioning=dataset.partitioning(named, flavor="hive"),
+                partition_base_dir=str(folder),
+            ).to_table(use_threads=False)
+            for file, schema in zip(files, schemas, strict=True)
+        ]
+        whole = _concatenated(dict(zip(files, tables, strict=True)), options)
+        order = [name for name in whole.schema.names if name in stored] + named.names
+        return read_frame(whole.select(order), options)
     except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
         raise unreadable(options.source, "Parquet", error) from None
+
+
+def _concatenated(parts: dict[Path, Any], options: Options) -> Any:
+    """Return the pyarrow tables of some files as one. Each file has chosen its types by its own
+    cells: pandas stores a column of text as numbers where it has no value. Raises UserError."""
+    import pyarrow as pa
+
+    types: dict[str, set[Any]] = {}
+    for field in (field for part in parts.values() for field in part.schema):
+        types.setdefault(field.name, set()).add(field.type)
+    skipped = options.among([*map(clean, types)]).skip
+    for name in (name for name, kinds in types.items() if len(kinds) > 1):
+        columns = {file: part[name] for file, part in parts.items() if name in part.schema.names}
+        for file, column in _of_one_type(name, columns, is_read=clean(name) not in skipped).items():
+            place = parts[file].schema.get_field_index(name)
+            if column.type != parts[file].schema.types[place]:
+                parts[file] = parts[file].set_column(place, name, column)
+    return pa.concat_tables(parts.values(), promote_options="permissive")
+
+
+def _of_one_type(name: str, columns: dict[Path, Any], *, is_read: bool) -> dict[Path, Any]:
+    """Return a column of several files in types that pyarrow can join. Raises UserError."""
+    import pyarrow as pa
+
+    filled = {
+        file: column
+        for file, column in columns.items()
+        if is_read and column.is_null(nan_is_null=True).index(False).as_py() >= 0
+    }
+    empty = {file: pa.nulls(len(column)) for file, column in columns.items()}
+    with suppress(pa.ArrowException):
+        schemas = [pa.schema([(name, column.type)]) for column in filled.values()]
+        pa.unify_schemas([pa.schema([]), *schemas], promote_options="permissive")
+        return empty | filled
+    if any("string" in str(column.type) for column in filled.values()):
+        # As in a CSV file, the cells then decide together what the column holds.
+        with suppress(pa.ArrowException):
+            return empty | {file: column.cast(pa.large_string()) for file, column in filled.items()}
+    files = {str(column.type): file for file, column in filled.items()}
+    first, second, *_ = (f"{kind} in {file}" for kind, file in files.items())
+    raise UserError(
+        f"the column {printable(name)!r} is {first}, but {second}",
+        f"write all parts with one type, or leave the column out: #omit={printable(name)}",
+    )
 
 
 def read_feather(data: bytes, options: Options) -> Table:
