@@ -23,6 +23,7 @@ from peer.data.pretrained.pooling import Pooling, poolings
 from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB
+from peer.plan.tables.pretrained import PretrainedPlan
 
 _tokeniser = lru_cache(maxsize=1)(Tokeniser)
 """All peers of a process share one."""
@@ -123,10 +124,32 @@ class Base:
                 f"{cut} {checked} are cut after {length} tokens, and the model never sees the "
                 f"rest; {more or 'take a --model for longer texts'}, or shorten them"
             )
+        self._warn_of_other_length(some, checked)
         if 10 * unread >= len(some):
             warn_once(
                 f"{unread} {checked} have over 20 % of tokens that {self.card.title} does not "
                 "know, and which all look alike to it; take a --model of their language"
+            )
+
+    def _warn_of_other_length(self, texts: Items, checked: str) -> None:
+        """Warn of texts that sentence-transformers would cut elsewhere than the default does."""
+        is_chosen = self.card.options.max_tokens != PretrainedPlan().max_tokens
+        if is_chosen or not self.is_new or self.card.lora is not None:
+            return
+        theirs = None
+        with suppress(UserError):  # nothing else needs this file
+            theirs = files.settings_in(self.folder, files.LENGTH).get("max_seq_length")
+        ours = self.tokeniser.most
+        is_limited = ours < self.card.options.max_tokens  # then no plan makes it read more
+        if not isinstance(theirs, int) or theirs < 4 or theirs == ours:
+            return
+        if theirs > ours and is_limited:
+            return
+        if count := sum(self.tokeniser.exceeds(text, min(theirs, ours)) for text in texts):
+            warn_once(
+                f"{count} {checked} get other features than sentence-transformers gives them: it "
+                f"reads {theirs} tokens with {self.card.title}, and this plan {ours}; for the same "
+                f"features, set pretrained.max_tokens = {theirs}"
             )
 
     @cached_property

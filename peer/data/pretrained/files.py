@@ -21,6 +21,9 @@ CONFIG: Final = "config.json"
 WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
 POOLING, MODULES = "1_Pooling/config.json", "modules.json"
 PROMPTS = "config_sentence_transformers.json"
+LENGTH = "sentence_bert_config.json"
+"""It has the `max_seq_length` of sentence-transformers. No digest covers it, so no feature may
+depend on it."""
 PREPROCESSING: Final[dict[Reads, tuple[str, ...]]] = {
     "text": (
         "tokenizer.json", "vocab.txt", "vocab.json", "spiece.model", "sentencepiece.bpe.model",

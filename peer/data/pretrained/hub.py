@@ -27,7 +27,7 @@ _OLDER_TOKENISERS: Final = (*PREPROCESSING["text"][1:], *files.BESIDE_VOCABULARY
 _OF_POOLING: Final = (POOLING, MODULES, PROMPTS, f"[0-9]_*/{CONFIG}", f"[0-9]_*/{WEIGHTS}")
 _DOWNLOADED: Final = (
     CONFIG, WEIGHTS, files.INDEX, *_OF_POOLING, *files.SETTINGS.values(), *_OLDER_TOKENISERS,
-    PREPROCESSING["text"][0], *PREPROCESSING["images"],
+    PREPROCESSING["text"][0], *PREPROCESSING["images"], files.LENGTH,
 )  # fmt: skip
 """Neither code nor a pickle is among them. Shards follow, as the index names them."""
 

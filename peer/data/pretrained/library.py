@@ -168,6 +168,11 @@ class Tokeniser:
         unknown = 0 if own.unk_token_id == self.end else ids.count(own.unk_token_id)
         return len(ids) > self.most, 5 * unknown > words
 
+    def exceeds(self, text: str, most: int) -> bool:
+        """Tell whether a text has over `most` tokens, with the marks at its ends."""
+        with self._lock:
+            return len(self._own(text, truncation=True, max_length=most + 1)["input_ids"]) > most
+
     def text(self, ids: list[int]) -> str:
         """Return the text of token ids."""
         with self._lock:

@@ -1,6 +1,8 @@
 """What a text model cannot see is told."""
 
+import json
 import shutil
+from pathlib import Path
 
 import pandas as pd
 import pytest
@@ -33,3 +35,16 @@ def test_cut_and_unreadable_texts_and_unused_columns(change, note, model, caplog
     plan = base_plan(table={"label": "y", "text": "body"}, pretrained={"max_tokens": 16})
     read_data("t.csv", plan, model=model).dataset(quiet=True)
     assert [note in message for message in caplog.messages] == [True] * bool(note)
+
+
+@pytest.mark.parametrize(
+    ("words", "keys", "is_told"), [(20, {}, True), (0, {}, False), (20, {"max_tokens": 40}, False)]
+)
+def test_the_length_of_sentence_transformers_is_named(words, keys, is_told, model, caplog):
+    settings = Path(model.removeprefix("hf:"), "sentence_bert_config.json")
+    settings.write_text(json.dumps({"max_seq_length": 16}))
+    frame = pd.DataFrame(texts(0, 20), columns=["y", "body"])
+    frame.assign(body="the " * words + frame.body).to_csv("t.csv", index=False)
+    plan = base_plan(table={"label": "y", "text": "body"}, pretrained=keys)
+    read_data("t.csv", plan, model=model).dataset(quiet=True)
+    assert ["set pretrained.max_tokens = 16" in own for own in caplog.messages] == [True] * is_told
