@@ -88,13 +88,17 @@ def _numbers(table: Table, roles: TablePlan) -> RowLabels:
 
 
 def _classes(table: Table, roles: TablePlan, plan: Plan, named: bool) -> RowLabels:
-    cells, places = distinct(column_of(table, roles.labels[0]), np.arange(len(table)))
+    column = column_of(table, roles.labels[0])
+    cells, places = distinct(column, np.arange(len(table)))
     listed = set(map(canonical, (*(plan.class_names or ()), *roles.positive)))
     listed |= set(cells if named else ())
     if not any(map(is_numeric, cells)):
         # [choice] A frequent "none" among names is a class, as in none, mild, severe.
         counted = zip(cells, np.bincount(places), strict=True)
         listed |= {c for c, count in counted if c.lower() == "none" and count >= len(table) / 10}
+    # A file that gives a code the label "None" means a class by it, however rare.
+    coded_cells = table.value_labels.get(column.name, {}).values()
+    listed |= {cell for cell in coded_cells if cell.lower() == "none"}
     if "+" in cells:
         listed.add("-")
     spelled = [None if is_missing(c) and c not in listed else canonical(c) for c in cells]

@@ -15,8 +15,15 @@ from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
 from peer.data.encoding.columns import as_numbers, distinct
 from peer.data.sources.by_cell import CellReader
-from peer.data.sources.mending import check_sites
-from peer.data.sources.roles import check_roles, omitted_by_owner, roles_in, skipped
+from peer.data.sources.mending import check_sites, mending_option
+from peer.data.sources.roles import (
+    SPLITTING,
+    check_roles,
+    named_by,
+    omitted_by_owner,
+    roles_in,
+    skipped,
+)
 from peer.data.sources.spec import Request, fraction
 from peer.data.tables.mending import NO_MATCH
 from peer.data.tables.reading import from_frame, named_files, read_table
@@ -160,7 +167,8 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
             raise UserError(f"{table.source}: a column's name has over {MAX_NAME} characters")
         splitting = (roles.subject, roles.split_column, *roles.split_by_time)
         for name in filter(None, (*roles.labels, group, *splitting)):
-            column_of(table, name)
+            is_planned = name in named_by(request.roles, "label", *SPLITTING)
+            column_of(table, name, may_rename=is_planned or name in roles.labels)
     _check_listed(tables, request, roles)
     return tuple(tables)
 
@@ -186,11 +194,15 @@ def _check_listed(tables: Sequence[Table], request: Request, roles: TablePlan) -
                 warn_once(f"{tables[0].source} has no column {printable(name)!r} (table.{role})")
 
 
-def column_of(table: Table, name: str) -> Column:
-    """Return a column by its name. Raises UserError where there is none."""
+def column_of(table: Table, name: str, *, may_rename: bool = False) -> Column:
+    """Return a column by its name. Raises UserError where there is none; if the owner `may_rename`
+    a column to a name that others use, the hint gives the rule."""
     if (column := table.find(name)) is None:
         near = get_close_matches(name, table.header[:10_000], 1, cutoff=0.7)
         hint = f"is it {printable(near[0])!r}? {_has(table)}" if near else _has(table)
+        if may_rename:
+            rule = mending_option("rename", (near[0] if near else "COLUMN", name))
+            hint += f"; if it has another name here, add {rule}"
         raise UserError(f"{table.source} has no column {printable(name)!r}", hint)
     return column
 

@@ -11,6 +11,7 @@ import numpy as np
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import dates_of
+from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
 from peer.data.sources.mending import mending_option
 from peer.data.tables.table import Column
@@ -20,6 +21,16 @@ _CODE_NAME = re.compile(
     r"(?i)(^|[\W_])(zip|(zip|post|postal)?code|plz|icd\d*|fips|drg|id)$|(?-i:[a-z](Code|Id|ID))$"
 )
 NEVER_ZERO = re.compile(r"(?i)^(body.?)?(weight|height)|bmi|bps?$|pressure|glucose|chol|pulse")
+_MEASURED = re.compile(
+    r"(?i)creat(inine?)?$|h(a?emo)?globin|ha?ematocrit|albumin|sodium|potassium|platelet|triglyc"
+    r"|heart.?rate|resp\w*.?rate|systol|diastol|(^|[\W_])(hg?b|hba1c|[hl]dl|e?gfr|s[ap]o2|ph)$"
+)
+"""Further names of what is not 0 in all rows."""
+_FLAG = re.compile(
+    r"(?i)(^|[\W_])(is|has|had|on|no|hx)[\W_]|high|(?<![a-z])low|hyper|hypo|abnormal|elevated|flag"
+    r"|miss|history|check|treat|drug|meds?$|ulcer|sore|diff|change|delta|loss|gain"
+)
+"""Words that make the name of a measurement that of an answer or of a change, which may be 0."""
 _CLOCK_NAME = re.compile(r"(?i)month|week|day|hour|minute|second|time|year|^(mm|dd|hh)$")
 _DATE_NAME = re.compile(r"(?i)dat(e|um)|fecha|(day|time|stamp|_at|_on|_dt)$|dob|birth|admi|visit")
 
@@ -69,11 +80,30 @@ def code_notes(where: str, name: str, values: Array, known: tuple[float, ...] = 
     """Return a note of the codes for missing among values [m]; `known` values are ordinary."""
     seen = np.append(values[sampled(np.arange(len(values)))], known)
     codes = missing_codes(seen)
-    if 0 not in codes and (seen == 0).any() and NEVER_ZERO.search(name):
+    if 0 not in codes and (zeros := int((seen == 0).sum())):
         others = np.unique(seen[~np.isin(seen, [0, *codes]) & ~np.isnan(seen)])
-        is_never_measured = not len(others) and (seen == 0).sum() >= 50
-        if is_never_measured or (len(others) > 10 and 10 * others[0] > np.median(others)):
-            codes.append(0.0)
+        codes += [0.0] * _is_unmeasured(name, zeros, others)
+    return code_note(where, name, values, codes)
+
+
+def _is_unmeasured(name: str, zeros: int, others: Array) -> bool:
+    """Tell whether a column's `zeros` seem to be missing, given its other distinct values [n]."""
+    if len(others) > 10:
+        return bool(NEVER_ZERO.search(name)) and is_far_from_zero(others)
+    if zeros < LEAST_ROWS or _FLAG.search(name):
+        return False
+    if len(others):  # [choice] small numbers may be grades
+        return bool(NEVER_ZERO.search(name) and others[0] >= 10)
+    return bool(NEVER_ZERO.search(name) or _MEASURED.search(name))
+
+
+def is_far_from_zero(values: Array) -> bool:
+    """Tell whether sorted distinct values [n] are many, and all well above 0."""
+    return bool(len(values) > 10 and 10 * values[0] > np.median(values) > 0)
+
+
+def code_note(where: str, name: str, values: Array, codes: list[float]) -> list[Note]:
+    """Return the note that some `codes` among values [m] may stand for a missing one."""
     if not codes:
         return []
     written = [f"{code:.7g}" if code % 1 else f"{code:.15g}" for code in codes]

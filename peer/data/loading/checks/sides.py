@@ -1,0 +1,53 @@
+"""A column that marks training and test rows, and has become a feature."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from peer.base.names import name_key, printable, shown
+from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted
+from peer.data.loading.sites import Site
+from peer.data.loading.splitting import SIDES
+from peer.data.sources.mending import mending_option
+from peer.data.sources.spec import encoded
+from peer.data.tables.cells import is_missing
+from peer.data.tables.table import Column
+from peer.plan.tables.data import TablePlan
+
+_HELD_OUT = frozenset(("val", "valid", "validation", "dev", "eval", "holdout", "hold-out"))
+"""Other names of rows that are not trained on. A split column takes them after a recode."""
+
+
+def side_notes(sites: Sequence[Site], roles: TablePlan) -> Iterator[Note]:
+    """Yield a note for each feature that holds only words such as train and test."""
+    wanted = set(map(name_key, (*roles.keep, *roles.categorical)))
+    for site in {id(site.labels): site for site in sites}.values():
+        for column in site.features[:MOST_COLUMNS]:
+            if name_key(column.name) in wanted or not (words := _side_words(column)):
+                continue
+            count = sum(int((column.values == column.levels.index(w)).sum()) for w in words)
+            text = f"cells of {quoted(column.name)} are {shown(words)}, but the column is a "
+            text += f"feature, which new rows will lack; {_remedy(column, words, roles)}"
+            yield Note("splits", site.table.source, column.name, count, len(site.table), text)
+
+
+def _side_words(column: Column) -> list[str]:
+    """Return a column's words if they name the training rows and some others, and nothing else."""
+    if len(column.levels) > 20:
+        return []
+    words = sorted(cell for cell in column.levels if not is_missing(cell))
+    sides = {1 if word.lower() in _HELD_OUT else SIDES.get(word.lower()) for word in words}
+    return words if sides == {0, 1} else []
+
+
+def _remedy(column: Column, words: Sequence[str], roles: TablePlan) -> str:
+    name = encoded(printable(column.name))
+    if roles.split_column or roles.split_by_time or roles.test:
+        return f"the rows are split otherwise, so leave it out: #omit={name}"
+    has_test = any(SIDES.get(word.lower()) for word in words)
+    side = "train" if has_test else "test"
+    rules = [(column.name, word, side) for word in words if word.lower() in _HELD_OUT]
+    if len(words) < len(column.levels):
+        rules.append((column.name, "", "train"))
+    recode = "&" + mending_option("recode", *rules).removeprefix("#") if rules else ""
+    return f"to split the rows by it, add #split_column={name}{recode}"
