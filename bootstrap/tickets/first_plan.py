@@ -35,6 +35,7 @@ _TEXT: Final = """\
 {data}  # every device names its own: peer --data FILE
 {model}
 {share}
+adaptive = true  # suit the models to a table's long tails, large offsets and idle columns
 {start}
 # Devices join and leave at any time. n = 4 would fix their number, and wait for all four.
 {min_peers}  # learning begins when so many are present

@@ -15,6 +15,7 @@ from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimators import Estimator
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.logarithm import LINK, Exponential
 from peer.learning.blend.networks import Network
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.training.prior import PRIOR
@@ -70,7 +71,10 @@ class _Fitted(nn.Module):
 
     def __init__(self, estimator: Estimator) -> None:
         super().__init__()
-        self._kind, self._names = type(estimator), [*estimator._asdict()]
+        inner = estimator.inner if isinstance(estimator, Exponential) else estimator
+        self._kind = type(inner)
+        self._names = [*inner._asdict()]
+        self._has_link = inner is not estimator
         for name, array in estimator._asdict().items():
             # ONNX takes int64 for indices. The prefix keeps clear of a module's own attributes.
             wide = array.astype(np.int64 if array.dtype.kind == "i" else np.float32)
@@ -78,6 +82,8 @@ class _Fitted(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         estimator = self._kind(*(getattr(self, f"fitted_{name}") for name in self._names))
+        if self._has_link:
+            estimator = Exponential(estimator, getattr(self, f"fitted_{LINK}"))
         scores: Tensor = estimator.scores(x, torch)
         return scores
 
@@ -88,7 +94,9 @@ class _Blended(nn.Module):
 
     def __init__(self, blend: Blend, parts: Sequence[nn.Module], *, classifies: bool) -> None:
         super().__init__()
-        self._classifies, self._least = classifies, blend.least
+        self._classifies = classifies
+        self._least = blend.least
+        self._most = blend.most
         self._weights = [*map(blend.weights.get, blend.parts)]
         self._is_apart = [encoding_of(name, blend.own) is not None for name in blend.parts]
         self._width = None if blend.own is None else blend.own.shared_width
@@ -108,6 +116,7 @@ class _Blended(nn.Module):
         ]
         mean = torch.stack(scores).sum(dim=0)
         mean = mean if self._least is None else mean.clamp_min(self._least)
+        mean = mean if self._most is None else mean.clamp_max(self._most)
         return mean.clamp_min(LEAST_PROBABLE).log() if self._classifies else mean
 
 
@@ -146,13 +155,19 @@ class Encoded(_Laid):
 
 
 class Unscaled(nn.Module):
-    """Gives the outputs of a regression in the label's unit."""
+    """Gives the outputs of a regression in the label's unit, as float64 if `double`."""
 
-    def __init__(self, module: nn.Module, target: Scale) -> None:
+    def __init__(self, module: nn.Module, target: Scale, *, double: bool = False) -> None:
         super().__init__()
-        self.module, self.centre, self.scale = module, target.centre, target.scale
+        self.module = module
+        self.centre: Tensor
+        self.scale: Tensor
+        # As tensors, because ONNX would round a plain number to float32.
+        kind = torch.float64 if double else torch.float32
+        self.register_buffer("centre", torch.tensor([target.centre], dtype=kind))
+        self.register_buffer("scale", torch.tensor([target.scale], dtype=kind))
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return the predictions [m, 1]."""
-        outputs: torch.Tensor = self.module(x) * self.scale + self.centre
+        outputs: torch.Tensor = self.module(x).to(self.scale.dtype) * self.scale + self.centre
         return outputs

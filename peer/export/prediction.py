@@ -22,7 +22,14 @@ from peer.data.dataset.dataset import Array
 from peer.data.dataset.fields import packed_batch
 from peer.data.dataset.partition import to_inputs
 from peer.data.dataset.schema import Schema
-from peer.data.encoding.inputs import Matrix, as_they_are, cells_of, check_complete, inputs_of
+from peer.data.encoding.inputs import (
+    Matrix,
+    as_they_are,
+    cell_type,
+    cells_of,
+    check_complete,
+    inputs_of,
+)
 from peer.data.loading.checks.check import check_cells, check_names
 from peer.data.loading.item_data import texts_of
 from peer.data.pretrained.base import Base
@@ -37,6 +44,7 @@ from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose,
 from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
+from peer.export.rows import check_answers, check_filled, decoded
 from peer.export.stored_rules import notes_on
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
@@ -78,7 +86,7 @@ def read_inputs(file: Path, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ar
             case _ if card.data_version == 1:
                 return _inputs_of_version_1(file, card, given)
             case _ if card.schema.features is not None or is_table(file):
-                return model_inputs(read_cells(file, card, given), card, what=str(file))
+                return _table_inputs(file, card, given)
             case _:
                 return image_inputs([file], card)
     except OSError as error:
@@ -123,7 +131,15 @@ def _inputs_of_version_1(file: Path, card: ModelCard, given: Given) -> Array:
             x, texts = version_1.read_rows(file, {*card.left_out, *omitted})
             if omitted <= texts.keys() and x.shape[1] == math.prod(shape):
                 return model_inputs(x, card, what=str(file))
-    return model_inputs(read_cells(file, card, given), card, what=str(file))
+    return _table_inputs(file, card, given)
+
+
+def _table_inputs(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Array:
+    """Return the inputs of a file or a data frame. Raises UserError."""
+    cells = read_cells(source, card, given)
+    if card.schema.features is not None and card.encoding is not None:
+        return _inputs_of_cells(cells, card, card.encoding)
+    return model_inputs(cells, card, what=str(source) if isinstance(source, Path) else "the inputs")
 
 
 def _check_unnamed(file: Path, card: ModelCard) -> None:
@@ -153,7 +169,7 @@ def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> A
     if card.fields:
         inputs = packed_batch(inputs, card.fields, what)
     if schema.features is not None and is_frame(inputs):
-        inputs = read_cells(inputs, card)
+        return _table_inputs(inputs, card)
     if isinstance(inputs, list) and any(map(np.ma.isMaskedArray, inputs)):
         inputs = np.ma.array(inputs)
     if np.ma.isMaskedArray(inputs) and inputs.dtype.kind in "buif" and np.ma.is_masked(inputs):
@@ -199,15 +215,25 @@ def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> 
         x = x[:, [places[name] for name in features if name in places]]
     if x.shape[1:] not in ((len(features),), (len(columns),)):
         raise UserError(f"{what}: shape {x.shape[1:]} of one input, not {(len(columns),)}")
-    cells = np.where(np.isinf(x), np.nan, x).astype(np.float32)
-    check_cells(what, cells, card.cells or encoding, card)
-    x = inputs_of(cells[:, : len(features)].copy(), encoding)
-    if card.own is None:
-        return x
+    used = card.cells or encoding
+    cells = np.where(np.isinf(x), np.nan, x).astype(cell_type(used))
+
+    def where(row: int) -> str:
+        return f"{what}, row {row + 1}"
+
+    check_filled(cells, where)
+    check_answers(cells, card, where)
+    check_cells(what, cells, used, card, lambda row: f"row {row + 1}")
     if lacking := columns[cells.shape[1] :]:
         warn_once(f"{what} lack {shown(lacking)}, which count as missing; give a data frame")
         cells = np.pad(cells, ((0, 0), (0, len(lacking))), constant_values=np.nan)
-    return np.hstack([x, card.own.inputs(cells)])
+    return _inputs_of_cells(cells, card, encoding)
+
+
+def _inputs_of_cells(cells: Matrix, card: ModelCard, encoding: Encoding) -> Array:
+    """Return the federation's inputs of checked cells [m, columns], and then the site's own."""
+    x = inputs_of(cells[:, : len(encoding.columns)].copy(), encoding)
+    return x if card.own is None else np.hstack([x, card.own.inputs(cells)])
 
 
 _FAR = 20.0
@@ -303,10 +329,15 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
             "--omit COLUMN leaves a column out",
         )
     rows, used = np.arange(len(table)), encoding or as_they_are(features or names)
+    table = decoded(table, card)
     check_names(table, used)
     x = cells_of(table, rows, used)
     if encoding is None:
         check_complete(x, table, rows, used, "fill it in: this model knows no value for it")
+    else:
+        x[np.isinf(x)] = np.nan
+        check_filled(x, table.where)
+        check_cells(table.source, x, used, card, lambda row: f"{table.unit} {table.places[row]}")
     needed |= set(map(name_key, given.keep))
     if features and (unknown := [name for name in names if name_key(name) not in needed]):
         warn_once(f"{table.source}: ignored {shown(unknown)}, which the model does not know")

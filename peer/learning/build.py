@@ -5,6 +5,7 @@ builds it again, without the data, to use what was learned.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -18,6 +19,7 @@ from peer.data.pretrained.base import Base, check_base, uses_base
 from peer.errors import UserError
 from peer.learning.blend.access import with_verdict
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.limits import warn_of_limits
 from peer.learning.learner import FINAL, MAKING, Learner, LocalState
 from peer.learning.personal import with_personal
 from peer.learning.task_check import check_without_base
@@ -92,7 +94,7 @@ def prepare(
         )
     check_inputs(plan.model, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
-    card = card_of(plan, dataset, model, task)
+    card = replace(card_of(plan, dataset, model, task), site=dataset.site_table_of(index))
     make = partial(_learner, card, index, device=device, threads=threads, start=start)
     learner: Learner = (whole := make(plan, share, budget=budget))
     if start is None:
@@ -100,9 +102,18 @@ def prepare(
     try_learner(learner, plan)
     if verdict and _size(learner) <= _TRAINED_TWICE and plan.adapter is None:
         plan = with_verdict(plan)
+    tell_of_limits(plan, dataset, len(share.train_y), card.task)
     if plan.blends or plan.has_verdict:
         learner = Finishing(whole, plan, index, share, task=task_of(card.task), make=make)
     return with_personal(learner, plan), card
+
+
+def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
+    """Warn of the limits that cost a table some models, at a site of so many training `rows`."""
+    is_table = bool(dataset.features) or (dataset.base is not None and not dataset.is_coded)
+    if is_table and task in ("classification", "regression"):
+        outputs = output_count(task_of(task), dataset.classes)
+        warn_of_limits(plan, dataset.shape[0], outputs, rows, pretrained=dataset.base is not None)
 
 
 def card_of(plan: Plan, dataset: Dataset, model: str | None, task: str | None) -> ModelCard:

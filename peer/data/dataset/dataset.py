@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import numpy.typing as npt
 
-from peer.data.dataset.card import BaseCard, Preprocessing
+from peer.data.dataset.card import BaseCard, Preprocessing, SiteTable
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import Schema
 from peer.data.encoding.own import OwnEncoding
@@ -28,8 +28,8 @@ class Dataset(Preprocessing):
     topics), if any; `train_group`, `test_group` [m]: each sample's group number. `left_out`: the
     table's columns that are no features. Byte inputs may be mapped from the disk; what panmesh
     reads itself may be `LazyRows`. `drawn`: the test set was drawn by the seed. Labels that are
-    numbers, the units and the cells are as `PeerData` has them. `in_time` and `own` have an entry
-    for each site.
+    numbers, the units and the cells are as `PeerData` has them. `in_time`, `own` and
+    `site_tables` have an entry for each site.
     """
 
     train_x: Array
@@ -53,6 +53,7 @@ class Dataset(Preprocessing):
     train_cells: Array | None = field(default=None, kw_only=True)
     test_cells: Array | None = field(default=None, kw_only=True)
     own: tuple[OwnEncoding | None, ...] = field(default=(), kw_only=True)
+    site_tables: tuple[SiteTable, ...] = field(default=(), kw_only=True)
 
     def in_memory(self) -> Dataset:
         """Return the data set with arrays as its inputs. Raises UserError."""
@@ -65,6 +66,11 @@ class Dataset(Preprocessing):
     def own_of(self, index: int) -> OwnEncoding | None:
         """Return the own encoding of peer `index`, if it has one."""
         return self.own[index if len(self.own) > 1 else 0] if self.own else None
+
+    def site_table_of(self, index: int) -> SiteTable | None:
+        """Return what the model of peer `index` remembers of its table, if it has one."""
+        tables = self.site_tables
+        return tables[index if len(tables) > 1 else 0] if tables else None
 
     @property
     def schema(self) -> Schema:

@@ -21,12 +21,15 @@ from peer.data.tables.table import Column, Table, map_blocks
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
 
-Matrix = npt.NDArray[np.float32]
+Matrix = npt.NDArray[Any]
+"""Inputs are float32. So are cells, unless their encoding is `double`."""
 
 PERIODS = {"date": (365.2425, 7.0), "date-time": (365.2425, 7.0, 1.0)}
 """Days of the cycles of which a date gives sine and cosine: year, week, day."""
 UNSEEN = -1
 """The number of a category that the encoding does not list."""
+LOG_CLIP = 5.0
+"""A scaled logarithm is cut off at this size. This is a format."""
 MAX_VALUES = 1 << 30
 """Rows times inputs of an encoded table: 4 GiB."""
 _BLOCK = 1 << 18
@@ -36,7 +39,12 @@ _LARGEST = float(np.finfo(np.float32).max)
 def width_of(column: ColumnEncoding) -> int:
     """Return the number of inputs that a column becomes."""
     own = len(column.categories) or 1 + 2 * len(PERIODS.get(column.kind, ()))
-    return own + column.indicator
+    return own + column.indicator + (column.log is not None)
+
+
+def cell_type(encoding: Encoding) -> type[np.floating[Any]]:
+    """Return the type of an encoding's cells."""
+    return np.float64 if encoding.double else np.float32
 
 
 def as_they_are(names: Sequence[str]) -> Encoding:
@@ -83,7 +91,7 @@ def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
             )
         direct = column.kind == wanted.kind
         sources.append((column.values if direct else _numbers(table, column, rows, wanted), direct))
-    x = np.empty((len(rows), len(sources)), dtype=np.float32)
+    x = np.empty((len(rows), len(sources)), dtype=cell_type(encoding))
     # In blocks, because writing a whole column of a large matrix misses the cache at every row.
     step = max(256, _BLOCK // max(1, len(sources)))
 
@@ -91,7 +99,7 @@ def cells_of(table: Table, rows: Rows, encoding: Encoding) -> Matrix:
         part = slice(start, start + step)
         chosen = rows[part]
         block = [values[chosen if direct else part] for values, direct in sources]
-        x[part] = np.array(block, dtype=np.float32).T
+        x[part] = np.array(block, dtype=x.dtype).T
 
     map_blocks(fill, range(0, len(rows), step), len(rows))
     return x
@@ -142,7 +150,8 @@ def check_complete(x: Matrix, table: Table, rows: Rows, encoding: Encoding, hint
 
 class Layout(NamedTuple):
     """An encoding as arrays. Inputs are the scaled `numbers`, the waves of `dates`, one for each of
-    the `categories`, and the `indicators`, in this order; these four hold places of columns."""
+    the `categories`, the `indicators`, and the scaled `logs`, in this order; these five hold places
+    of columns. Of a `double` encoding, `origin` is subtracted from the numbers in float64."""
 
     numbers: Any
     fill: Any
@@ -155,17 +164,25 @@ class Layout(NamedTuple):
     categories: Any
     code: Any
     indicators: Any
+    logs: Any
+    log_shift: Any
+    log_centre: Any
+    log_scale: Any
+    origin: Any
 
     @classmethod
     def of(cls, encoding: Encoding) -> Layout:
         """Return the layout of an encoding, in numpy arrays."""
         columns = list(enumerate(encoding.columns))
-        clip = encoding.clip or _LARGEST
-        numbers = [
-            (at, c.centre if c.fill is None else c.fill, c.centre, max(c.scale, 1e-37), clip)
-            for at, c in columns
-            if not c.categories
-        ]
+        numbers = []
+        origins = []
+        for at, column in columns:
+            if not column.categories:
+                origins.append(column.centre if encoding.double else 0.0)
+                fill = (column.centre if column.fill is None else column.fill) - origins[-1]
+                centre = column.centre - origins[-1]
+                clip = column.clip or encoding.clip or _LARGEST
+                numbers.append((at, fill, centre, max(column.scale, 1e-37), clip))
         dates = [
             (at, period, phase)
             for at, c in columns
@@ -174,21 +191,33 @@ class Layout(NamedTuple):
         ]
         categories = [(at, code) for at, c in columns for code in range(len(c.categories))]
         indicators = [(at,) for at, c in columns if c.indicator]
+        logs = [(at, c.log.shift, c.log.centre, c.log.scale) for at, c in columns if c.log]
         arrays = []
-        for part, width in ((numbers, 5), (dates, 3), (categories, 2), (indicators, 1)):
+        for part, width in ((numbers, 5), (dates, 3), (categories, 2), (indicators, 1), (logs, 4)):
             at, *rest = np.array(part, dtype=np.float64).reshape(-1, width).T
             arrays += [
                 at.astype(np.int64),
                 *(r.clip(-_LARGEST, _LARGEST).astype("f4") for r in rest),
             ]
+        arrays.append(np.array(origins if encoding.double else [], dtype=np.float64))
         return cls(*arrays)
 
-    def apply(self, x: Any, xp: Any, floats: Callable[[Any], Any]) -> Any:
-        """Return the inputs [m, width] of cells x [m, columns]. `xp` is numpy or torch, and
-        `floats` turns its booleans into float32."""
+    @property
+    def sources(self) -> npt.NDArray[np.int64]:
+        """The column [inputs] that each input is made of."""
+        parts = [self.numbers, self.dates, self.categories, self.indicators, self.logs]
+        return np.concatenate(parts)
+
+    def apply(self, cells: Any, xp: Any, floats: Callable[[Any], Any]) -> Any:
+        """Return the inputs [m, width] of cells [m, columns]. `xp` is numpy or torch, and `floats`
+        turns its arrays into float32."""
+        x = floats(cells)
         parts = []
         if len(self.numbers):
-            own = x[:, self.numbers]
+            if len(self.origin):
+                own = floats(cells[:, self.numbers] - self.origin)
+            else:
+                own = x[:, self.numbers]
             scaled = (xp.where(xp.isnan(own), self.fill, own) - self.centre) / self.scale
             parts.append(xp.minimum(xp.maximum(scaled, -self.clip), self.clip))
         if len(self.dates):
@@ -199,15 +228,21 @@ class Layout(NamedTuple):
             parts.append(floats(x[:, self.categories] == self.code))
         if len(self.indicators):
             parts.append(floats(xp.isnan(x[:, self.indicators])))
+        if len(self.logs):
+            own = x[:, self.logs]
+            logged = xp.log((own.clip(0) + self.log_shift).clip(1e-37))
+            scaled = ((logged - self.log_centre) / self.log_scale).clip(-LOG_CLIP, LOG_CLIP)
+            parts.append(xp.where(xp.isnan(own), xp.zeros_like(own), scaled))
         return xp.concatenate(parts, 1)
 
 
 def inputs_of(x: Matrix, encoding: Encoding) -> Matrix:
     """Return the inputs [m, width] of cells x [m, columns]. It may overwrite x."""
     if encoding.is_identity and not np.isnan(x.min(initial=0)):
-        return x
+        return x.astype(np.float32, copy=False)
     layout, width = Layout.of(encoding), sum(map(width_of, encoding.columns))
-    inputs = x if width == x.shape[1] else np.empty((len(x), width), dtype=np.float32)
+    fits = width == x.shape[1] and x.dtype == np.float32
+    inputs = x if fits else np.empty((len(x), width), dtype=np.float32)
     step = max(1, _BLOCK // width)
     with np.errstate(over="ignore"):
         for start in range(0, len(x), step):

@@ -18,7 +18,15 @@ from pydantic import BaseModel, ConfigDict
 
 from peer.base.names import name_key, natural
 from peer.data.encoding.columns import Rows, as_numbers, category_name, distinct, holds_numbers
-from peer.data.encoding.inputs import MAX_VALUES, UNSEEN, Layout, Matrix, category_places, width_of
+from peer.data.encoding.inputs import (
+    MAX_VALUES,
+    UNSEEN,
+    Layout,
+    Matrix,
+    category_places,
+    cell_type,
+    width_of,
+)
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import CLIP, MOST_CATEGORIES, category_key
 from peer.data.tables.table import Column, Table
@@ -81,7 +89,8 @@ class OwnEncoding(BaseModel):
             columns[_key(own)] = known.model_copy(
                 update={"categories": (*known.categories, *further)}
             )
-        return self.shared.model_copy(update={"columns": tuple(columns.values())})
+        double = self.shared.double or self.own.double
+        return self.shared.model_copy(update={"columns": tuple(columns.values()), "double": double})
 
     @cached_property
     def layout(self) -> Layout:
@@ -94,7 +103,7 @@ class OwnEncoding(BaseModel):
             for code in category_places(own.categories, self.cells.columns[place].categories)
         ]
         layout = Layout.of(self.own)
-        parts = ("numbers", "dates", "categories", "indicators")
+        parts = ("numbers", "dates", "categories", "indicators", "logs")
         moved = {name: places[getattr(layout, name)] for name in parts}
         return layout._replace(code=np.array(codes, dtype=np.float32), **moved)
 
@@ -108,10 +117,16 @@ class OwnEncoding(BaseModel):
         """Return the cells [m, columns of `cells`] as far as the federation's inputs x [m, ...]
         tell them. The site's further columns are missing."""
         layout = Layout.of(self.shared)
-        ends = np.cumsum([len(layout.numbers), len(layout.dates), len(layout.categories)])
-        numbers, _, categories, gaps = np.split(x, ends, axis=1)
-        cells = np.full((len(x), len(self.cells.columns)), np.nan, dtype=np.float32)
+        parts = (layout.numbers, layout.dates, layout.categories, layout.indicators)
+        numbers, _, categories, gaps, logs = np.split(x, np.cumsum([*map(len, parts)]), axis=1)
+        cells = np.full((len(x), len(self.cells.columns)), np.nan, dtype=cell_type(self.cells))
         cells[:, layout.numbers] = numbers * layout.scale + layout.centre
+        if len(layout.origin):
+            cells[:, layout.numbers] += layout.origin
+        # A logarithm tells a value that the column's other input has clipped.
+        with np.errstate(over="ignore"):
+            by_log = np.exp(logs * layout.log_scale + layout.log_centre) - layout.log_shift
+        cells[:, layout.logs] = np.maximum(cells[:, layout.logs], by_log)
         cells[:, layout.categories] = UNSEEN
         rows, places = np.nonzero(categories)
         cells[rows, layout.categories[places]] = layout.code[places]
@@ -121,7 +136,7 @@ class OwnEncoding(BaseModel):
 
     def cells_from(self, other: OwnEncoding, cells: Matrix) -> Matrix:
         """Return the cells [m, ...] of an `other` encoding of this site as this one has them."""
-        found = np.full((len(cells), len(self.cells.columns)), np.nan, dtype=np.float32)
+        found = np.full((len(cells), len(self.cells.columns)), np.nan, dtype=cell_type(self.cells))
         theirs = {_key(c): (c, cells[:, at]) for at, c in enumerate(other.cells.columns)}
         for at, column in enumerate(self.cells.columns):
             if _key(column) in theirs:

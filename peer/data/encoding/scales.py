@@ -17,6 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key
+from peer.data.encoding import summed_tails
 from peer.data.encoding.columns import is_yes_no, truth_of
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, category_key, merge
 from peer.plan import Plan
@@ -45,7 +46,7 @@ def names_of(summary: Summary) -> Summary:
     )
     target = None if summary.target is None else Moments(0.0, 1.0)
     public = {"columns": columns, "classes": tuple(sorted(summary.classes)), "target": target}
-    return summary.model_copy(update={**public, "far": True})
+    return summary.model_copy(update={**public, "far": True, "tails": (), "log_target": None})
 
 
 def merged_names(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
@@ -87,14 +88,32 @@ def _may_drop_columns(plan: Plan) -> bool:
     return bool(plan.table.labels) and plan.model != CUSTOM
 
 
-def size_of(names: Encoding, step: int) -> int:
-    """Return how many values the sum of a step has."""
-    return (len(names.columns) + 1) * (1 if step else _COUNTS)
+def size_of(names: Encoding, step: int, *, adaptive: bool = False) -> int:
+    """Return how many values the sum of a step has, under an `adaptive` plan or another."""
+    of_tails = summed_tails.size_of(names, step) if adaptive else 0
+    return (len(names.columns) + 1) * (1 if step else _COUNTS) + of_tails
 
 
-def site_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) -> Whole:
+def _parted(names: Encoding, totals: Sequence[Whole]) -> tuple[list[Whole], list[Whole]]:
+    """Return the totals of the scales, and those of the tails."""
+    ends = [size_of(names, step) for step in range(len(totals))]
+    pairs = [*zip(totals, ends, strict=True)]
+    return [total[:end] for total, end in pairs], [total[end:] for total, end in pairs]
+
+
+def site_values(
+    summary: Summary, names: Encoding, totals: Sequence[Whole], *, adaptive: bool = False
+) -> Whole:
     """Return what a site adds to the next sum, after the `totals` so far, for each column of the
-    encoding `names` and then for the label."""
+    encoding `names` and then for the label. Under an `adaptive` plan their tails follow."""
+    of_scales, of_tails = _parted(names, totals)
+    values = _scale_values(summary, names, of_scales)
+    if adaptive:
+        return np.concatenate([values, summed_tails.site_values(summary, names, of_tails)])
+    return values
+
+
+def _scale_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) -> Whole:
     own = {key: c for c in summary.columns for key in (name_key(c.name), f"\0{c.name}")}
     columns = [own.get(f"\0{c.name}") or own.get(name_key(c.name)) for c in names.columns]
     alike = [
@@ -140,6 +159,7 @@ def with_scales(names: Encoding, totals: Sequence[Whole], plan: Plan) -> Encodin
     A column that seems constant is left out: a summary hides the few rows that differ from the
     rest, and an input would mark just those.
     """
+    totals, of_tails = _parted(names, totals)
     magnitude, _, givers = _givers(totals[0])
     means, reaches = (own / _UNIT * magnitude / givers.clip(1) for own in totals[1:])
     varies = reaches > 4 * magnitude / _UNIT
@@ -161,11 +181,15 @@ def with_scales(names: Encoding, totals: Sequence[Whole], plan: Plan) -> Encodin
             is_raw = names.clip is None and "date" not in column.kind
             keys |= {"fill": scale.centre} if is_raw else dict(scale)
         columns.append(column.model_copy(update=keys))
-    if _may_drop_columns(plan):
-        pairs = zip(columns, varies | (givers == 0), strict=False)
-        columns = [own for own, stays in pairs if stays or not own.is_plain] or columns
     target = None if names.target is None else scales[-1]
-    return names.model_copy(update={"columns": tuple(columns), "target": target})
+    encoding = names.model_copy(update={"columns": tuple(columns), "target": target})
+    if plan.adaptive:
+        encoding = summed_tails.with_tails(encoding, of_tails, plan)
+    if not _may_drop_columns(plan):
+        return encoding
+    pairs = zip(encoding.columns, varies | (givers == 0), strict=False)
+    kept = tuple(own for own, stays in pairs if stays or not own.is_plain)
+    return encoding.model_copy(update={"columns": kept or encoding.columns})
 
 
 def encoding_of(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
@@ -175,5 +199,6 @@ def encoding_of(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     names = merged_names({index: names_of(own) for index, own in summaries.items()}, plan)
     totals: list[Whole] = []
     while len(totals) < STEPS:
-        totals.append(np.sum([site_values(s, names, totals) for s in summaries.values()], axis=0))
+        parts = [site_values(s, names, totals, adaptive=plan.adaptive) for s in summaries.values()]
+        totals.append(np.sum(parts, axis=0))
     return with_scales(names, totals, plan) if len(summaries) >= LEAST_MEMBERS else names

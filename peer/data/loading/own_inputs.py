@@ -9,8 +9,10 @@ import numpy as np
 
 from peer.data.dataset.dataset import Dataset
 from peer.data.encoding.columns import Rows
-from peer.data.encoding.inputs import cells_of, with_optional
+from peer.data.encoding.inputs import cell_type, cells_of, with_optional
 from peer.data.encoding.own import OwnEncoding, own_columns, scale_of
+from peer.data.encoding.tails import Tails
+from peer.data.loading.site_tails import with_tails
 from peer.data.loading.sites import Site
 from peer.data.tables.rules import FORMS
 from peer.plan import Plan
@@ -24,16 +26,18 @@ def with_own_encodings(
     rows: Sequence[tuple[Rows, Rows]],
     plan: Plan,
     keep: Collection[str],
+    tails: Sequence[Tails] | None = None,
 ) -> Dataset:
     """Return the data set of some sites, whose (training, test) `rows` it holds, with their own
-    encodings and cells. `keep` names the columns that the user wants as they are."""
+    encodings and cells. `keep` names the columns that the user wants as they are. With the
+    `tails` of each site, the encodings are adapted to these."""
     shared, found = dataset.encoding, []
     # The peers of a natural partition share one table. Under [privacy] few plans train alone.
     is_unused = plan.privacy.enabled and not (plan.blends or plan.has_verdict)
     if shared is None or plan.partition.kind == "natural" or is_unused:
         return dataset
     has_network = plan.model != CUSTOM and plan.start is None and not plan.final.single_network
-    for site, (train, _) in zip(sites, rows, strict=True):
+    for place, (site, (train, _)) in enumerate(zip(sites, rows, strict=True)):
         features = [column for column in site.features if column.name not in site.identifiers]
         kept = {column.name for column in map(site.table.find, keep) if column is not None}
         own = own_columns(site.table, features, train, shared, kept) if len(train) else None
@@ -42,14 +46,17 @@ def with_own_encodings(
             centre = (labels.centre - common.centre) / common.scale
             target = Scale(centre=centre, scale=labels.scale / common.scale)
             own = own.model_copy(update={"target": target})
+        if own is not None and tails is not None:
+            own = with_tails(own, tails[place])
         rules = tuple((key, text) for key in FORMS if (text := getattr(site.table.dialect, key)))
         keys = {"shared": shared, "own": own, "has_network": has_network, "rules": rules}
         found.append(None if own is None else OwnEncoding.model_validate(keys))
     if not any(found):
         return dataset
     width = max(len(own.cells.columns) for own in found if own)
+    kind = np.result_type(*(cell_type(own.cells) for own in found if own))
     train_cells, test_cells = (
-        np.full((len(y), width), np.nan, np.float32) for y in (dataset.train_y, dataset.test_y)
+        np.full((len(y), width), np.nan, kind) for y in (dataset.train_y, dataset.test_y)
     )
     for side, cells in enumerate((train_cells, test_cells)):
         parts = np.split(cells, np.cumsum([len(pair[side]) for pair in rows])[:-1])

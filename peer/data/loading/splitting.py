@@ -44,7 +44,7 @@ from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
 
-_SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
+SIDES = {"train": 0, "training": 0, "test": 1, "testing": 1}
 _CALENDAR = ("year", "quarter", "month", "week", "day", "hour")
 _TIME = re.compile(rf"\b({'|'.join(_CALENDAR)}|yr|date|time|timestamp|period|wave)\b")
 
@@ -248,7 +248,7 @@ def _has_own_order(site: Site, rows: Rows, train: Rows) -> bool:
 def _marked(table: Table, name: str, rows: Rows) -> Rows:
     """Return 1 for each of the rows [m] that a column marks as test, 0 for train."""
     cells, places = distinct(column_of(table, name), rows)
-    sides: Rows = np.array([_SIDES.get(cell.lower(), -1) for cell in cells])[places]
+    sides: Rows = np.array([SIDES.get(cell.lower(), -1) for cell in cells])[places]
     if (sides < 0).any():
         at = int(sides.argmin())
         raise UserError(

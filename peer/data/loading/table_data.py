@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 
 import numpy as np
 
@@ -26,15 +26,20 @@ from peer.data.encoding.inputs import (
 )
 from peer.data.encoding.summarising import moments_of, summarise
 from peer.data.encoding.summary import LEAST_ROWS, ColumnSummary, Summary
+from peer.data.encoding.tails import Tails
 from peer.data.loading.advice import warn_of_lost_values
 from peer.data.loading.by_row.classes import planned_classes, planned_labels
 from peer.data.loading.by_row.split import check_no_row_numbers, input_keys
 from peer.data.loading.checks.check import check_fit, check_tables
+from peer.data.loading.checks.clipping import clipping_notes
+from peer.data.loading.checks.notes import Note, tell
 from peer.data.loading.checks.numbers import is_dated
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
 from peer.data.loading.lacking import lacking_columns
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.own_inputs import with_own_encodings
+from peer.data.loading.site_table import site_table_of
+from peer.data.loading.site_tails import site_tails, without_mistyped
 from peer.data.loading.sites import Site, file_names, groups_of
 from peer.data.loading.split_notes import warn_of_split
 from peer.data.loading.splitting import split_site
@@ -60,6 +65,7 @@ class TableData(LocalData):
         super().__init__(reading)
         self.read, self.roles = read, read.roles
         self._groups: dict[str, Rows] = {}
+        self._tails: dict[str, Tails] = {}
         self.picks_by_group = False
         """Whether the column of the sites leaves some of the rows out."""
         partition = self.plan.partition
@@ -103,7 +109,12 @@ class TableData(LocalData):
             whole = Site(
                 own, of_site(table, own), labels, features, identifiers, rows[:0], rows[:0], unit
             )
-            yield split_site(whole, groups, self.roles, self.reading, self._input_keys)
+            site = split_site(whole, groups, self.roles, self.reading, self._input_keys)
+            if self.targets == "number":
+                # Under noise, no row may decide whether another one counts.
+                leaves_out = self.plan.adaptive and not self.plan.has_noise
+                site = without_mistyped(site, self.roles.labels[0], leaves_out=leaves_out)
+            yield site
 
     def _row_labels(self, table: Table) -> RowLabels:
         if self.targets == "classes" and self.reading.request.by_cell:
@@ -210,6 +221,12 @@ class TableData(LocalData):
             least_gaps=least_gaps,
         )
 
+    def _tails_of(self, site: Site) -> Tails:
+        if site.name not in self._tails:
+            keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))
+            self._tails[site.name] = site_tails(site, keep)
+        return self._tails[site.name]
+
     def _summary(self, site: Site) -> Summary:
         columns, far = self._described(site)
         # A class of one row is that row's value; it stays on the device unless all have the file.
@@ -217,6 +234,7 @@ class TableData(LocalData):
         target = None
         if self.targets == "number":
             (target,) = moments_of(site.labels.values[site.train].T)
+        tails = self._tails_of(site) if self.plan.adaptive and not self.plan.has_noise else Tails()
         return Summary.model_construct(
             columns=columns,
             classes=self._labels(site, least=1 if shared else 2),
@@ -224,6 +242,8 @@ class TableData(LocalData):
             ordered=self.read.frames,
             standardise=self.standardise,
             far=far,
+            tails=tails.columns,
+            log_target=None if target is None else tails.label,
         )
 
     def _labels(self, site: Site, least: int) -> tuple[str, ...]:
@@ -270,6 +290,12 @@ class TableData(LocalData):
         lacking = lacking_columns(self.sites[0], encoding, self.reading)
         readable = with_optional(encoding, lacking)
         check_fit(self.sites, self.roles, readable, classes, is_new=is_new, by_sums=by_sums)
+        is_adapted = self.plan.adaptive and not (self.plan.has_noise or self.plan.encoding.columns)
+        notes: list[Note] = []
+        for site in self.sites:
+            tails = partial(self._tails_of, site)
+            notes += clipping_notes(site, encoding, tails, is_adapted=is_adapted)
+        tell(notes)
         return self._dataset(encoding, classes, lacking=lacking)
 
     def _scales_exactly(self, encoding: Encoding) -> bool:
@@ -369,11 +395,21 @@ class TableData(LocalData):
             drawn=self.roles.split_column is None and not self.roles.split_by_time,
             with_identifiers=self._with_identifiers(features),
         )  # fmt: skip
-        if complete or not encoding.columns or (self.reading.dealt and not self._apart):
+        if not encoding.columns:
             return dataset
-        keep = (*self.roles.keep, *self.roles.categorical)
         sites = [*map(self.for_models, self.sites)]
-        return with_own_encodings(dataset, sites, sides, self.plan, keep)
+        if not complete and (self._apart or not self.reading.dealt):
+            keep = (*self.roles.keep, *self.roles.categorical)
+            tails = [*map(self._tails_of, self.sites)] if self.plan.adaptive else None
+            dataset = with_own_encodings(dataset, sites, sides, self.plan, keep, tails)
+        # The export of a model under [privacy] is private, and must hold nothing else of the rows.
+        ranges = not self.plan.privacy.enabled
+        tables = []
+        for place, site in enumerate(sites):
+            own_encoding = dataset.own_of(place)
+            cells = encoding if own_encoding is None else own_encoding.cells
+            tables.append(site_table_of(site, cells.columns, ranges=ranges))
+        return replace(dataset, site_tables=tuple(tables))
 
     def _inputs(self, site: Site, rows: Array, encoding: Encoding, *, complete: bool) -> Array:
         x = cells_of(self.for_models(site).table, rows, encoding)

@@ -10,7 +10,6 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cached_property
-from statistics import NormalDist
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -20,8 +19,10 @@ from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend import weights
 from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of
+from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
-from peer.learning.blend.estimators import MOST_ROWS, scores_of
+from peer.learning.blend.estimators import MOST_ROWS, fit_linear, scores_of
+from peer.learning.blend.logarithm import LogLabels
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
 from peer.learning.blend.summary import summarise
@@ -44,8 +45,6 @@ _ENOUGH = 500
 _NETWORK_SHARE, _NETWORK_ROWS = 0.2, 20.0
 """[choice] The own network's usual weight, and the pull towards it in rows' errors. The pull is
 strong, because a few dozen validation rows favour a network by chance."""
-_MISSED = 4
-"""[choice] 0 is a bound of the labels if a normal distribution would have put so many below it."""
 
 MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 """Returns an unused learner of a peer's model, for another plan and inputs of another shape."""
@@ -116,7 +115,7 @@ class OwnModels:
         """Return a blend of own models. Those of the track `TRIAL` lack the validation rows."""
         parts = {name: self._part(name, track) for name in CANDIDATES if name in shares}
         is_apart = any(encoding_of(name, self.encoding) for name in shares)
-        return Blend(shares, parts, self.encoding if is_apart else None, self.least)
+        return Blend(shares, parts, self.encoding if is_apart else None, *self.bounds)
 
     def scores(self, blend: Blend, x: Inputs, exported: Network | None = None) -> Array:
         """Return the scores [m, k] of any blend of this peer; see `Blend.scores`."""
@@ -124,10 +123,10 @@ class OwnModels:
         return blend.scores(x, self.networks, exported, classifies=self._classifies)
 
     def errors(self, blend: Blend, rows: Indices) -> Array:
-        """Return the `residuals` [m, k] of a blend on some training rows [m], in the `unit`."""
+        """Return the `residuals` [m, k] of a blend on some training rows [m], in their `units`."""
         x = Inputs(self._data.train_x[rows], self._view.train_x[rows if blend.own else rows[:0]])
         found = residuals(self._plan, self._data, self.scores(blend, x), self._data.train_y[rows])
-        return found / self.unit
+        return found / self.units(rows)
 
     def behind(self, x: Array, encoding: OwnEncoding | None = None) -> Inputs:
         """Return the federation's inputs x [m, ...] with the own ones, as far as x tells them."""
@@ -151,15 +150,9 @@ class OwnModels:
         return validation(self.tracks[TRIAL].plan, self._index, len(data.train_y), data.ties)
 
     @cached_property
-    def least(self) -> float | None:
-        """The standardised label 0 if it bounds the labels, as of costs or counts; else None."""
-        target, y = self._data.target, self._data.train_y
-        if target is None or not np.ptp(y):
-            return None
-        zero = -target.centre / target.scale
-        rounding = 2e-7 * abs(zero)  # labels, and the scores of an export, are float32
-        below = NormalDist(y.mean(dtype=np.float64), y.std(dtype=np.float64)).cdf(zero)
-        return zero + rounding if y.min() >= zero - rounding and len(y) * below >= _MISSED else None
+    def bounds(self) -> Bounds:
+        """What no standardised label seems to be below or above."""
+        return bounds_of(self._data.train_y, self._data.target)
 
     @cached_property
     def shares(self) -> dict[str, float]:
@@ -198,7 +191,7 @@ class OwnModels:
         return self._least_error / self.unit**2
 
     def held_out(self, name: str) -> Array:
-        """Return the `residuals` [m, k] of an own estimator on the rows `scored`, in the `unit`."""
+        """Return the `residuals` [m, k] of an own estimator on the rows `scored`, in `units`."""
         scale = 1.0 if self._target is None else self._target.scale
         return self._held_out[name] * scale / self.unit
 
@@ -213,6 +206,24 @@ class OwnModels:
         if self._classifies or not self.estimators:
             return 1.0
         return float(np.sqrt(self._least_error / weights.COIN)) or 1.0
+
+    def units(self, rows: Indices) -> Array:
+        """Return what the errors of some training rows [m] are divided by, as [m, 1]."""
+        return np.asarray(self.unit * self._spreads[rows])
+
+    @cached_property
+    def _spreads(self) -> Array:
+        """How large each training row's error tends to be, [m, 1].
+
+        All are 1 unless the label is long-tailed. Then the errors of a few rows would choose the
+        weights by chance. [choice] Large labels still count more, as they do in a squared error.
+        """
+        data = self._view
+        if not self.estimators or (logs := LogLabels.of(data)) is None:
+            return np.ones((len(data.train_y), 1))
+        levels = scores_of(fit_linear(self._plan, self._index, data), data.train_x) - logs.floor
+        spreads = np.maximum(levels / np.median(levels), 1.0) ** 0.75
+        return np.asarray(spreads / spreads.mean())
 
     @property
     def scored(self) -> Indices:
@@ -236,7 +247,9 @@ class OwnModels:
             for fitted, held in self._folds:
                 model = (entry.trial or entry.fit)(plan, index, _part_of(data, fitted))
                 scores = scores_of(model, data.train_x[held])
-                parts.append(residuals(plan, data, scores, data.train_y[held]))
+                parts.append(
+                    residuals(plan, data, scores, data.train_y[held]) / self._spreads[held]
+                )
                 if held is self.validation:
                     self._fitted[f"{TRIAL}/{name}"] = model
             found[name] = np.concatenate(parts) if parts else np.empty((0, 1))
@@ -282,12 +295,26 @@ class OwnModels:
             return data
         x, test_x = map(encoding.inputs, (data.train_cells, data.test_cells))
         y = data.train_y
-        if (target := self._target) is not None:
-            y = ((y - target.centre) / target.scale).astype(np.float32)
-        return replace(data, train_x=x, train_y=y, test_x=test_x, shape=x.shape[1:])
+        if (own := self._target) is not None and (shared := data.target) is not None:
+            y = ((y - own.centre) / own.scale).astype(np.float32)
+            centre = shared.centre + shared.scale * own.centre
+            data = replace(data, target=Scale(centre=centre, scale=shared.scale * own.scale))
+        return replace(
+            data, train_x=x, train_y=y, test_x=test_x, shape=x.shape[1:], encoding=encoding.own
+        )
 
 
 def _part_of(data: PeerData, rows: Indices) -> PeerData:
     """Return only these training `rows` of the data, for an estimator."""
     x, y = data.train_x[rows], data.train_y[rows]
-    return PeerData(x, y, x[:0], y[:0], data.classes, data.shape, data.class_names)
+    return PeerData(
+        x,
+        y,
+        x[:0],
+        y[:0],
+        data.classes,
+        data.shape,
+        data.class_names,
+        data.target,
+        encoding=data.encoding,
+    )

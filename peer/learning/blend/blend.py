@@ -11,15 +11,21 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import WIDEST, OwnEncoding
+from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.estimators import Estimator, scores_of
+from peer.learning.blend.logarithm import LINK, Exponential
+from peer.learning.blend.margins import Margins
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
 
 PREFIX = f"{FINAL}blend/"
 _SHARE, _OWN = "share", f"{PREFIX}own.encoding"
-LEAST, MARGINS = f"{PREFIX}least.score", f"{PREFIX}interval.margins"
+LEAST = f"{PREFIX}least.score"
+MOST = f"{PREFIX}most.score"
+INTERVAL = f"{PREFIX}interval."
+MARGINS = f"{INTERVAL}margins"
 LEAST_PROBABLE = 1e-30
 """A blend's logits are the logarithms of its probabilities, which trees can make 0."""
 
@@ -47,14 +53,15 @@ class Blend:
     """The `parts` by name, and their positive `weights`, which sum to 1.
 
     `own` is the site's encoding, if a part takes its inputs. No score of a regression is below
-    `least`, and its `margins` [p] are those of `margins_of`, in the scale of its scores.
+    `least` or above `most`, and its `margins` are in the scale of its scores.
     """
 
     weights: Mapping[str, float]
     parts: Mapping[str, Part]
     own: OwnEncoding | None = None
     least: float | None = None
-    margins: Array | None = None
+    most: float | None = None
+    margins: Margins | None = None
 
     def scores(
         self, x: Inputs, networks: NetworksOf, exported: Network, *, classifies: bool
@@ -72,16 +79,18 @@ class Blend:
                 scores = scores_of(part, inputs)
             scores = scores if own is None else own.in_shared_scale(scores)
             mean = mean + self.weights[name] * scores
-        return mean if self.least is None else mean.clip(self.least)
+        is_bounded = self.least is not None or self.most is not None
+        return mean.clip(self.least, self.most) if is_bounded else mean
 
     def tensors(self, networks: NetworksOf) -> LocalState:
         """Return all tensors by name: final/blend/PART.share and final/blend/PART/TENSOR, and
         `own` as the bytes of its JSON."""
         found = {} if self.own is None else {_OWN: as_tensor(self.own)}
-        if self.least is not None:
-            found[LEAST] = np.array([self.least])
+        for name, bound in ((LEAST, self.least), (MOST, self.most)):
+            if bound is not None:
+                found[name] = np.array([bound])
         if self.margins is not None:
-            found[MARGINS] = self.margins
+            found |= under(INTERVAL, self.margins.tensors())
         for name, part in self.parts.items():
             tensors: LocalState = {}
             if isinstance(part, Network):
@@ -113,18 +122,23 @@ class Blend:
             if isinstance(entry, NetworkCandidate):
                 manifest = networks(apart).learner.manifest
                 parts[name] = Network.of(arrays, manifest) if arrays or apart else None
-            elif arrays.keys() != signature(entry.model).parameters.keys() or len(shape) != 1:
+                continue
+            link = arrays.pop(LINK, None)
+            if arrays.keys() != signature(entry.model).parameters.keys() or len(shape) != 1:
                 raise ValueError(f"the tensors of the part {name} are not those of one")
-            else:
-                parts[name] = estimator = entry.model(**arrays)
-                estimator.check(shape[0] if apart is None else apart.width, k)
-        least = float(tensors[LEAST].item()) if LEAST in tensors else None
-        if not np.isfinite(least or 0):
-            raise ValueError("a least score that is no number")
-        margins = tensors.get(MARGINS)
-        if margins is not None and not (margins.ndim == 1 and (margins >= 0).all()):
-            raise ValueError("margins that are no distances")
-        return cls(weights, parts, own, least, margins)
+            estimator = entry.model(**arrays)
+            parts[name] = estimator = estimator if link is None else Exponential(estimator, link)
+            estimator.check(shape[0] if apart is None else apart.width, k)
+        margins = Margins.of(within(INTERVAL, tensors), shape)
+        return cls(weights, parts, own, *bounds_in(tensors), margins)
+
+
+def bounds_in(tensors: LocalState) -> Bounds:
+    """Return the bounds of the blend among a model's tensors. Raises ValueError."""
+    found = [float(tensors[name].item()) if name in tensors else None for name in (LEAST, MOST)]
+    if not np.isfinite([bound or 0 for bound in found]).all():
+        raise ValueError("a bound of the scores that is no number")
+    return Bounds(*found)
 
 
 def shares_of(tensors: LocalState) -> dict[str, float]:

@@ -16,6 +16,8 @@ from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.extra_trees import grow_trees
+from peer.learning.blend.logarithm import Exponential, LogLabels
+from peer.learning.blend.selection import chosen_inputs
 from peer.learning.training.scoring import class_weights
 from peer.plan import Plan
 
@@ -184,24 +186,52 @@ def fit_mean(plan: Plan, _index: int, data: PeerData) -> Linear:
 
 
 @_quietly()
-def fit_linear(plan: Plan, _index: int, data: PeerData) -> Linear:
-    """Return the linear model of the training rows. Ridge regression chooses its penalty by leaving
-    one out."""
-    from sklearn.linear_model import LogisticRegression, RidgeCV
+def fit_linear(plan: Plan, _index: int, data: PeerData) -> Estimator:
+    """Return the linear model of the training rows. Under an adaptive plan it may leave out idle
+    inputs, and it learns the label's logarithm where the encoding has that."""
+    if data.train_y.dtype.kind != "f":
+        return _logistic(plan, data)
+    if (logs := LogLabels.of(data)) is None:
+        return _ridge(plan, data.train_x, data.train_y)
+    z = logs.logged(data.train_y)
+    model = _ridge(plan, data.train_x, z)
+    return Exponential(model, logs.link(z, z - scores_of(model, data.train_x)[:, 0]))
+
+
+def _inputs_in_use(plan: Plan, x: Array, y: Array) -> Array | slice:
+    chosen = chosen_inputs(x, y) if plan.adaptive else None
+    return slice(None) if chosen is None else chosen
+
+
+def _ridge(plan: Plan, x: Array, y: Array) -> Linear:
+    """Return the ridge regression whose penalty is chosen by leaving one row out."""
+    from sklearn.linear_model import RidgeCV
+
+    weight = np.zeros((x.shape[1], 1))
+    bias = np.full(1, y[0], dtype=np.float64)
+    if np.ptp(y):
+        used = _inputs_in_use(plan, x, y[:, None])
+        ridge = RidgeCV(np.logspace(-2, 4, 13)).fit(x[:, used].astype(np.float64), y)
+        weight[used, 0] = ridge.coef_
+        bias[0] = ridge.intercept_
+    return Linear(weight, bias)
+
+
+def _logistic(plan: Plan, data: PeerData) -> Linear:
+    from sklearn.linear_model import LogisticRegression
 
     x, y = data.train_x, data.train_y
-    if y.dtype.kind == "f":
-        weight, bias = np.zeros((x.shape[1], 1)), np.full(1, y[0], dtype=np.float64)
-        if np.ptp(y):
-            ridge = RidgeCV(np.logspace(-2, 4, 13)).fit(x.astype(np.float64), y)
-            weight[:, 0], bias[0] = ridge.coef_, ridge.intercept_
-        return Linear(weight, bias)
-    weight, bias = np.zeros((x.shape[1], data.classes)), np.full(data.classes, _ABSENT)
+    weight = np.zeros((x.shape[1], data.classes))
+    bias = np.full(data.classes, _ABSENT)
     bias[y] = 0.0
     if np.ptp(y):
-        model = LogisticRegression(max_iter=300).fit(x, y, sample_weight=row_weights(plan, data))
-        fitted = model.classes_[-len(model.coef_) :]  # of two classes, the first has the logit 0
-        weight[:, fitted], bias[fitted] = model.coef_.T, model.intercept_
+        seen = np.unique(y)
+        fitted = seen[1:] if len(seen) == 2 else seen  # of two classes, the first has the logit 0
+        used = _inputs_in_use(plan, x, (y[:, None] == fitted).astype(np.float64))
+        model = LogisticRegression(max_iter=300)
+        model.fit(x[:, used], y, sample_weight=row_weights(plan, data))
+        weight[np.ix_(np.arange(len(weight))[used], fitted)] = model.coef_.T
+        bias[fitted] = model.intercept_
     return Linear(weight, bias)
 
 

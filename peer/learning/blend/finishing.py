@@ -26,10 +26,12 @@ from peer.errors import UserError
 from peer.learning.blend import comparison, margins, weights
 from peer.learning.blend.alone import MakeLearner, OwnModels
 from peer.learning.blend.blend import LEAST_PROBABLE, PREFIX, Blend, Inputs, Part, encoding_of
+from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import (
     CANDIDATES,
     FEDERATED,
     FROM_SUMS,
+    MEAN,
     NETWORK,
     EstimatorCandidate,
     NetworkCandidate,
@@ -55,6 +57,8 @@ if TYPE_CHECKING:
 
 TUNING_RATE = 0.3
 """[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
+_RANKING_SHARE = 0.1
+"""[choice] The common model's weight at a site that has seen one class only."""
 
 
 def is_table(shape: tuple[int, ...], task: Task, *, text: bool) -> bool:
@@ -130,11 +134,12 @@ class Finishing(Wrapper):
         errors = dict.fromkeys(sorted(names, key=[*CANDIDATES].index), np.empty((0, 1)))
         for name in errors if len(rows) else ():
             errors[name] = self.alone.errors(self._candidate(name, federated, TRIAL), rows)
+        units = self.alone.units(rows)
         if summed is not None:
-            errors |= {name: own / self.alone.unit for name, own in summed.errors(rows).items()}
+            errors |= {name: own / units for name, own in summed.errors(rows).items()}
         self.progress.summary = replace(summarise(errors), folds=self._folds())
         if self._scorer.task is REGRESSION:
-            self.progress.validated = {name: own * self.alone.unit for name, own in errors.items()}
+            self.progress.validated = {name: own * units for name, own in errors.items()}
         if self._plan.until is None:
             self.alone.forget()
 
@@ -178,9 +183,8 @@ class Finishing(Wrapper):
             return None
         alone = self.alone
         errors = {name: alone.held_out(name) for name in ON_FOLDS[:2]}
-        return summarise(
-            errors | {n: e / alone.unit for n, e in summed.errors(alone.scored).items()}
-        )
+        units = alone.units(alone.scored)
+        return summarise(errors | {n: e / units for n, e in summed.errors(alone.scored).items()})
 
     def summary(self) -> ErrorSummary | None:
         """Return the summary that other peers may have; None before `weigh`, of few rows, and
@@ -221,6 +225,9 @@ class Finishing(Wrapper):
         has learned from all training rows."""
         own, pooled = self.progress.summary, advice.pooled
         assert own is not None
+        if self._classifies and self._summed and not np.ptp(self._data.train_y):
+            # Rows of one class cannot tell that a model ranks well, and would choose a constant.
+            return {MEAN: 1 - _RANKING_SHARE, self._summed.names[-2]: _RANKING_SHARE}
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
         mean, noisy = {}, bool(self._plan.epsilon)
@@ -286,19 +293,27 @@ class Finishing(Wrapper):
             {name: weighed[name] for name in names},
             {name: parts[name] for name in names},
             next((own.own for own in found.values() if own.own is not None), None),
-            None if self._plan.final.single_network else self.alone.least,
+            *(Bounds() if self._plan.final.single_network else self.alone.bounds),
         )
 
-    def _margins(self, blend: Blend, shares: Mapping[str, float]) -> Array | None:
+    def _margins(self, blend: Blend, shares: Mapping[str, float]) -> margins.Margins | None:
         """Return the margins of a regression's blend, whose candidates have these `shares`."""
         if self._scorer.task is not REGRESSION or self._plan.final.single_network:
             return None
         alone, validated = self.alone, self.progress.validated
-        on_folds = {name: alone.held_out(name) * alone.unit for name in alone.estimators}
+        units = alone.units(alone.scored)
+        on_folds = {name: alone.held_out(name) * units for name in alone.estimators}
         if (summed := self._summed) is not None:
             on_folds |= summed.errors(alone.scored)
         whole = margins.blended(validated if shares.keys() <= validated.keys() else {}, shares)
-        return margins.margins_of(margins.held_out_errors(whole, on_folds, blend.weights))
+        errors = margins.held_out_errors(whole, on_folds, blend.weights)
+        rows = alone.validation if errors is whole else alone.scored
+        # After a restart with other rows, nobody knows which ones the stored errors are of.
+        if len(rows) != len(errors) or not self._is_table:
+            return margins.Margins.alike(errors)
+        labels = self._data.train_y[rows].astype(np.float64)
+        predicted = (labels + errors).clip(*alone.bounds.ends)
+        return margins.Margins.fitted(predicted - labels, predicted, self._data.train_x[rows])
 
     def _keep(self, blend: Blend, federated: Network) -> Vector:
         """Make a blend the final model, and return the vector [e] of its heaviest network on the
@@ -309,7 +324,8 @@ class Finishing(Wrapper):
                 federated, parts[name] = part, None
                 restore(self.whole, part.local)
                 break
-        if [*parts.values()] != [None] or blend.least is not None or blend.margins is not None:
+        is_bare = (blend.least, blend.most, blend.margins) == (None, None, None)
+        if [*parts.values()] != [None] or not is_bare:
             self.progress.blend = replace(blend, parts=parts)
         return federated.vector
 

@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, Self
 
-import numpy as np
-
+from peer.base.norms import model_norm
 from peer.data.dataset.dataset import Array
 from peer.learning.learner import LocalState, Manifest, Vector, local_state, restore
 from peer.plan import Plan
@@ -56,9 +55,8 @@ class Networks:
         with self._as(network):
             for t in rounds:
                 fitted = learner.fit(model, t)
-                with np.errstate(all="ignore"):
-                    square = np.einsum("i,i->", fitted, fitted, dtype=np.float64)
-                model = fitted if square <= plan.network.norm_limit**2 else model
+                norm = model_norm(fitted, learner.manifest.trainable)
+                model = fitted if norm <= plan.network.norm_limit else model
             return self.current(model)
 
     def outputs(self, network: Network, x: Array) -> Array:

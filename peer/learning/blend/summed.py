@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Callable, Mapping
+from functools import cached_property, partial
 from hashlib import sha256
 
 import numpy as np
@@ -13,6 +13,8 @@ from peer.data.dataset.partition import PeerData, thinned
 from peer.learning.blend.alone import residuals
 from peer.learning.blend.candidates import FROM_SUMS
 from peer.learning.blend.estimators import Boosted, Estimator, Linear, row_weights, scores_of
+from peer.learning.blend.limits import most_rows
+from peer.learning.blend.logarithm import Exponential, LogLabels
 from peer.learning.sums.common import Common, common_models
 from peer.learning.sums.paid import Paid
 from peer.learning.sums.personal import linear_forms, tree_forms
@@ -24,16 +26,16 @@ from peer.learning.training.folds import fold_of_each
 from peer.learning.training.schedule import Indices
 from peer.plan import Plan
 
-MOST_ROWS, _MOST_CELLS = 200_000, 20_000_000
-"""A site gives at most so many rows, and so many inputs and outputs of rows in all."""
 _HEAVIEST = 100.0
 """Class weights are cut off here, so that no sum wraps around."""
+_SMEARED_ROWS = 5000
+"""[choice] Rows whose errors correct a model of the label's logarithm."""
 
 
 def site_of(plan: Plan, index: int, data: PeerData) -> Site:
     """Return the training rows that peer `index` gives to the sums."""
-    y, classes = data.train_y, _classes_of(data)
-    most = min(MOST_ROWS, _MOST_CELLS // (data.shape[0] + FOLDS * classes))
+    y, classes = _labels_of(data), _classes_of(data)
+    most = most_rows(data.shape[0], classes)
     kept = thinned(np.arange(len(y)), min(1, most / len(y)))
     weight = np.ones(len(y)) if (given := row_weights(plan, data)) is None else given
     x, y = np.ascontiguousarray(data.train_x[kept], np.float32), y[kept]
@@ -49,7 +51,7 @@ def private_site_of(index: int, data: PeerData) -> Site:
     No row may decide whether another one counts, or how much. So none is left out, and classes have
     no weights.
     """
-    x, y = np.ascontiguousarray(data.train_x, np.float32), data.train_y
+    x, y = np.ascontiguousarray(data.train_x, np.float32), _labels_of(data)
     unit = np.arange(len(y)) if data.train_unit is None else data.train_unit
     _, subject, rows = np.unique(unit, return_inverse=True, return_counts=True)
     fold = np.zeros(len(y), np.int64)
@@ -70,7 +72,15 @@ def common_program(
     if plan.epsilon:
         return private_models(plan, sites, budgets, members, serial, meeting=meeting, paid=paid)
     counts_inputs = meeting is None or meeting.counts_inputs
-    return common_models(sites, plan.seed, members, serial, counts_inputs=counts_inputs)
+    return common_models(
+        sites, plan.seed, members, serial, counts_inputs=counts_inputs, adaptive=plan.adaptive
+    )
+
+
+def _labels_of(data: PeerData) -> Array:
+    """Return the training labels [m] as the common models learn them."""
+    logs = LogLabels.of(data)
+    return data.train_y if logs is None else logs.logged(data.train_y)
 
 
 def _classes_of(data: PeerData) -> int:
@@ -102,20 +112,37 @@ class SummedModels:
 
     def model(self, name: str, folds: slice = slice(None)) -> Estimator:
         """Return a candidate: the mean of the outputs of all folds' models, or of some."""
-        return estimator_of(self._forms[name], self._classes, folds)
+        model = estimator_of(self._forms[name], self._classes, folds)
+        return Exponential(model, self._links[name]) if self._links else model
 
     def errors(self, rows: Indices) -> dict[str, Array]:
         """Return each candidate's `residuals` [m, k] on some training rows [m]. A row is scored by
         the model of the fold that has not seen it."""
-        data, found = self._data, {}
-        fold = fold_of_each(self._plan, self._index, data, FOLDS)[rows]
-        for name in self.names:
-            scores = np.zeros((len(rows), self._classes))
-            for k in np.unique(fold):
-                model = self.model(name, slice(k, k + 1))
-                scores[fold == k] = scores_of(model, data.train_x[rows[fold == k]])
-            found[name] = residuals(self._plan, data, scores, data.train_y[rows])
-        return found
+        labels = self._data.train_y[rows]
+        scores = {name: self._unseen(partial(self.model, name), rows) for name in self.names}
+        return {n: residuals(self._plan, self._data, own, labels) for n, own in scores.items()}
+
+    def _unseen(self, model_of: Callable[[slice], Estimator], rows: Indices) -> Array:
+        """Return the scores [m, k] of some training rows, each by the model of its own fold."""
+        fold = fold_of_each(self._plan, self._index, self._data, FOLDS)[rows]
+        scores = np.zeros((len(rows), self._classes))
+        for k in np.unique(fold):
+            x = self._data.train_x[rows[fold == k]]
+            scores[fold == k] = scores_of(model_of(slice(k, k + 1)), x)
+        return scores
+
+    @cached_property
+    def _links(self) -> Mapping[str, Array]:
+        """The link of each candidate, if they have learned the label's logarithm."""
+        if (logs := LogLabels.of(self._data)) is None:
+            return {}
+        z = logs.logged(self._data.train_y)
+        rows = thinned(np.arange(len(z)), min(1, _SMEARED_ROWS / len(z)))
+        links = {}
+        for name, form in self._forms.items():
+            scores = self._unseen(partial(estimator_of, form, 1), rows)
+            links[name] = logs.link(z, z[rows] - scores[:, 0])
+        return links
 
     @cached_property
     def _forms(self) -> Mapping[str, Array | Trees]:

@@ -21,6 +21,8 @@ MOST_WEIGHTS = 100_000
 """Inputs times outputs of the largest linear model."""
 MOST_CLASSES = 20
 """[choice] With more classes there are no trees, whose sums grow with the classes."""
+MOST_CLASSES_ADAPTED = 50
+"""The same under an adaptive plan without noise. The trees of more would exceed `LARGEST`."""
 LARGEST = 16 * 2**20
 """Bytes of the largest common models."""
 
@@ -95,17 +97,19 @@ def common_models(
     serial: int,
     *,
     counts_inputs: bool = True,
+    adaptive: bool = False,
 ) -> Program[Common]:
     """Fit the common models of the `members`, of whose `sites` this program has the rows.
 
     Rare inputs stay out: see `peer.learning.sums.rare`, and `Meeting.counts_inputs`. After a
     dropout they are counted again, and if more have become rare, the fit begins anew.
+    `adaptive` is the plan's key.
     """
     if sites[0].pretrained:  # every row has all features
-        return (yield from _fitted(Rows(sites, members, seed, serial)))
+        return (yield from _fitted(Rows(sites, members, seed, serial), adaptive=adaptive))
     if not counts_inputs:
         sites = [rare_at_site(site).applied_to(site) for site in sites]
-        return (yield from _fitted(Rows(sites, members, seed, serial)))
+        return (yield from _fitted(Rows(sites, members, seed, serial), adaptive=adaptive))
     fit: Program[Common] | None = None
     hidden = Hidden()
     while True:
@@ -116,7 +120,9 @@ def common_models(
                 question = fit.send(Regrouped(members))
             else:
                 hidden = rare
-                fit = _fitted(Rows([*map(hidden.applied_to, sites)], members, seed, serial))
+                fit = _fitted(
+                    Rows([*map(hidden.applied_to, sites)], members, seed, serial), adaptive=adaptive
+                )
                 question = next(fit)
             while not isinstance(answer := (yield question), Regrouped):
                 question = fit.send(answer)
@@ -126,10 +132,11 @@ def common_models(
         members = answer.members
 
 
-def _fitted(rows: Rows) -> Program[Common]:
-    linear = yield from linear_model(rows)
+def _fitted(rows: Rows, *, adaptive: bool) -> Program[Common]:
+    is_table = not rows.sites[0].pretrained
+    linear = yield from linear_model(rows, selects=adaptive and is_table)
     trees = None
-    if rows.classes <= MOST_CLASSES and not rows.sites[0].pretrained:
+    if is_table and rows.classes <= (MOST_CLASSES_ADAPTED if adaptive else MOST_CLASSES):
         trees = yield from boosted_trees(rows, linear)
     counts = rows.counts.get(rows.members, 0), max(rows.counts.values(), default=0)
     return Common(rows.serial, rows.members, linear, trees, *counts)

@@ -7,8 +7,10 @@ lowered for as long as that lowers the error on the rows that the folds leave ou
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -28,29 +30,88 @@ PENALTIES = (1000.0, 100.0, 10.0, 1.0)
 """[choice] In rows."""
 STEPS = 8
 """[choice] Sums for each penalty at most."""
+_LEAST_INPUTS, _MOST_ROWS_AN_INPUT = 15, 20
+"""[choice] With fewer inputs, or more rows for each, idle ones cost a ridge regression little."""
+_SELECTIONS = 4
+"""[choice] Times that a sparse model takes in further inputs, at most."""
+_SPARSE_PENALTY = 1.0
 _UNIT = 2.0**12
 
 
-def linear_model(rows: Rows) -> Program[Numbers]:
+class _Solution(NamedTuple):
+    """The weights [FOLDS, q, inputs + 1] that a search has ended with, the `gradient` of the
+    penalised loss there, and the least held-out `error` on the way."""
+
+    weights: Numbers
+    gradient: Numbers
+    error: float
+
+
+def linear_model(rows: Rows, *, selects: bool = False) -> Program[Numbers]:
     """Fit the model of each fold, and return the weights [FOLDS, q, inputs + 1]. The last of each
-    row is the common intercept."""
+    row is the common intercept. If it `selects`, a model of few inputs is tried, too."""
     problem = _Problem(rows)
     totals = yield from rows.summed(problem.gram)
     gram = np.zeros((problem.x.shape[1],) * 2)
     gram[np.tril_indices(len(gram))] = totals.large / X_UNIT**2
     values, vectors = np.linalg.eigh(gram)
-    best, least = np.zeros((FOLDS, rows.q, len(gram))), np.inf
+    zeros = np.zeros((FOLDS, rows.q, len(gram)))
+    best = _Solution(zeros, zeros, np.inf)
     for penalty in PENALTIES:
         curvatures = (values.clip(0) + penalty) * rows.curvature
 
         def newton(gradient: Numbers, curvatures: Numbers = curvatures) -> Numbers:
             return np.asarray((gradient @ vectors / curvatures) @ vectors.T)
 
-        w, error = yield from _minimised(problem, best, penalty * rows.curvature, newton)
-        if error >= least:
+        found = yield from _minimised(problem, best.weights, penalty * rows.curvature, newton)
+        if found.error >= best.error:
             break
-        best, least = w, error
-    return best.astype(np.float32)
+        best = found
+    # The inputs are standardised, so the diagonal tells about how many rows there are.
+    squares = gram.diagonal()[:-1]
+    is_wide = np.median(squares) < _MOST_ROWS_AN_INPUT * len(squares)
+    if selects and is_wide and np.count_nonzero(squares > 0) >= _LEAST_INPUTS:
+        sparse = yield from _sparse(problem, gram + np.tril(gram, -1).T)
+        best = min(best, sparse, key=lambda solution: solution.error)
+    return best.weights.astype(np.float32)
+
+
+def _sparse(problem: _Problem, gram: Numbers) -> Program[_Solution]:
+    """Return the model of the few inputs that stand out among many idle ones.
+
+    Beginning with the intercept alone, each fold takes in the inputs whose gradient is far larger
+    than the usual input's, and is fitted again. No fold's choice depends on its held-out rows.
+    """
+    rows = problem.rows
+    is_used = np.zeros((FOLDS, len(gram)), dtype=bool)
+    is_used[:, -1] = True
+    hessian = (gram + _SPARSE_PENALTY * np.eye(len(gram))) * rows.curvature
+
+    def newton(gradient: Numbers) -> Numbers:
+        step = np.zeros_like(gradient)
+        for fold, used in enumerate(is_used):
+            solved = np.linalg.lstsq(hessian[np.ix_(used, used)], gradient[fold][:, used].T)
+            step[fold][:, used] = solved[0].T
+        return step
+
+    penalty = _SPARSE_PENALTY * rows.curvature
+    zeros = np.zeros((FOLDS, rows.q, len(gram)))
+    best = yield from _minimised(problem, zeros, penalty, newton, steps=1)
+    varies = gram.diagonal() > 0
+    for _ in range(_SELECTIONS):
+        scores = np.square(best.gradient).sum(axis=1) / np.abs(hessian.diagonal())
+        idle = np.ma.median(np.ma.masked_array(scores, is_used | ~varies), axis=1).filled(np.inf)
+        # A squared normal score has the median 0.455, and the largest of n is about 2 ln n.
+        is_new = scores > (idle / 0.455 * 2 * math.log(varies.sum()))[:, None]
+        is_new &= varies & ~is_used
+        if not is_new.any():
+            break
+        is_used |= is_new
+        found = yield from _minimised(problem, best.weights, penalty, newton)
+        if found.error >= best.error:
+            break
+        best = found
+    return best
 
 
 class _Problem:
@@ -101,9 +162,13 @@ class _Problem:
 
 
 def _minimised(
-    problem: _Problem, w: Numbers, penalty: float, newton: Callable[[Numbers], Numbers]
-) -> Program[tuple[Numbers, int]]:
-    """Return the weights of the least penalised loss, found from `w`, and their held-out error.
+    problem: _Problem,
+    w: Numbers,
+    penalty: float,
+    newton: Callable[[Numbers], Numbers],
+    steps: int = STEPS,
+) -> Program[_Solution]:
+    """Return the least penalised loss that so many `steps` find from the weights `w`.
 
     When it ends depends on the totals alone, so members with different processors end alike.
     """
@@ -111,7 +176,7 @@ def _minimised(
     is_slope = np.arange(w.shape[2]) < w.shape[2] - 1
     pairs: list[tuple[Numbers, Numbers]] = []
     members, least, gradient, error, last = None, np.inf, np.zeros_like(w), 2**62, 0
-    for _ in range(STEPS):
+    for _ in range(steps):
         totals = (yield from rows.summed(partial(problem.at, tried))).large
         loss = totals[-2] / _UNIT + penalty / 2 * np.square(tried * is_slope).sum()
         found = penalty * tried * is_slope - totals[:-2].reshape(w.shape) / (_UNIT * X_UNIT)
@@ -128,7 +193,7 @@ def _minimised(
         if abs(last - totals[-2]) * 2000 <= totals[-2]:
             break
         last = int(totals[-2])
-    return w, error
+    return _Solution(w, gradient, error)
 
 
 def _direction(

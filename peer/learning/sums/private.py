@@ -71,13 +71,15 @@ class Inputs(NamedTuple):
             return cls(np.full(count, np.nan), np.ones(count))
         layout, columns = Layout.of(encoding), encoding.columns
         is_yes_no = [columns[at].kind == "yes-no" for at in layout.numbers]
-        cuts = np.where(is_yes_no, (0.5 - layout.centre) / layout.scale, np.nan)
+        centres = layout.origin if len(layout.origin) else layout.centre
+        cuts = np.where(is_yes_no, (0.5 - centres) / layout.scale, np.nan)
         marks = len(layout.categories) + len(layout.indicators)
         shares = [1 / len(columns[at].categories) for at in layout.categories]
         waves, gaps = np.full(len(layout.dates), 0.5), np.full(len(layout.indicators), 0.2)
+        logs = np.ones(len(layout.logs))
         return cls(
-            np.concatenate([cuts, waves * np.nan, np.full(marks, 0.5)]),
-            np.concatenate([np.ones(len(cuts)), waves, shares, gaps]),
+            np.concatenate([cuts, waves * np.nan, np.full(marks, 0.5), logs * np.nan]),
+            np.concatenate([np.ones(len(cuts)), waves, shares, gaps, logs]),
         )
 
 

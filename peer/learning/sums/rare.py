@@ -68,14 +68,11 @@ class _Inputs:
         if encoding is None or sum(map(width_of, encoding.columns)) != count:
             encoding = as_they_are([str(at) for at in range(count)])
         layout = Layout.of(encoding)
-        # The column that each input is made of.
-        source = np.concatenate(
-            [layout.numbers, layout.dates, layout.categories, layout.indicators]
-        )
+        source = layout.sources
         # The values [3, inputs] for a cell of 0, a cell of 1, and an empty cell.
         self._values = np.tile(np.array([[0], [1], [0]], np.float32), count)
         cells = np.tile(np.array([[0], [1], [np.nan]], np.float32), len(encoding.columns))
-        numbers = slice(len(layout.numbers))
+        numbers = np.r_[: len(layout.numbers), count - len(layout.logs) : count]
         with np.errstate(over="ignore"):
             self._values[:, numbers] = layout.apply(cells, np, np.float32)[:, numbers]
         self.by_category = [np.flatnonzero(source == at) for at in np.unique(layout.categories)]

@@ -164,7 +164,9 @@ class Rows:
     def whole_x(self) -> Numbers:
         """The inputs and a 1, [m, inputs + 1], in whole multiples of 1 / `X_UNIT`."""
         x = np.ones((len(self.x), self.x.shape[1] + 1))
-        x[:, :-1] = self.x.clip(-_LARGEST_X, _LARGEST_X)
+        encoding = self.sites[0].encoding or Encoding()
+        largest = max([_LARGEST_X, *(column.clip or 0 for column in encoding.columns)])
+        x[:, :-1] = self.x.clip(-largest, largest)
         return np.asarray(np.rint(x * X_UNIT))
 
     def scores(self, z: Numbers) -> Numbers:

@@ -113,9 +113,12 @@ class MaskedAgreement(Agreement):
             warn_once("this device gives to no scale until two of its --members are present")
             raise RefusedError(Reason.GONE, _ABSTAINS)
         totals = [np.array(own, np.int64) for own in question.totals]
-        if any(len(own) != scales.size_of(question.names, at) for at, own in enumerate(totals)):
+        names, adaptive = question.names, self._plan.adaptive
+        sizes = [scales.size_of(names, step, adaptive=adaptive) for step in range(len(totals))]
+        if sizes != [*map(len, totals)]:
             raise ProtocolError("totals of other columns")
-        words = words_of(Sum(large=scales.site_values(self._private, question.names, totals)))
+        values = scales.site_values(self._private, names, totals, adaptive=adaptive)
+        words = words_of(Sum(large=values))
         keys = {member: bytes.fromhex(offer.key) for member, offer in offers.items()}
         return Masks(self._secret, keys, sha256(content).digest()).masked(words, 0, b"")
 
@@ -142,7 +145,8 @@ class MaskedAgreement(Agreement):
         question, totals = Question(names=names, offers="\n".join(offers.values())), []
         for step in range(scales.STEPS):
             self._question = question.model_dump_json(exclude_defaults=True).encode()
-            form = Sum(large=np.zeros(scales.size_of(names, step), np.int64))
+            size = scales.size_of(names, step, adaptive=self._plan.adaptive)
+            form = Sum(large=np.zeros(size, np.int64))
             try:
                 total = await self._total(offers, peers, form)
             except (ProtocolError, RefusedError, UnreachableError) as error:

@@ -18,6 +18,7 @@ from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
 from peer.base.names import shown
 from peer.data.loading.checks.notes import INFLATING
+from peer.learning.build import tell_of_limits
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan import Plan
@@ -99,6 +100,8 @@ def run_sites(
             if results is None:
                 results = Results(trial, methods)
                 print(*_introduction(planned, trial), sep="\n", flush=True)
+                most = max(len(site.train) for site in data.sites)
+                tell_of_limits(seeded, trial.dataset, most, task)
                 _begin(trial, {site.name: site.table.source for site in data.sites})
                 bar = progress_bar(console, None, "steps", what="training", transient=True)
                 update = stack.enter_context(bar)

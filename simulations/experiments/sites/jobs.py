@@ -129,7 +129,7 @@ def _method(trial: Trial, method: str) -> list[Array]:
     card = prepare(plan, 0, dealt=True, dataset=dataset, model=compute.model, task=compute.task)[1]
     scores = []
     for index, name in enumerate(_file_names(plan)):
-        own = replace(card, dialect=trial.dialects[index])
+        own = replace(card, dialect=trial.dialects[index], site=dataset.site_table_of(index))
         model = model_of_tensors(own, trial.tensors(method, index), plan.digest, plan.rounds)
         rows, encoding = trial.tests_of(index), model.card.own
         x = dataset.test_x[rows]

@@ -106,9 +106,20 @@ def plan_sites(
             "name": "sites", "n": 2, "rounds": ROUNDS, "data": OWN, "table": roles,
             "method": next((name for name in methods if name != ALONE), ALONE),
             "task": {"kind": task_kind(task)}, "partition": {"kind": "sites"}, "training": TRAINING,
+            "adaptive": True,
         }
     )  # fmt: skip
-    early = ("seed", "class_names", "table.", "model", "pretrained.", "lora.", "share", "epsilon")
+    early: tuple[str, ...] = (
+        "seed",
+        "class_names",
+        "table.",
+        "model",
+        "pretrained.",
+        "lora.",
+        "share",
+        "epsilon",
+    )
+    early += ("adaptive",)
     plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(early)})
     if plan.adapter is not None:
         raise UserError(

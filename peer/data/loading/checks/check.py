@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import compress
 
 import numpy as np
@@ -16,8 +16,11 @@ from peer.data.encoding.columns import Rows, as_numbers, is_yes_no
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.loading.advice import UNSHARED, why_left_out
 from peer.data.loading.checks import label, names, numbers
+from peer.data.loading.checks.clipping import range_notes
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted, sampled, tell
-from peer.data.loading.checks.units import unit_notes
+from peer.data.loading.checks.sides import side_notes
+from peer.data.loading.checks.units import has_no_scale, scaleless_notes, unit_notes
+from peer.data.loading.checks.zeros import zero_notes
 from peer.data.loading.labels import Classes, is_comparison, positives, recoding, respelling_hint
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
@@ -36,6 +39,7 @@ _TELLING = 10
 def check_tables(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
     """Warn of what the sites' tables show by themselves; `source` names all of them."""
     notes: list[Note] = []
+    notes += side_notes(sites, roles)
     times = {}
     for site in {id(site.labels): site for site in sites}.values():
         table, where = site.table, site.table.source
@@ -76,11 +80,15 @@ def check_fit(
     """
     why = _THREE_SITES * by_sums
     notes = list(_column_notes(sites, roles, encoding, why))
+    notes += zero_notes(sites, encoding)
     parts = [(site, _where(site), site.name * (len(sites) > 1), _rows(site)) for site in sites]
     for wanted in encoding.columns[:MOST_COLUMNS]:
         name, listed, spelled = wanted.name, wanted.categories, []
         for site, where, at, rows in parts:
             if (column := site.table.find(name)) is None or column.kind == "date":
+                continue
+            if not listed and has_no_scale(wanted, by_sums=by_sums):
+                notes += scaleless_notes(where, as_numbers(column, rows)[0], wanted)
                 continue
             if not listed:
                 seen = as_numbers(column, sampled(rows))[0]
@@ -151,7 +159,16 @@ def _number_notes(
     ones, twos = (there == 1).sum(), (there == 2).sum()
     if is_binary and ones + twos == len(there) >= 30 and ones and 4 * twos > ones:
         text = f"values of {quoted(name)} are 1 or 2, where other sites seem to have 0 or 1; if "
-        text += f"these are codes, add {recoding(name, (), ('1', '2'), ('0', '1'), site)}"
+        if wanted.kind == "yes-no":  # surveys often have 1 for Yes and 2 for No
+            first, second = (
+                mending_option("recode", (name, "1", one), (name, "2", two), site=site)
+                for one, two in (("yes", "no"), ("no", "yes"))
+            )
+            text = f"values of {quoted(name)} are 1 or 2, where other sites have yes or no; which "
+            text += f"code means yes? If 1 does, add {first}; if 2 does, add {second}"
+        else:
+            text += f"these are codes, add {recoding(name, (), ('1', '2'), ('0', '1'), site)}"
+            text += f", or {mending_option('recode', (name, '2', '0'), site=site)} if 2 means no"
         return [Note("spellings", where, name, len(there), len(values), text)]
     return unit_notes(where, site, name, values, wanted, model=model)
 
@@ -211,8 +228,11 @@ def check_names(table: Table, encoding: Encoding) -> None:
     )
 
 
-def check_cells(where: str, x: Array, cells: Encoding, card: ModelCard) -> None:
-    """Warn of codes for missing and of other units in rows to predict, x [m, columns of `cells`].
+def check_cells(
+    where: str, x: Array, cells: Encoding, card: ModelCard, row_name: Callable[[int], str]
+) -> None:
+    """Warn of codes for missing, of other units, and of values out of range in rows to predict,
+    x [m, columns of `cells`]. `row_name` names one of the rows.
 
     The site's own scales count where its `card` has some: it may have trained in its own unit.
     """
@@ -225,16 +245,41 @@ def check_cells(where: str, x: Array, cells: Encoding, card: ModelCard) -> None:
     if empty := [c.name for c in blank if not c.optional and len(x) >= (10 if c.indicator else 2)]:
         warn_once(f"{where}: no row has a value of {shown(empty)}, which the model takes")
     for column, values in zip(cells.columns[:MOST_COLUMNS], x.T, strict=False):
+        found = []
         if (wanted := scales.get(column.name)) and wanted.kind == column.kind == "number":
-            # A few rows do not show what is ordinary.
-            usual = [wanted.centre + side * 2 * wanted.scale for side in (-1, 1) if len(x) < 30]
-            notes += (codes := numbers.code_notes(where, wanted.name, values, tuple(usual)))
-            unfit = [] if codes and usual else _number_notes(where, "", values, wanted, "the model")
-            if unfit and name_key(wanted.name) in converted:
-                # A guessed rule would replace the stored one, instead of following it.
-                text = f"values of {quoted(wanted.name)} do not fit the scale of the model, which "
-                text += "has stored a conversion for them; if they are in the federation's unit "
-                text += f"already, add {mending_option('convert', (wanted.name, '1'))}"
-                unfit = [unfit[0]._replace(text=text)]
-            notes += unfit
+            limits = card.site and card.site.ranges.get(column.name)
+            is_converted = name_key(wanted.name) in converted
+            found = _unfit_notes(where, values, wanted, limits, is_converted=is_converted)
+        notes += found or range_notes(
+            where, row_name, values, column, clip=cells.clip, site=card.site
+        )
     tell(notes)
+
+
+def _unfit_notes(
+    where: str,
+    values: Array,
+    wanted: ColumnEncoding,
+    limits: tuple[float, float] | None,
+    *,
+    is_converted: bool,
+) -> list[Note]:
+    """Return the notes on codes and units in a column's numbers [m] to predict. `limits` are those
+    of the values that are like the training's, if they are known."""
+    is_few = len(values) < 30
+    # A few rows do not show what is ordinary, least of all in a long tail.
+    if is_few and limits and wanted.scale > abs(wanted.centre):
+        if not ((values < limits[0]) | (values > limits[1])).any():
+            return []
+        if (values > limits[1]).any() and not numbers.missing_codes(np.append(values, limits)):
+            return []
+    usual = [wanted.centre + side * 2 * wanted.scale for side in (-1, 1) if is_few]
+    codes = numbers.code_notes(where, wanted.name, values, tuple(usual))
+    unfit = [] if codes and usual else _number_notes(where, "", values, wanted, "the model")
+    if unfit and is_converted:
+        # A guessed rule would replace the stored one, instead of following it.
+        text = f"values of {quoted(wanted.name)} do not fit the scale of the model, which "
+        text += "has stored a conversion for them; if they are in the federation's unit "
+        text += f"already, add {mending_option('convert', (wanted.name, '1'))}"
+        unfit = [unfit[0]._replace(text=text)]
+    return codes + unfit

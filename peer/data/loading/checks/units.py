@@ -11,6 +11,7 @@ import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.summary import CLIP, Moments
+from peer.data.encoding.tails import skew_of
 from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
 from peer.data.loading.checks.numbers import NEVER_ZERO, missing_codes
 from peer.data.sources.mending import mending_option
@@ -43,6 +44,8 @@ _UNITS = (
 )
 _SHARES = (0, 1 / 8, 1 / 6, 1 / 5, 1 / 4, 1 / 3, 2 / 5, 1 / 2, 2 / 3, 3 / 4)
 """Shares of a scale's sites that may have had this site's unit."""
+_ORDERS = 1.2
+"""[choice] The deviation of the logarithms from which values span orders of magnitude."""
 _FEW = 10
 """Of fewer values, the deviation says nothing."""
 
@@ -64,6 +67,8 @@ def unit_notes(
     # Codes for missing values would hide the unit of the others.
     seen = seen[~np.isin(seen, [*missing_codes(seen), *[0] * bool(NEVER_ZERO.search(name))])]
     far = np.abs(seen - scale.centre) > CLIP * scale.scale
+    if _fits_as_long_tail(seen, scale):
+        return []
     own = Moments(float(seen.mean()), float(seen.std()))
     tiny = own.deviation < scale.scale / 50 and 0 < abs(own.mean) < abs(scale.centre) / 20
     is_telling = len(seen) >= _FEW or np.abs(z).min() > 4 * CLIP
@@ -81,13 +86,46 @@ def unit_notes(
         if not tiny:
             count = int((np.abs(values - scale.centre) > CLIP * scale.scale).sum())
         text = f"are far from the scale of {model} {means}"
-        text += ", which clips them" * bool(isinstance(scale, ColumnEncoding) and far.any())
+        if isinstance(scale, ColumnEncoding):
+            reach = (scale.clip or CLIP) * scale.scale
+            text += ", which clips them" * bool((np.abs(seen - scale.centre) > reach).any())
         option = mending_option("convert", (name, "FACTOR", "OFFSET"), site=site)
         if not (is_of_zeros and scale.scale == 1):
             text += f"; are they in the same unit? If not, add {option}"
     else:
         return []
     return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} {text}")]
+
+
+def _fits_as_long_tail(values: Array, scale: Scale) -> bool:
+    """Tell whether values [m] span orders of magnitude, and may be like those of a scale. The mean
+    of such values says little: it is that of the few largest."""
+    positive = values[values > 0]
+    if not skew_of(values) or (spread := float(np.log(positive).std())) < _ORDERS:
+        return False
+    if isinstance(scale, ColumnEncoding) and scale.log is not None:
+        distance = abs(float(np.log(positive).mean()) - scale.log.centre)
+        return distance < max(math.log(20), spread) + 3 * spread / math.sqrt(len(positive))
+    reach = scale.centre + scale.scale
+    return bool(np.median(values) < reach and scale.centre < 30 * values.max())
+
+
+def has_no_scale(column: ColumnEncoding, *, by_sums: bool) -> bool:
+    """Tell whether too few sites gave to a column's scale, which was agreed `by_sums`. It then has
+    the centre 0, and an order of magnitude: 4 times a power of 16."""
+    return by_sums and not column.centre and math.log2(column.scale) % 4 == 2
+
+
+def scaleless_notes(where: str, values: Array, column: ColumnEncoding) -> list[Note]:
+    """Return a note if a column without a common scale hides how its values [m] differ."""
+    known = values[np.isfinite(values)]
+    if len(known) < _FEW or not 0 < known.std() < column.scale / 10:
+        return []
+    text = f"values of {quoted(column.name)} tell the federated model next to nothing: the column "
+    text += "has no common scale, since masked sums need it at three sites; to give it one, list "
+    text += "the columns under [encoding] in the plan (peer inspect --toml writes that of a public "
+    text += "table); this site's own models use it anyway"
+    return [Note("scales", where, column.name, len(known), len(values), text)]
 
 
 def _short(number: float) -> str:

@@ -1,0 +1,225 @@
+"""What a site's training rows say of the tails of its columns, and of its label's.
+
+A far value can be a mistake, which a model must clip, or a real one, such as twenty days in a
+column that is mostly 0. A long-tailed column can act by its size or by its logarithm. The values
+alone cannot tell, so a site asks its labels: it compares small linear models by their errors.
+Only the answers enter a summary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from peer.data.encoding.inputs import Layout, inputs_of
+from peer.data.encoding.summarising import moments_of
+from peer.data.encoding.summary import CLIP, WIDE_CLIP, Logs, Tail
+from peer.plan.tables.data import ColumnEncoding, Encoding
+
+Numbers = npt.NDArray[np.float64]
+
+SKEWED, LONG = 2.0, 3.0
+"""[choice] How many times further from the median the upper twentieth of the values begins than
+the lower one. The logarithm is tried from the first ratio on, and is the default from the second.
+"""
+_LEAST_VALUES = 10
+"""[choice] Distinct positive values from which a tail can be told."""
+_EVIDENCE = 6.0
+"""[choice] A difference of summed squared errors counts if it is over so many rows' errors."""
+_APART = 3.0
+"""[choice] Far values lie apart if they are so many times as far out as all the others."""
+_LOG_GAIN = 0.9
+"""[choice] A label is learned by its logarithm if that leaves this share of the squared error."""
+_MOST_CLASSES = 8
+_PENALTIES = np.logspace(-2, 4, 7)
+
+
+class Tails(NamedTuple):
+    """The `columns` that have far values or a long tail, and the `label` if its logarithm is to be
+    learned."""
+
+    columns: tuple[Tail, ...] = ()
+    label: Logs | None = None
+
+
+class _Fit(NamedTuple):
+    """A ridge regression: its `weights` [inputs, k], and the `residuals` [m, k] of each row when
+    that row is left out."""
+
+    weights: Numbers
+    residuals: Numbers
+
+
+class _Candidate(NamedTuple):
+    """A column at input `place`, with its scaled values [m] up to `WIDE_CLIP`."""
+
+    name: str
+    place: int
+    wide: Numbers
+    skew: float
+    logs: Logs | None
+    logged: Numbers | None
+
+
+def skew_of(values: Numbers) -> float:
+    """Return the ratio that `SKEWED` is of, among the positive values [m]. It is 0 if these are too
+    few, or if any value is negative."""
+    positive = values[values > 0]
+    if (values < 0).any() or len(np.unique(positive)) < _LEAST_VALUES:
+        return 0.0
+    low, middle, high = np.quantile(positive, [0.05, 0.5, 0.95])
+    # Most counts may be 1. The median's own size then stands for the lower side.
+    return float((high - middle) / ((middle - low) or middle))
+
+
+def logs_of(values: Numbers) -> Logs | None:
+    """Return the moments of the logarithms of values [m], none of which is negative."""
+    (moments,) = moments_of(np.log(values[values > 0])[None])
+    if moments is None or moments.deviation < 0.01:
+        return None
+    return Logs(moments.mean, moments.deviation, has_zeros=bool((values == 0).any()))
+
+
+def tails_of(cells: Numbers, encoding: Encoding, labels: npt.NDArray[np.generic]) -> Tails:
+    """Return the tails of a site's training rows.
+
+    `cells` [m, columns] are those of an `encoding` by the site's own scales. The `labels` [m] are
+    class numbers, or floats in the label's own unit.
+    """
+    places = Layout.of(encoding).numbers.tolist()
+    described = (
+        _candidate(encoding.columns[at], place, cells[:, at]) for place, at in enumerate(places)
+    )
+    candidates = [candidate for candidate in described if candidate is not None]
+    is_number = labels.dtype.kind == "f"
+    values = labels.astype(np.float64)
+    label_logs = logs_of(values) if is_number and skew_of(values) > SKEWED else None
+    if not candidates and label_logs is None:
+        return Tails()
+
+    x = inputs_of(cells.copy(), encoding).astype(np.float64)
+    log_places = {}
+    for candidate in candidates:
+        if candidate.logged is not None:
+            log_places[candidate.name] = x.shape[1]
+            x = np.column_stack([x, candidate.logged])
+    if label_logs is not None and not _logarithm_fits(x, candidates, values, label_logs):
+        label_logs = None
+
+    if label_logs is not None:
+        y = np.log(values + label_logs.as_scale().shift)[:, None]
+    elif is_number:
+        y = values[:, None]
+    else:
+        usual = np.argsort(-np.bincount(labels), kind="stable")[:_MOST_CLASSES]
+        y = (labels[:, None] == usual).astype(np.float64)
+    fit = _ridge(x, y)
+    found = []
+    for candidate in candidates:
+        inputs = [candidate.place]
+        if candidate.name in log_places:
+            inputs.append(log_places[candidate.name])
+        # What the other columns leave for this one to explain.
+        rest = fit.residuals + x[:, inputs] @ fit.weights[inputs]
+        found.append(_tail(candidate, rest))
+    return Tails(tuple(tail for tail in found if tail != Tail(tail.name)), label_logs)
+
+
+def _candidate(column: ColumnEncoding, place: int, values: Numbers) -> _Candidate | None:
+    """Return a column of cells [m] if it has far values or a long tail."""
+    if column.kind != "number":
+        return None
+    values = values.astype(np.float64)
+    wide = np.nan_to_num((values - column.centre) / column.scale).clip(-WIDE_CLIP, WIDE_CLIP)
+    known = values[~np.isnan(values)]
+    skew = skew_of(known)
+    logs = logs_of(known) if skew > SKEWED else None
+    if logs is None:
+        is_far = np.abs(wide).max() > CLIP
+        return _Candidate(column.name, place, wide, skew, None, None) if is_far else None
+    scale = logs.as_scale()
+    logged = np.nan_to_num((np.log(values + scale.shift) - scale.centre) / scale.scale)
+    return _Candidate(column.name, place, wide, skew, logs, logged.clip(-CLIP, CLIP))
+
+
+def _tail(candidate: _Candidate, rest: Numbers) -> Tail:
+    """Return how a column explains the `rest` [m, k] of the labels."""
+    wide = candidate.wide
+    clipped = wide.clip(-CLIP, CLIP)
+    logged = [] if candidate.logged is None else [candidate.logged]
+    by_size = _error([wide], rest)
+    by_log = _error(logged, rest)
+    by_both = _error([wide, *logged], rest)
+    evidence = _EVIDENCE * by_both / len(rest)
+
+    size_counts = by_both < by_log - evidence / 2
+    log_counts = by_both < by_size - evidence
+    has_log = log_counts or (candidate.skew > LONG and not size_counts)
+    logs = candidate.logs if has_log else None
+    is_far = np.abs(wide) > CLIP
+    if logs is None and not is_far.any():
+        return Tail(candidate.name)
+    if _error([clipped, *logged], rest) < by_both - evidence:
+        return Tail(candidate.name, "stray", logs)
+    # Clipping a column of two values loses nothing, and keeps a rare mark from swaying a model.
+    is_mark = len(np.unique(wide)) <= 2
+    if is_mark or (not size_counts and (logs is not None or are_apart(np.abs(wide), is_far))):
+        return Tail(candidate.name, "idle", logs)
+    return Tail(candidate.name, "real", logs)
+
+
+def are_apart(distances: Numbers, is_far: npt.NDArray[np.bool_]) -> bool:
+    """Tell whether the far ones of a column's `distances` [m] from its centre, in standard
+    deviations, lie well apart from the others. In a column that is mostly 0, none do."""
+    others = distances[~is_far]
+    if not is_far.any() or not len(others) or 2 * np.sum(others == np.median(others)) > len(others):
+        return False
+    return bool(distances[is_far].min() > _APART * others.max())
+
+
+def _error(columns: Sequence[Numbers], y: Numbers) -> float:
+    """Return the summed squared error of least squares on a constant and some columns [m]."""
+    x = np.column_stack([np.ones(len(y)), *columns])
+    centred = y - y.mean(axis=0)
+    return float(np.square(centred - x @ np.linalg.lstsq(x, centred, rcond=None)[0]).sum())
+
+
+def _ridge(x: Numbers, y: Numbers) -> _Fit:
+    """Return the ridge regression of y [m, k] on x [m, inputs] whose penalty errs least."""
+    left, sizes, right = np.linalg.svd(x - x.mean(axis=0), full_matrices=False)
+    centred = y - y.mean(axis=0)
+    projected = left.T @ centred
+    fits = []
+    for penalty in _PENALTIES:
+        kept = sizes**2 / (sizes**2 + penalty)
+        leverage = np.square(left) @ kept + 1 / len(y)
+        residuals = (centred - (left * kept) @ projected) / (1 - leverage).clip(1e-9)[:, None]
+        weights = (right.T * (sizes / (sizes**2 + penalty))) @ projected
+        fits.append(_Fit(weights, residuals))
+    return min(fits, key=lambda fit: np.square(fit.residuals).sum())
+
+
+def _logarithm_fits(
+    x: Numbers, candidates: Sequence[_Candidate], labels: Numbers, logs: Logs
+) -> bool:
+    """Tell whether labels [m] are better predicted by way of their logarithm, in their own unit.
+
+    A long-tailed label may also be a plain sum of long-tailed columns, so these are tried unclipped.
+    """
+    shift = logs.as_scale().shift
+    logged = np.log(labels + shift)
+    residuals = _ridge(x, logged[:, None]).residuals[:, 0]
+    smearing = np.exp(residuals - residuals.mean()).mean()
+    by_log = np.exp(np.minimum(logged - residuals, logged.max())) * smearing
+
+    wide = x.copy()
+    for candidate in candidates:
+        wide[:, candidate.place] = candidate.wide
+    plain = [_ridge(inputs, labels[:, None]).residuals[:, 0] for inputs in (x, wide)]
+    # A few rows have most of the squared error. Poisson's weights let the others count, too.
+    weights = 1 / (by_log + np.median(by_log))
+    least = min(float(np.square(errors) @ weights) for errors in plain)
+    return float(np.square(labels + shift - by_log) @ weights) < _LOG_GAIN * least
