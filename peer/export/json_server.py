@@ -16,6 +16,7 @@ from waitress import create_server, wasyncore
 from waitress.channel import HTTPChannel
 from waitress.task import ErrorTask
 
+from peer.base.logs import warn_once
 from peer.errors import UserError
 from peer.network.wire.address import HostPort
 
@@ -96,6 +97,7 @@ class JsonServer:
         self._sockets: dict[int, Any] = {}
         # Requests wait for the one model all the time, which waitress would warn of.
         logging.getLogger("waitress.queue").setLevel(logging.ERROR)
+        logging.getLogger("waitress").addFilter(_is_news)
         self._server = create_server(
             self._application,
             map=self._sockets,
@@ -151,6 +153,14 @@ class JsonServer:
         status, headers, body = reply.encoded()
         start(status, headers)
         return [] if request["REQUEST_METHOD"] == "HEAD" else [body]
+
+
+def _is_news(record: logging.LogRecord) -> bool:
+    """Tell whether to log a line of waitress, which notes its limit anew for each connection."""
+    if not record.getMessage().startswith("total open connections"):
+        return True
+    warn_once(f"about {_MOST_CONNECTIONS} connections are open at once, so further callers wait")
+    return False
 
 
 def _listener(address: HostPort) -> socket.socket:
