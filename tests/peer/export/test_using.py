@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import json
 import re
-import shlex
 import shutil
 import subprocess
 import sys
-import threading
-from contextlib import contextmanager
-from http.client import HTTPConnection
 from pathlib import Path
 
 import matplotlib.pyplot as plt
@@ -25,15 +19,14 @@ from sklearn.base import clone, is_classifier, is_regressor
 from sklearn.calibration import CalibrationDisplay
 from sklearn.inspection import partial_dependence, permutation_importance
 from sklearn.metrics import get_scorer
-from typer.testing import CliRunner
 
 from panmesh import Plan, held_out, load_model, run
-from peer.cli.main import app
 from peer.errors import UserError
-from peer.export.serving import MOST_BYTES, ModelServer
+from peer.export.json_server import MOST_BYTES
 from peer.learning.blend.blend import MARGINS
 from peer.learning.blend.margins import margins_of
 from tests.docs.test_examples import patients
+from tests.peer.export.asking import ask, peer, records, served
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/using-the-model.md"
 ROW = {"age": 71, "temp": 38.9, "sex": "F"}
@@ -68,36 +61,6 @@ def _inside(learned, monkeypatch):
     plt.close("all")
 
 
-def peer(line):
-    return CliRunner().invoke(app, shlex.split(line), catch_exceptions=False).stdout
-
-
-def records(line):
-    return list(csv.DictReader(io.StringIO(peer(line))))
-
-
-@contextmanager
-def served(state):
-    with ModelServer(load_model(state), "127.0.0.1:0") as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        try:
-            yield server.server_port
-        finally:
-            server.shutdown()
-
-
-def ask(port, body, route="POST /predict", **headers):
-    connection = HTTPConnection("127.0.0.1", port, timeout=20)
-    try:
-        connection.request(
-            *route.split(), body if isinstance(body, str) else json.dumps(body), headers
-        )
-        answer = connection.getresponse()
-        return answer.status, json.load(answer)
-    finally:
-        connection.close()
-
-
 def test_a_classifier_works_with_the_tools_of_scikit_learn():
     model, (x, y) = load_model("peer-state").estimator(), held_out("peer-state", "mine.csv")
     assert is_classifier(model) and [*model.classes_] == ["healthy", "ill"]
@@ -112,7 +75,8 @@ def test_a_classifier_works_with_the_tools_of_scikit_learn():
     by_sex = partial_dependence(model, x, ["sex"], categorical_features=["sex"])
     assert by_sex["average"].shape == (1, 2)
     assert CalibrationDisplay.from_estimator(model, x, y).pos_label == "ill"
-    np.testing.assert_array_equal(model.predict(x.to_numpy()), model.predict(x))
+    with pytest.warns(UserWarning, match="in this order: age, temp, sex;"):
+        np.testing.assert_array_equal(model.predict(x.to_numpy()), model.predict(x))
     with pytest.raises(UserError, match="no label is one of the model's classes"):
         model.score(x, y.replace({"ill": "sick", "healthy": "well"}))
 
