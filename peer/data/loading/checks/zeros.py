@@ -47,7 +47,10 @@ def _numbers(site: Site, name: str) -> Array:
 def _is_measured(sites: Sequence[Array], wanted: ColumnEncoding, encoding: Encoding) -> bool:
     """Tell whether 0 is no ordinary value of a column, given the numbers of the `sites`."""
     if len(sites) > 1:
-        return any(is_far_from_zero(np.unique(own)) for own in sites)
+        # An area that is often 0 elsewhere may really be 0 at a whole site.
+        others = [own for own in sites if own.any()]
+        is_rare = 2 * sum(bool(own.all()) for own in others) >= len(others)
+        return is_rare and any(is_far_from_zero(np.unique(own)) for own in others)
     # [choice] Yes and no have a centre below 1. The zeros of a third of the sites bring the centre
     # of a measurement down to about 1.4 times its scale.
     return bool(encoding.clip) and wanted.centre > max(1.1, 1.2 * wanted.scale)

@@ -47,6 +47,14 @@ def test_answers_and_counts_may_be_zero(name, told):
     assert (told(), live(3, told)) == ([], [[]] * 3)
 
 
+def test_an_area_that_most_sites_often_lack_may_be_zero(told):
+    frames = [patients(site, 60)[["age", "chol", "y"]] for site in range(4)]
+    for frame, zeros in zip(frames, (60, 30, 20, 0), strict=True):
+        frame["porch"] = frame.pop("chol").mask(frame.index < zeros, 0)
+    simulated(frames)
+    assert not [note for note in told() if ZEROS in note]
+
+
 @pytest.mark.parametrize("name", ["chol", "marker"])
 def test_the_other_sites_show_that_zero_is_no_value(name, told):
     frames = [patients(site, 46).rename(columns={"chol": name}) for site in range(4)]
