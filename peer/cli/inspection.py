@@ -13,7 +13,7 @@ from rich.console import Console
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.inputs import UNSEEN, cells_of, width_of
-from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Moments, merge
+from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Logs, Moments, merge
 from peer.data.loading.advice import why_left_out
 from peer.data.loading.labels import infer_task
 from peer.data.loading.loading import read_data
@@ -41,7 +41,7 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
     """
     task, reason = (task, "as given") if task else infer_task(spec, roles)
     keys = {"task": {"kind": task_kind(task)}, "table": roles.model_dump(exclude_defaults=True)}
-    plan = Plan.model_validate({"n": 2, "data": OWN, **keys})
+    plan = Plan.model_validate({"n": 2, "data": OWN, "adaptive": True, **keys})
     data = read_data(spec, plan, task_for(plan, task).targets)
     assert isinstance(data, TableData)
     (summary,), (site,) = data.summaries, data.sites
@@ -88,13 +88,14 @@ def inspect_state(state: Path, *, toml: bool) -> None:
     print("The federation's model reads these columns; numbers become (value - centre) / scale.")
     for own in encoding.columns:
         read = shown(own.categories, len(own.categories)) or _scale(own)
+        read += "; also its logarithm" * (own.log is not None)
         print(f"  {printable(own.name)} ({own.kind}): {read}{'; may be absent' * own.optional}")
     label = _scale(encoding.target) if encoding.target else shown(card.schema.class_names or ())
     print(f"It predicts {shown(card.labels) or 'the label'}{f': {label}' * bool(label)}.")
 
 
 def _scale(scale: Scale) -> str:
-    return f"centre {scale.centre:g}, scale {scale.scale:g}"
+    return f"centre {scale.centre:.12g}, scale {scale.scale:g}"
 
 
 def _print_toml(encoding: Encoding) -> None:
@@ -105,6 +106,7 @@ def _lines(data: TableData, encoding: Encoding) -> Iterator[tuple[str, str, str]
     (summary,), (site,) = data.summaries, data.sites
     table = site.table
     told = {column.name: column for column in summary.columns}
+    tails = {tail.name: tail for tail in summary.tails}
     places = {column.name: place for place, column in enumerate(encoding.columns)}
     cells = cells_of(table, np.concatenate([site.train, site.test]), encoding)
     labels = {column_of(table, name).name for name in data.roles.labels}
@@ -112,12 +114,15 @@ def _lines(data: TableData, encoding: Encoding) -> Iterator[tuple[str, str, str]
         if name in labels:
             becomes = "the label"
             leaves = _moments(summary.target) or shown(summary.classes, 100) or "nothing"
+            leaves += _of_logs(summary.log_target)
         elif name not in told:
             becomes = "left out: the index" if name in table.index else "left out: as requested"
             leaves = "nothing"
         elif name in places:
             becomes = _becomes(encoding.columns[places[name]], cells[:, places[name]])
             leaves = _leaves(told[name])
+            if name in tails:
+                leaves += f"; whether to clip it{_of_logs(tails[name].logs)}"
         else:
             why = why_left_out(column_of(table, name), site).partition(" (")[0]
             becomes, leaves = f"left out: {why}", _leaves(told[name])
@@ -132,8 +137,12 @@ def _becomes(column: ColumnEncoding, cells: Array) -> str:
         parts = [f"categories ({len(column.categories)})"]
         if rare := int((cells == UNSEEN).sum()):
             parts.append(f"{rare:,} rare cells")
-    elif outliers := int((np.abs(cells - column.centre) > CLIP * column.scale).sum()):
+    elif outliers := int(
+        (np.abs(cells - column.centre) > (column.clip or CLIP) * column.scale).sum()
+    ):
         parts.append(f"{outliers:,} outliers clipped")
+    if column.log is not None:
+        parts.append("also its logarithm")
     if np.ptp(cells[~missing]) == 0:
         parts.append("constant here")
     if missing.any():
@@ -147,5 +156,9 @@ def _leaves(column: ColumnSummary) -> str:
     return "; ".join(filter(None, [*parts, shown(column.categories, len(column.categories))]))
 
 
+def _of_logs(logs: Logs | None) -> str:
+    return "" if logs is None else f"; of the logarithm: {_moments(Moments(*logs[:2]))}"
+
+
 def _moments(moments: Moments | None) -> str:
-    return "" if moments is None else f"mean {moments.mean:g}, deviation {moments.deviation:g}"
+    return "" if moments is None else f"mean {moments.mean:.12g}, deviation {moments.deviation:g}"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import csv
-import logging
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -48,8 +47,6 @@ from peer.export.rows import check_answers, check_filled, decoded
 from peer.export.stored_rules import notes_on
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
-
-log = logging.getLogger(__name__)
 
 
 class Given(NamedTuple):
@@ -247,11 +244,11 @@ def _warn_of_unit(x: Array, what: str) -> None:
         return
     size, spread = float(np.sqrt(np.mean(np.square(x)))), float(x.std(axis=0).max())
     if size > _FAR or spread < _NEAR:
-        log.warning(
-            "%s: far from the training inputs: after standardising they are of size %.3g, and vary "
-            "by %.3g at most, where 1 is usual; are they in the same unit?",
-            what, size, spread,
-        )  # fmt: skip
+        warn_once(
+            f"{what}: far from the training inputs: after standardising they are of size "
+            f"{size:.3g}, and vary by {spread:.3g} at most, where 1 is usual; are they in the same "
+            "unit?"
+        )
 
 
 def _token_ids(x: Array, schema: Schema, what: str) -> Array:

@@ -43,7 +43,7 @@ def check_filled(cells: Array, where: Callable[[int], str]) -> None:
 
 
 def check_answers(cells: Array, card: ModelCard, where: Callable[[int], str]) -> None:
-    """Raise UserError for a number other than 0 and 1 in a yes-or-no column of the cells [m, ...]."""
+    """Raise UserError for a number other than 0 and 1 in a yes-or-no column of cells [m, c]."""
     columns = card.cells.columns if card.cells else ()
     for column, values in zip(columns, cells.T, strict=False):
         if column.kind == "yes-no" and _is_strict(column.name, card):
@@ -68,7 +68,7 @@ def decoded(table: Table, card: ModelCard) -> Table:
             _check_answer_cells(table, column, codes)
         elif wanted.kind == "number" and column.kind == "text":
             _warn_of_letters(table, column)
-        if codes and wanted.kind in ("yes-no", "category"):
+        if codes:
             changed[column.name] = _labelled(column, codes)
     columns = tuple(changed.get(column.name, column) for column in table.columns)
     return replace(table, columns=columns) if changed else table

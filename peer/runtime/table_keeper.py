@@ -11,6 +11,7 @@ import logging
 import math
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from peer.base.condition import Cause
@@ -116,11 +117,13 @@ class TableKeeper:
 
         def renewed() -> Learner:
             dataset, sides = source.read_again(self._index, card)
-            newer, _ = make(dataset)
+            newer, newer_card = make(dataset)
             if newer.manifest != learner.manifest:
                 raise UserError("they would change the model's layout")
             restore(newer, local_state(learner) | prior_of(newer))
             source.store_size()
+            if newer_card is not None:  # the new rows may have other ranges
+                self._state.keep_card(replace(card, site=newer_card.site))
             if sides is not None:
                 source.store_sides(sides)
             log.info("learning from %d training samples now", newer.samples)

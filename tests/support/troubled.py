@@ -14,6 +14,7 @@ import pandas as pd
 
 from panmesh import load_model
 from peer.base.logs import collected_warnings, warn_once
+from peer.export.rows import any_rows
 from peer.learning.build import tell_of_limits
 from peer.plan.tables.data import TablePlan
 from simulations.experiments.sites import jobs
@@ -70,7 +71,7 @@ class Troubles(NamedTuple):
         return pd.DataFrame(table | {"y": _label(self.label, signal + noise, rng)})
 
 
-def _column(trouble, rows, rule, rng):
+def _column(trouble, rows, rule, rng):  # noqa: PLR0911
     """Return a column as the table has it, and as it acts on the label."""
     z = rng.normal(size=rows)
     if trouble == "scale":
@@ -185,7 +186,7 @@ def outcome_of(troubles, folder):
     new = troubles.table(1000 * troubles.sites, 99)
     scores = []
     for model, rows in zip(models, np.array_split(np.arange(len(new)), len(models)), strict=True):
-        with collected_warnings():
+        with any_rows():
             found = model.scores(new.iloc[rows].drop(columns="y"))
         scores.append(
             found if found.ndim == 1 else found[:, model.labels(np.arange(2)).index("ill")]

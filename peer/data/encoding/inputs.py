@@ -194,9 +194,9 @@ class Layout(NamedTuple):
         logs = [(at, c.log.shift, c.log.centre, c.log.scale) for at, c in columns if c.log]
         arrays = []
         for part, width in ((numbers, 5), (dates, 3), (categories, 2), (indicators, 1), (logs, 4)):
-            at, *rest = np.array(part, dtype=np.float64).reshape(-1, width).T
+            places, *rest = np.array(part, dtype=np.float64).reshape(-1, width).T
             arrays += [
-                at.astype(np.int64),
+                places.astype(np.int64),
                 *(r.clip(-_LARGEST, _LARGEST).astype("f4") for r in rest),
             ]
         arrays.append(np.array(origins if encoding.double else [], dtype=np.float64))

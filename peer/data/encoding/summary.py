@@ -148,6 +148,8 @@ def merge(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
     )
     if not plan.adaptive:
         return encoding
+    if plan.has_noise:  # no site tells its tails, so all columns stay clipped
+        return adapted(encoding, [Votes(idle=1)] * len(encoding.columns), None)
     tails = defaultdict(list)
     for site in sites:
         for key, tail in {name_key(tail.name): tail for tail in site.tails}.items():

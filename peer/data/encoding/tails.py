@@ -207,7 +207,7 @@ def _logarithm_fits(
 ) -> bool:
     """Tell whether labels [m] are better predicted by way of their logarithm, in their own unit.
 
-    A long-tailed label may also be a plain sum of long-tailed columns, so these are tried unclipped.
+    A long-tailed label may also be a sum of long-tailed columns, so these are tried unclipped.
     """
     shift = logs.as_scale().shift
     logged = np.log(labels + shift)

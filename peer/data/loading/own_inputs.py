@@ -26,6 +26,7 @@ def with_own_encodings(
     rows: Sequence[tuple[Rows, Rows]],
     plan: Plan,
     keep: Collection[str],
+    *,
     tails: Sequence[Tails] | None = None,
 ) -> Dataset:
     """Return the data set of some sites, whose (training, test) `rows` it holds, with their own

@@ -100,7 +100,7 @@ def _has_far_cell(site: Site, rows: Rows) -> Array:
     """Return which rows [m] have a far value in a feature, which may explain their label."""
     is_far = np.zeros(len(rows), dtype=bool)
     for column in site.features[:MOST_COLUMNS]:
-        if column.kind == "number" and column.name not in site.identifiers:
-            if (scale := scale_of(column.values[site.train])) is not None:
-                is_far |= np.abs(column.values[rows] - scale.centre) > CLIP * scale.scale
+        is_number = column.kind == "number" and column.name not in site.identifiers
+        if is_number and (scale := scale_of(column.values[site.train])) is not None:
+            is_far |= np.abs(column.values[rows] - scale.centre) > CLIP * scale.scale
     return is_far

@@ -401,7 +401,7 @@ class TableData(LocalData):
         if not complete and (self._apart or not self.reading.dealt):
             keep = (*self.roles.keep, *self.roles.categorical)
             tails = [*map(self._tails_of, self.sites)] if self.plan.adaptive else None
-            dataset = with_own_encodings(dataset, sites, sides, self.plan, keep, tails)
+            dataset = with_own_encodings(dataset, sites, sides, self.plan, keep, tails=tails)
         # The export of a model under [privacy] is private, and must hold nothing else of the rows.
         ranges = not self.plan.privacy.enabled
         tables = []

@@ -13,7 +13,7 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import WIDEST, OwnEncoding
 from peer.learning.blend.bounds import Bounds
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
-from peer.learning.blend.estimators import Estimator, scores_of
+from peer.learning.blend.estimators import Bent, Estimator, Linear, scores_of
 from peer.learning.blend.logarithm import LINK, Exponential
 from peer.learning.blend.margins import Margins
 from peer.learning.blend.networks import Network, Networks
@@ -79,8 +79,7 @@ class Blend:
                 scores = scores_of(part, inputs)
             scores = scores if own is None else own.in_shared_scale(scores)
             mean = mean + self.weights[name] * scores
-        is_bounded = self.least is not None or self.most is not None
-        return mean.clip(self.least, self.most) if is_bounded else mean
+        return mean.clip(*Bounds(self.least, self.most).ends)
 
     def tensors(self, networks: NetworksOf) -> LocalState:
         """Return all tensors by name: final/blend/PART.share and final/blend/PART/TENSOR, and
@@ -124,9 +123,10 @@ class Blend:
                 parts[name] = Network.of(arrays, manifest) if arrays or apart else None
                 continue
             link = arrays.pop(LINK, None)
-            if arrays.keys() != signature(entry.model).parameters.keys() or len(shape) != 1:
+            kind = Bent if entry.model is Linear and "knot" in arrays else entry.model
+            if arrays.keys() != signature(kind).parameters.keys() or len(shape) != 1:
                 raise ValueError(f"the tensors of the part {name} are not those of one")
-            estimator = entry.model(**arrays)
+            estimator: Estimator = kind(**arrays)
             parts[name] = estimator = estimator if link is None else Exponential(estimator, link)
             estimator.check(shape[0] if apart is None else apart.width, k)
         margins = Margins.of(within(INTERVAL, tensors), shape)

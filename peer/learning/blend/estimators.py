@@ -17,7 +17,7 @@ from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.extra_trees import grow_trees
 from peer.learning.blend.logarithm import Exponential, LogLabels
-from peer.learning.blend.selection import chosen_inputs
+from peer.learning.blend.selection import chosen_bends, chosen_inputs
 from peer.learning.training.scoring import class_weights
 from peer.plan import Plan
 
@@ -64,6 +64,31 @@ class Linear(NamedTuple):
         """Raise ValueError unless it is a model of so many inputs and outputs."""
         if (self.weight.shape, self.bias.shape) != ((inputs, k), (k,)):
             raise ValueError("a linear model of another shape")
+
+
+class Bent(NamedTuple):
+    """A ridge regression with bends. To the model of `weight` and `bias` it adds the terms
+    |x[feature] - knot|, both [bends], times their `slope` [bends, 1]."""
+
+    weight: Any
+    bias: Any
+    feature: Any
+    knot: Any
+    slope: Any
+
+    def scores(self, x: Any, xp: Any) -> Any:
+        """Return the numbers [m, 1] of inputs [m, inputs]; `xp` is numpy or torch."""
+        return x @ self.weight + self.bias + xp.abs(x[:, self.feature] - self.knot) @ self.slope
+
+    def check(self, inputs: int, k: int) -> None:
+        """Raise ValueError unless it is a model of so many inputs and of one number."""
+        Linear(self.weight, self.bias).check(inputs, k)
+        feature, bends = self.feature, self.feature.size
+        shapes = feature.shape, self.knot.shape, self.slope.shape, k
+        if not bends or shapes != ((bends,), (bends,), (bends, 1), 1):
+            raise ValueError("bends of another shape")
+        if feature.dtype.kind != "i" or feature.min() < 0 or feature.max() >= inputs:
+            raise ValueError("bends whose features lead nowhere")
 
 
 class Forest(NamedTuple):
@@ -188,7 +213,7 @@ def fit_mean(plan: Plan, _index: int, data: PeerData) -> Linear:
 @_quietly()
 def fit_linear(plan: Plan, _index: int, data: PeerData) -> Estimator:
     """Return the linear model of the training rows. Under an adaptive plan it may leave out idle
-    inputs, and it learns the label's logarithm where the encoding has that."""
+    inputs and have bends, and it learns the label's logarithm where the encoding has that."""
     if data.train_y.dtype.kind != "f":
         return _logistic(plan, data)
     if (logs := LogLabels.of(data)) is None:
@@ -198,23 +223,31 @@ def fit_linear(plan: Plan, _index: int, data: PeerData) -> Estimator:
     return Exponential(model, logs.link(z, z - scores_of(model, data.train_x)[:, 0]))
 
 
-def _inputs_in_use(plan: Plan, x: Array, y: Array) -> Array | slice:
+def _inputs_in_use(plan: Plan, x: Array, y: Array) -> Array:
     chosen = chosen_inputs(x, y) if plan.adaptive else None
-    return slice(None) if chosen is None else chosen
+    return np.arange(x.shape[1]) if chosen is None else chosen
 
 
-def _ridge(plan: Plan, x: Array, y: Array) -> Linear:
+def _ridge(plan: Plan, x: Array, y: Array) -> Linear | Bent:
     """Return the ridge regression whose penalty is chosen by leaving one row out."""
     from sklearn.linear_model import RidgeCV
 
     weight = np.zeros((x.shape[1], 1))
-    bias = np.full(1, y[0], dtype=np.float64)
-    if np.ptp(y):
-        used = _inputs_in_use(plan, x, y[:, None])
-        ridge = RidgeCV(np.logspace(-2, 4, 13)).fit(x[:, used].astype(np.float64), y)
-        weight[used, 0] = ridge.coef_
-        bias[0] = ridge.intercept_
-    return Linear(weight, bias)
+    if not np.ptp(y):
+        return Linear(weight, np.full(1, y[0], dtype=np.float64))
+    used = _inputs_in_use(plan, x, y[:, None])
+    bends = chosen_bends(x, y, used) if plan.adaptive else None
+    if bends is None:
+        terms = x.take(used, axis=1)
+    else:
+        used = np.union1d(used, bends.feature)
+        terms = np.hstack([x[:, used], bends.terms(x)])
+    ridge = RidgeCV(np.logspace(-2, 4, 13)).fit(terms.astype(np.float64), y)
+    weight[used, 0] = ridge.coef_[: len(used)]
+    bias = np.full(1, ridge.intercept_, dtype=np.float64)
+    if bends is None:
+        return Linear(weight, bias)
+    return Bent(weight, bias, *bends, ridge.coef_[len(used) :, None].copy())
 
 
 def _logistic(plan: Plan, data: PeerData) -> Linear:
@@ -229,8 +262,8 @@ def _logistic(plan: Plan, data: PeerData) -> Linear:
         fitted = seen[1:] if len(seen) == 2 else seen  # of two classes, the first has the logit 0
         used = _inputs_in_use(plan, x, (y[:, None] == fitted).astype(np.float64))
         model = LogisticRegression(max_iter=300)
-        model.fit(x[:, used], y, sample_weight=row_weights(plan, data))
-        weight[np.ix_(np.arange(len(weight))[used], fitted)] = model.coef_.T
+        model.fit(x.take(used, axis=1), y, sample_weight=row_weights(plan, data))
+        weight[np.ix_(used, fitted)] = model.coef_.T
         bias[fitted] = model.intercept_
     return Linear(weight, bias)
 

@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 TUNING_RATE = 0.3
 """[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
 _RANKING_SHARE = 0.1
-"""[choice] The common model's weight at a site that has seen one class only."""
+"""[choice] The weight of the federation's model at a site that has seen one class only."""
 
 
 def is_table(shape: tuple[int, ...], task: Task, *, text: bool) -> bool:
@@ -225,9 +225,12 @@ class Finishing(Wrapper):
         has learned from all training rows."""
         own, pooled = self.progress.summary, advice.pooled
         assert own is not None
-        if self._classifies and self._summed and not np.ptp(self._data.train_y):
+        if self._classifies and self._is_table and not np.ptp(self._data.train_y):
             # Rows of one class cannot tell that a model ranks well, and would choose a constant.
-            return {MEAN: 1 - _RANKING_SHARE, self._summed.names[-2]: _RANKING_SHARE}
+            if self._summed is not None:
+                return {MEAN: 1 - _RANKING_SHARE, self._summed.names[-2]: _RANKING_SHARE}
+            if self._plan.adaptive and not (advice.own_only or self._plan.final.single_network):
+                return {MEAN: 1 - _RANKING_SHARE, FEDERATED: _RANKING_SHARE}
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
         mean, noisy = {}, bool(self._plan.epsilon)

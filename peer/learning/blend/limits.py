@@ -37,8 +37,8 @@ def warn_of_limits(plan: Plan, inputs: int, outputs: int, rows: int, *, pretrain
         return
     if not can_fit(inputs, outputs):
         warn_once(
-            f"{inputs:,} inputs times {outputs:,} classes are over the limit of {MOST_WEIGHTS:,}, so "
-            f"there are no models from sums; merge classes (#recode), or {fewer}"
+            f"{inputs:,} inputs times {outputs:,} classes are over the limit of {MOST_WEIGHTS:,}, "
+            f"so there are no models from sums; merge classes (#recode), or {fewer}"
         )
         return
     most_classes = MOST_CLASSES_ADAPTED if plan.adaptive and not plan.epsilon else MOST_CLASSES

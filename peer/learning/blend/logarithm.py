@@ -13,7 +13,7 @@ from peer.data.dataset.partition import PeerData
 
 LINK = "link"
 """The name of an `Exponential`'s own tensor."""
-_HEADROOM = 3.0
+_HEADROOM = 2.0
 """[choice] No prediction is over e to this power times the site's largest training label."""
 
 
@@ -26,7 +26,7 @@ class Exponential:
     link: Any
 
     def _asdict(self) -> dict[str, Any]:
-        return self.inner._asdict() | {LINK: self.link}
+        return {**self.inner._asdict(), LINK: self.link}
 
     def scores(self, x: Any, xp: Any) -> Any:
         """Return standardised numbers [m, 1] of inputs [m, inputs]; `xp` is numpy or torch."""
@@ -49,8 +49,9 @@ class LogLabels(NamedTuple):
 
     @classmethod
     def of(cls, data: PeerData) -> Self | None:
-        """Return how the labels of the data are learned; None if their encoding takes no logarithm."""
-        logs, target = data.encoding and data.encoding.log_target, data.target
+        """Return how the data's labels are learned; None if the encoding takes no logarithm."""
+        logs = None if data.encoding is None else data.encoding.log_target
+        target = data.target
         if logs is None or target is None or data.train_y.dtype.kind != "f":
             return None
         floor = -(logs.shift + target.centre) / target.scale
@@ -62,7 +63,7 @@ class LogLabels(NamedTuple):
         return np.asarray(((logarithm - self.centre) / self.scale).clip(-6, 16), np.float32)
 
     def link(self, z: Array, residuals: Array) -> Array:
-        """Return the link [4] of a model that has these `residuals` [n], where the labels are z [m].
+        """Return the link [4] of a model with these `residuals` [n], where the labels are z [m].
 
         The exponential of a mean logarithm is too low for a mean. The residuals tell by how much
         (N. Duan, "Smearing estimate: a nonparametric retransformation method", 1983).

@@ -100,10 +100,13 @@ def _sparse(problem: _Problem, gram: Numbers) -> Program[_Solution]:
     varies = gram.diagonal() > 0
     for _ in range(_SELECTIONS):
         scores = np.square(best.gradient).sum(axis=1) / np.abs(hessian.diagonal())
-        idle = np.ma.median(np.ma.masked_array(scores, is_used | ~varies), axis=1).filled(np.inf)
+        is_open = varies & ~is_used
+        if not is_open.any(axis=1).all():
+            break
+        idle = np.nanmedian(np.where(is_open, scores, np.nan), axis=1)
         # A squared normal score has the median 0.455, and the largest of n is about 2 ln n.
         is_new = scores > (idle / 0.455 * 2 * math.log(varies.sum()))[:, None]
-        is_new &= varies & ~is_used
+        is_new &= is_open
         if not is_new.any():
             break
         is_used |= is_new

@@ -95,7 +95,10 @@ def _columns(plan: Plan) -> str:
     if plan.has_noise or plan.encoding.columns or plan.start:
         return "the names of the columns and classes that it uses"
     names = "the names and kinds of its columns, and the names of its categories and classes"
-    return names if plan.by_sums else f"{names}; each column's rounded mean and spread"
+    if plan.by_sums:
+        return names
+    tails = ", also of its logarithm if it has a long tail, and whether to clip it" * plan.adaptive
+    return f"{names}; each column's rounded mean and spread{tails}"
 
 
 def _progress(plan: Plan) -> str:

@@ -16,7 +16,7 @@ from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.access import finishing_in
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
-from peer.learning.blend.estimators import Linear, fit_linear, scores_of
+from peer.learning.blend.estimators import Estimator, fit_linear, scores_of
 from peer.learning.build import prepare
 from peer.learning.training.scoring import class_weights
 from peer.learning.training.tasks import unscaled
@@ -100,7 +100,7 @@ def _tuned_linear(plan: Plan, dataset: Dataset) -> Array:
     """Return the scores of all test rows by a linear model of all training rows. Its penalty has
     the least squared error on three folds of them."""
 
-    def fitted(rows: Array, factor: float) -> Linear:
+    def fitted(rows: Array, factor: float) -> Estimator:
         x, y = dataset.train_x[rows] * factor, dataset.train_y[rows]
         data = PeerData(x, y, x[:0], y[:0], dataset.classes, dataset.shape, dataset.class_names)
         return fit_linear(plan, 0, data)

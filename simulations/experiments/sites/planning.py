@@ -38,6 +38,10 @@ STEPS = range(12, 101)
 """[choice] Every site takes as many steps in a round as the median site needs for an epoch."""
 TRAINING = TABLE_TRAINING | {"batch": BATCH}
 MOST_CLASSES = 1000
+_EARLY = (
+    "seed", "class_names", "table.", "model", "pretrained.", "lora.", "share", "epsilon", "adaptive"
+)  # fmt: skip
+"""The keys that decide how the tables are read."""
 
 
 class Planned(NamedTuple):
@@ -109,18 +113,7 @@ def plan_sites(
             "adaptive": True,
         }
     )  # fmt: skip
-    early: tuple[str, ...] = (
-        "seed",
-        "class_names",
-        "table.",
-        "model",
-        "pretrained.",
-        "lora.",
-        "share",
-        "epsilon",
-    )
-    early += ("adaptive",)
-    plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(early)})
+    plan = changed(plan, {key: value for key, value in changes.items() if key.startswith(_EARLY)})
     if plan.adapter is not None:
         raise UserError(
             "simulate sites compares heads on a frozen base, and has no baselines for LoRA",

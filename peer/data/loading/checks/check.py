@@ -107,10 +107,13 @@ def check_fit(
         notes += names.spelling_notes(spelled, name, listed, label=False)
     if classes is not None:
         notes += _class_notes(parts, roles.labels[0], encoding, classes, is_new=is_new)
+        for site, where, _, _ in parts:
+            notes += label.one_class_notes(where, roles.labels[0], site, classes)
     elif encoding.target is not None and len(roles.labels) == 1:
         for site, where, at, rows in (part for part in parts if len(part[3]) >= _TELLING):
             y, scale = site.labels.values[rows, 0], encoding.target
-            notes += unit_notes(where, at, roles.labels[0], y, scale, model=_FEDERATED)
+            logs = encoding.log_target
+            notes += unit_notes(where, at, roles.labels[0], y, scale, model=_FEDERATED, logs=logs)
     tell(notes)
 
 
@@ -170,7 +173,7 @@ def _number_notes(
             text += f"these are codes, add {recoding(name, (), ('1', '2'), ('0', '1'), site)}"
             text += f", or {mending_option('recode', (name, '2', '0'), site=site)} if 2 means no"
         return [Note("spellings", where, name, len(there), len(values), text)]
-    return unit_notes(where, site, name, values, wanted, model=model)
+    return unit_notes(where, site, name, values, wanted, model=model, logs=wanted.log)
 
 
 def _class_notes(
@@ -247,7 +250,7 @@ def check_cells(
     for column, values in zip(cells.columns[:MOST_COLUMNS], x.T, strict=False):
         found = []
         if (wanted := scales.get(column.name)) and wanted.kind == column.kind == "number":
-            limits = card.site and card.site.ranges.get(column.name)
+            limits = card.site.ranges.get(column.name) if card.site else None
             is_converted = name_key(wanted.name) in converted
             found = _unfit_notes(where, values, wanted, limits, is_converted=is_converted)
         notes += found or range_notes(

@@ -10,7 +10,7 @@ import numpy as np
 from peer.data.dataset.card import SiteTable
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.summary import FINE
-from peer.data.encoding.tails import Tails, are_apart
+from peer.data.encoding.tails import LONG, Tails, are_apart, skew_of
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted
 from peer.data.loading.checks.numbers import missing_codes
 from peer.data.loading.sites import Site
@@ -26,7 +26,7 @@ def clipping_notes(
     site: Site, encoding: Encoding, tails: Callable[[], Tails], *, is_adapted: bool
 ) -> Iterator[Note]:
     """Yield notes of a site's training values that the federation's encoding clips or rounds.
-    `tails` returns those of the site, and `is_adapted` says that the encoding has had their vote."""
+    `tails` returns those of the site, and `is_adapted` says that the encoding has heard them."""
     where = site.name or site.table.source
     for wanted in encoding.columns[:MOST_COLUMNS]:
         column = site.table.find(wanted.name)
@@ -54,7 +54,7 @@ def clipping_notes(
         text += f"such as {values[farthest]:.12g} in {site.table.unit} "
         text += f"{site.table.places[site.train[farthest]]}"
         is_known = ~np.isnan(values)
-        if are_apart(distances[is_known], is_clipped[is_known]):
+        if are_apart(distances[is_known], is_clipped[is_known]) and skew_of(known) < LONG:
             text += "; correct them if they are mistyped"
         elif (
             not is_adapted and wanted.clip is None and count > 1 and _are_real(column.name, tails())

@@ -15,7 +15,7 @@ from peer.data.dataset.units import CATEGORY, count_of, words_of
 from peer.data.encoding.columns import MANY, Rows
 from peer.data.loading.checks.notes import MOST_COLUMNS, SAMPLE, Note, quoted, sampled
 from peer.data.loading.checks.numbers import code_notes, is_dated
-from peer.data.loading.labels import MANY_CLASSES, RowLabels, bounds_hint
+from peer.data.loading.labels import MANY_CLASSES, Classes, RowLabels, bounds_hint
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.data.tables.cells import is_numeric
@@ -72,6 +72,19 @@ def kind_notes(where: str, column: Column, labels: RowLabels) -> Iterator[Note]:
     text = f"labels in {quoted(name)} are numbers that are learned {what}"
     count = int((~np.isnan(numbers))[present].sum()) if labels.names else len(present)
     yield Note("the label", where, name, count, len(present), text)
+
+
+def one_class_notes(where: str, name: str, site: Site, classes: Classes) -> list[Note]:
+    """Return a note if all training rows of a site are of one class."""
+    places = np.unique(site.labels.values[site.train])
+    numbers = np.unique(classes.numbers(site.labels.names)[places])
+    if len(numbers) != 1 or numbers[0] < 0 or len(site.train) < _ROWS_A_CLASS:
+        return []
+    only = str(numbers[0]) if classes.names is None else classes.names[numbers[0]]
+    text = f"training labels in {quoted(name)} are of the class {quoted(only)}, so this site's "
+    text += "model will answer that for every row; to tell the classes apart, take the model of "
+    text += "peer export --common, or choose a --threshold"
+    return [Note("the label", where, name, len(site.train), len(site.train), text)]
 
 
 def leak_notes(

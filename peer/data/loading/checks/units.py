@@ -15,7 +15,7 @@ from peer.data.encoding.tails import skew_of
 from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
 from peer.data.loading.checks.numbers import NEVER_ZERO, missing_codes
 from peer.data.sources.mending import mending_option
-from peer.plan.tables.data import ColumnEncoding, Scale
+from peer.plan.tables.data import ColumnEncoding, LogScale, Scale
 
 
 class _Units(NamedTuple):
@@ -51,11 +51,19 @@ _FEW = 10
 
 
 def unit_notes(
-    where: str, site: str, name: str, values: Array, scale: Scale, *, model: str
+    where: str,
+    site: str,
+    name: str,
+    values: Array,
+    scale: Scale,
+    *,
+    model: str,
+    logs: LogScale | None = None,
 ) -> list[Note]:
     """Return a note if values [m] seem to be in another unit than the `scale`, or lie far from it.
 
-    `site` is for the rule, and `model` names the model that has this scale.
+    `site` is for the rule, and `model` names the model that has this scale. `logs` is the scale
+    of the values' logarithms, if that model has one.
     """
     seen = values[sampled(np.arange(len(values)))].astype(np.float64)
     seen = seen[np.isfinite(seen)]
@@ -67,7 +75,7 @@ def unit_notes(
     # Codes for missing values would hide the unit of the others.
     seen = seen[~np.isin(seen, [*missing_codes(seen), *[0] * bool(NEVER_ZERO.search(name))])]
     far = np.abs(seen - scale.centre) > CLIP * scale.scale
-    if _fits_as_long_tail(seen, scale):
+    if _fits_as_long_tail(seen, scale, logs):
         return []
     own = Moments(float(seen.mean()), float(seen.std()))
     tiny = own.deviation < scale.scale / 50 and 0 < abs(own.mean) < abs(scale.centre) / 20
@@ -97,14 +105,14 @@ def unit_notes(
     return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} {text}")]
 
 
-def _fits_as_long_tail(values: Array, scale: Scale) -> bool:
+def _fits_as_long_tail(values: Array, scale: Scale, logs: LogScale | None) -> bool:
     """Tell whether values [m] span orders of magnitude, and may be like those of a scale. The mean
     of such values says little: it is that of the few largest."""
     positive = values[values > 0]
     if not skew_of(values) or (spread := float(np.log(positive).std())) < _ORDERS:
         return False
-    if isinstance(scale, ColumnEncoding) and scale.log is not None:
-        distance = abs(float(np.log(positive).mean()) - scale.log.centre)
+    if logs is not None:
+        distance = abs(float(np.log(positive).mean()) - logs.centre)
         return distance < max(math.log(20), spread) + 3 * spread / math.sqrt(len(positive))
     reach = scale.centre + scale.scale
     return bool(np.median(values) < reach and scale.centre < 30 * values.max())
