@@ -77,6 +77,7 @@ nav:
           - Data: reference/data/data.md
           - Table files: reference/data/tables.md
           - The check of the data: reference/data/checks.md
+          - Long tails and far values: reference/data/adaptive.md
           - Training and test rows: reference/data/splits.md
           - Tasks: reference/data/tasks.md
           - Models: reference/data/models.md

@@ -63,17 +63,17 @@ def bounds_of(y: Array, target: Scale | None) -> Bounds:
 
 
 def _least(y: Array, usual: list[float]) -> float | None:
-    """Return the lower bound of labels y [m]: one of the `usual` scores, or their least."""
+    """Return the lower bound of labels y [m]: their least, or one of the `usual` scores."""
     normal = NormalDist(y.mean(), y.std())
     lowest = float(y.min())
-    for score in usual:
-        is_reached = np.count_nonzero(y <= score + _rounding(score)) > 1
-        is_missed = len(y) * normal.cdf(score) >= (1 if is_reached else _MISSED)
-        if lowest >= score - _rounding(score) and is_missed:
-            return score + _rounding(score)
     # Whole numbers have ties at their lowest value anyway, but fewer than at the next.
     values, counts = np.unique(y, return_counts=True)
     is_piled = counts[0] >= max(_PILED, counts[1] / 2)
     if is_piled and len(y) * normal.cdf(lowest - (values[1] - lowest) / 2) >= _MISSED:
         return lowest + _rounding(lowest)
+    for score in usual:
+        is_reached = np.count_nonzero(y <= score + _rounding(score)) > 1
+        is_missed = len(y) * normal.cdf(score) >= (1 if is_reached else _MISSED)
+        if lowest >= score - _rounding(score) and is_missed:
+            return score + _rounding(score)
     return None

@@ -206,7 +206,7 @@ class Finishing(Wrapper):
             # A copy: it may become a part, and an engine writes the result over `model`.
             federated = self._networks.current(model.copy())
             made = cache(partial(self._candidate, federated=federated, track=OWN))
-            shares = self._shares(made, advice)
+            shares = self._shares_of_one_class(advice) or self._shares(made, advice)
             if NETWORK in shares:
                 self.alone.train(t + plan.training.fine_tune)
             blend = self._blend(made, shares)
@@ -220,17 +220,22 @@ class Finishing(Wrapper):
             self.alone.forget()
         return model
 
+    def _shares_of_one_class(self, advice: weights.Advice) -> dict[str, float]:
+        """Return the weights at a site whose table has one class; none at any other. Such rows
+        cannot tell that a model ranks well, and would choose a constant."""
+        if not (self._classifies and self._is_table) or np.ptp(self._data.train_y):
+            return {}
+        if self._summed is not None:
+            return {MEAN: 1 - _RANKING_SHARE, self._summed.names[-2]: _RANKING_SHARE}
+        if not self._plan.adaptive or advice.own_only or self._plan.final.single_network:
+            return {}
+        return {MEAN: 1 - _RANKING_SHARE, FEDERATED: _RANKING_SHARE}
+
     def _shares(self, made: Callable[[str], Blend], advice: weights.Advice) -> dict[str, float]:
         """Return the positive weights of the summary's candidates, by name. `made` returns one that
         has learned from all training rows."""
         own, pooled = self.progress.summary, advice.pooled
         assert own is not None
-        if self._classifies and self._is_table and not np.ptp(self._data.train_y):
-            # Rows of one class cannot tell that a model ranks well, and would choose a constant.
-            if self._summed is not None:
-                return {MEAN: 1 - _RANKING_SHARE, self._summed.names[-2]: _RANKING_SHARE}
-            if self._plan.adaptive and not (advice.own_only or self._plan.final.single_network):
-                return {MEAN: 1 - _RANKING_SHARE, FEDERATED: _RANKING_SHARE}
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
         mean, noisy = {}, bool(self._plan.epsilon)

@@ -23,6 +23,8 @@ _BAND_ROWS, _MOST_BANDS = 40, 6
 """[choice] The predictions are cut into bands of at least so many rows, each with its margins."""
 _CHANCE = 0.002
 """[choice] The width follows a prediction or an input if chance explains that less often."""
+_LEAST_SCORE = 2.5
+"""[choice] Standard errors by which an input must also raise the mean size of the errors."""
 _MOST_SLOPES, _REACH = 2, 3.0
 """[choice] So many inputs may widen an interval, each up to so many standard deviations."""
 
@@ -60,6 +62,9 @@ class Margins:
             bands = [np.arange(len(errors))]
         centres = np.array([predicted[band].mean() for band in bands])
         spreads = np.array([sizes[band].mean() for band in bands]).clip(1e-3 * sizes.mean() + 1e-30)
+        # In a long tail, a few rows make a band's mean. Relative errors let all of them count.
+        relative = sizes / _along(predicted, centres, spreads)
+        spreads *= np.array([relative[band].mean() for band in bands]).clip(0.5, 2)
         relative = sizes / _along(predicted, centres, spreads)
         slopes = _slopes_of(relative, x)
         if slopes is None and len(bands) == 1:
@@ -72,10 +77,13 @@ class Margins:
         table = []
         for band, centre, spread in zip(bands, centres, spreads, strict=True):
             own = np.percentile(relative[band], percents, method="weibull")
-            # A band has too few rows for the highest levels.
-            is_told = percents * (len(band) + 1) <= 100 * len(band)
-            table.append([centre, *(spread * np.where(is_told, own, np.maximum(own, overall)))])
-        return cls(margins, np.array(table, np.float32), slopes)
+            # A band's few rows often miss the large errors that the others have shown.
+            table.append([centre, *(spread * np.maximum(own, overall))])
+        found = np.array(table, np.float32)
+        if spreads[-1] > spreads[0]:
+            # [choice] The last band is extrapolated, so its margins get a standard error more.
+            found[-1, 1:] *= 1 + 0.75 / np.sqrt(len(bands[-1]))
+        return cls(margins, found, slopes)
 
     def at(self, place: int, predicted: Array, x: Array | None) -> Array:
         """Return the margins [m] of the level `PERCENTS[place]`, for predictions [m] of the inputs
@@ -144,12 +152,14 @@ def _slopes_of(relative: Array, x: Array) -> Array | None:
         rest = relative * np.exp(-np.einsum("mi,i->m", centred, slopes))
         return np.asarray(rest / (rest.mean() or 1.0) - 1)
 
-    # This is a gamma regression, which takes in one input at a time by its score test.
+    # This is a gamma regression. Its own score test is weak, so the sizes' square roots choose.
     for _ in range(_MOST_SLOPES):
-        terms = centred * excess()[:, None]
-        scores = np.abs(terms.sum(axis=0)) / (np.sqrt(np.square(terms).sum(axis=0)) + 1e-12)
-        best = int((scores * is_telling).argmax())
-        if scores[best] < least or not is_telling[best]:
+        roots = np.sqrt(excess() + 1)
+        deviations = np.sqrt(np.square(centred).sum(axis=0)) * roots.std() + 1e-12
+        scores = is_telling * np.abs(np.einsum("mi,m->i", centred, roots)) / deviations
+        best = int(scores.argmax())
+        terms = centred[:, best] * excess()
+        if scores[best] < least or terms.sum() ** 2 < _LEAST_SCORE**2 * np.square(terms).sum():
             break
         for _ in range(5):
             step = (centred[:, best] * excess()).sum() / np.square(centred[:, best]).sum()

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
-from panmesh import Peer, PeerSettings
+from panmesh import Peer, PeerSettings, load_model
 from peer.base.audit import read_audit
 from peer.data.encoding.summary import merge
 from peer.data.loading.loading import read_data
@@ -226,3 +226,26 @@ async def test_a_floor_refuses_a_plan_before_anything_leaves_and_is_remembered(t
         with pytest.raises(UserError, match="adds no noise, and this device allows at most"):
             await made.peer("site", data=data, share="models", epsilon=2)
     assert {own.kind for own in read_audit(tmp_path / "site")[0]} == {"handshake", "presence"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("share", ["models", "sums"])
+def test_live_peers_adapt_to_tails_as_the_laboratory_does(share, tmp_path):
+    for i in range(3):
+        table = frame(i, 120)
+        table.assign(
+            a=np.exp(3 * table.a), b=table.b + 1e9, y=np.exp(table.a + table.y / 2)
+        ).to_csv(tmp_path / f"{i}.csv", index=False)
+    data = str(tmp_path / "{}.csv")
+    plan = summed_plan(share=share, adaptive=True, partition={"kind": "sites", "names": [*"012"]})
+    spec = "table:" + "|".join(map(data.format, range(3)))
+    with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
+        run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
+    for i, result in enumerate(federate(plan, tmp_path, data)):
+        model = load_model(result.state)
+        encoding = model.card.encoding
+        assert encoding.columns[0].log and encoding.log_target and encoding.double
+        expected = load_file(tmp_path / f"laboratory/models/peer-{i:03}.safetensors")
+        blend = {name: own for name, own in expected.items() if name.startswith("final/")}
+        assert any(name.endswith("/link") for name in blend)
+        np.testing.assert_equal({name: model.arrays[name] for name in blend}, blend)
