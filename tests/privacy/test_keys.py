@@ -15,7 +15,7 @@ def test_every_key_is_classified():
     assert KEYS.keys() == EFFECTS.keys(), "say in peer/plan/safety.py what the key can do"
     # Each of these makes an input of one cell alone. A new one must, too.
     of_one_cell = {"name", "kind", "categories", "centre", "scale", "fill", "indicator", "optional"}
-    assert ColumnEncoding.model_fields.keys() == of_one_cell
+    assert ColumnEncoding.model_fields.keys() == of_one_cell | {"clip", "log"}
 
 
 def test_a_key_that_nobody_has_classified_is_refused():

@@ -39,10 +39,11 @@ _PENALTIES = np.logspace(-2, 4, 7)
 
 class Tails(NamedTuple):
     """The `columns` that have far values or a long tail, and the `label` if its logarithm is to be
-    learned."""
+    learned. `harmed` names the columns whose effect a plain clipped input would clearly miss."""
 
     columns: tuple[Tail, ...] = ()
     label: Logs | None = None
+    harmed: tuple[str, ...] = ()
 
 
 class _Fit(NamedTuple):
@@ -51,6 +52,11 @@ class _Fit(NamedTuple):
 
     weights: Numbers
     residuals: Numbers
+
+    @property
+    def error(self) -> float:
+        """The sum of the squared residuals."""
+        return float(np.square(self.residuals).sum())
 
 
 class _Candidate(NamedTuple):
@@ -118,14 +124,31 @@ def tails_of(cells: Numbers, encoding: Encoding, labels: npt.NDArray[np.generic]
         y = (labels[:, None] == usual).astype(np.float64)
     fit = _ridge(x, y)
     found = []
+    harmed = []
     for candidate in candidates:
         inputs = [candidate.place]
         if candidate.name in log_places:
             inputs.append(log_places[candidate.name])
         # What the other columns leave for this one to explain.
         rest = fit.residuals + x[:, inputs] @ fit.weights[inputs]
-        found.append(_tail(candidate, rest))
-    return Tails(tuple(tail for tail in found if tail != Tail(tail.name)), label_logs)
+        if (tail := _tail(candidate, rest)) != Tail(tail.name):
+            found.append(tail)
+        if _is_harmed(candidate, rest):
+            harmed.append(candidate.name)
+    if harmed:  # of two columns that repeat each other, each may seem needed to undo the other
+        plain = _ridge(x[:, : x.shape[1] - len(log_places)], y)
+        unclipped = _ridge(_unclipped(x, candidates), y)
+        if plain.error < 1.05 * min(fit.error, unclipped.error):
+            harmed = []
+    return Tails(tuple(found), label_logs, tuple(harmed))
+
+
+def _unclipped(x: Numbers, candidates: Sequence[_Candidate]) -> Numbers:
+    """Return the inputs x [m, inputs] with the far values of the candidates."""
+    wide = x.copy()
+    for candidate in candidates:
+        wide[:, candidate.place] = candidate.wide
+    return wide
 
 
 def _candidate(column: ColumnEncoding, place: int, values: Numbers) -> _Candidate | None:
@@ -171,6 +194,14 @@ def _tail(candidate: _Candidate, rest: Numbers) -> Tail:
     return Tail(candidate.name, "real", logs)
 
 
+def _is_harmed(candidate: _Candidate, rest: Numbers) -> bool:
+    """Tell whether a column explains the `rest` [m, k] clearly worse if it is only clipped."""
+    logged = [] if candidate.logged is None else [candidate.logged]
+    least = _error([candidate.wide, *logged], rest)
+    clipped = _error([candidate.wide.clip(-CLIP, CLIP)], rest)
+    return clipped > least * (1.05 + 2 * _EVIDENCE / len(rest))
+
+
 def are_apart(distances: Numbers, is_far: npt.NDArray[np.bool_]) -> bool:
     """Tell whether the far ones of a column's `distances` [m] from its centre, in standard
     deviations, lie well apart from the others. In a column that is mostly 0, none do."""
@@ -199,7 +230,7 @@ def _ridge(x: Numbers, y: Numbers) -> _Fit:
         residuals = (centred - (left * kept) @ projected) / (1 - leverage).clip(1e-9)[:, None]
         weights = (right.T * (sizes / (sizes**2 + penalty))) @ projected
         fits.append(_Fit(weights, residuals))
-    return min(fits, key=lambda fit: np.square(fit.residuals).sum())
+    return min(fits, key=lambda fit: fit.error)
 
 
 def _logarithm_fits(
@@ -215,9 +246,7 @@ def _logarithm_fits(
     smearing = np.exp(residuals - residuals.mean()).mean()
     by_log = np.exp(np.minimum(logged - residuals, logged.max())) * smearing
 
-    wide = x.copy()
-    for candidate in candidates:
-        wide[:, candidate.place] = candidate.wide
+    wide = _unclipped(x, candidates)
     plain = [_ridge(inputs, labels[:, None]).residuals[:, 0] for inputs in (x, wide)]
     # A few rows have most of the squared error. Poisson's weights let the others count, too.
     weights = 1 / (by_log + np.median(by_log))

@@ -31,7 +31,7 @@ from peer.data.loading.advice import warn_of_lost_values
 from peer.data.loading.by_row.classes import planned_classes, planned_labels
 from peer.data.loading.by_row.split import check_no_row_numbers, input_keys
 from peer.data.loading.checks.check import check_fit, check_tables
-from peer.data.loading.checks.clipping import clipping_notes
+from peer.data.loading.checks.clipping import clipping_notes, without_repeats
 from peer.data.loading.checks.notes import Note, tell
 from peer.data.loading.checks.numbers import is_dated
 from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_labels, respelling_hint
@@ -295,7 +295,7 @@ class TableData(LocalData):
         for site in self.sites:
             tails = partial(self._tails_of, site)
             notes += clipping_notes(site, encoding, tails, is_adapted=is_adapted)
-        tell(notes)
+        tell(without_repeats(notes))
         return self._dataset(encoding, classes, lacking=lacking)
 
     def _scales_exactly(self, encoding: Encoding) -> bool:

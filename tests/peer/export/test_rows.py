@@ -45,7 +45,7 @@ def test_codes_count_as_their_value_labels(state):
 
 @pytest.mark.parametrize("cell", [3, 0.5, -1, "maybe"])
 def test_an_unknown_answer_is_refused(state, cell):
-    with pytest.raises(UserError, match="row 2: .* 'smoker' is neither yes nor no") as refusal:
+    with pytest.raises(UserError, match=r"row 2: .* 'smoker' is neither yes nor no") as refusal:
         load_model(state).predict([ROW, ROW | {"smoker": cell}])
     assert "2 for No" in refusal.value.hint
 

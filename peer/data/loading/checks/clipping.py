@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
@@ -18,6 +19,8 @@ from peer.data.sources.mending import mending_option
 from peer.plan.tables.data import ColumnEncoding, Encoding
 
 _ADAPT = "a new model keeps them if its plan has adaptive = true, and neither noise nor [encoding]"
+_CLIPPED = "clipped values"
+_MISTYPED = "; correct them if they are mistyped"
 _FEW = 0.05
 """Where a larger share of a column is clipped, the site differs as a whole: see `unit_notes`."""
 
@@ -55,18 +58,30 @@ def clipping_notes(
         text += f"{site.table.places[site.train[farthest]]}"
         is_known = ~np.isnan(values)
         if are_apart(distances[is_known], is_clipped[is_known]) and skew_of(known) < LONG:
-            text += "; correct them if they are mistyped"
-        elif (
-            not is_adapted and wanted.clip is None and count > 1 and _are_real(column.name, tails())
-        ):
-            text += f"; {_ADAPT}"
+            text += _MISTYPED
+        elif not is_adapted and wanted.clip is None and column.name in tails().harmed:
+            text += f", although the label follows them; {_ADAPT}"
         else:
             continue
-        yield Note("clipped values", where, wanted.name, count, len(values), text)
+        yield Note(_CLIPPED, where, wanted.name, count, len(values), text)
 
 
-def _are_real(name: str, tails: Tails) -> bool:
-    return any(tail.name == name and tail.reach == "real" for tail in tails.columns)
+def without_repeats(notes: Sequence[Note]) -> list[Note]:
+    """Return the notes, but only the first on a column that is clipped at three sites or more.
+    Values that so many sites have are no typing errors."""
+    sites = Counter(note.column for note in notes if note.kind == _CLIPPED)
+    kept = []
+    told = set()
+    for note in notes:
+        if note.kind != _CLIPPED or sites[note.column] < 3:
+            kept.append(note)
+        elif note.column not in told:
+            told.add(note.column)
+            text = note.text.removesuffix(_MISTYPED)
+            others = f"; {sites[note.column] - 1} other sites have such values, too"
+            remedy = "; a clip in the plan's [encoding] keeps them" * (text != note.text)
+            kept.append(note._replace(text=text + others + remedy))
+    return kept
 
 
 def _rounded(values: Array, scale: ColumnEncoding) -> int:

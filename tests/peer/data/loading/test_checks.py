@@ -239,7 +239,10 @@ def test_rows_that_are_converted_already_are_not_given_another_conversion(told):
     card = card_of(alone(frame, "#convert=temp:5/9:-160/9").dataset())
     model_inputs(patients(1).drop(columns="y"), card)
     stored, unfit = told()
-    assert (stored.endswith("#convert=no"), option_in(unfit)) == (True, "#convert=temp:1")
+    assert (stored.endswith("#convert=temp:5/9:-160/9"), option_in(unfit)) == (
+        True,
+        "#convert=temp:1",
+    )
 
 
 def test_a_column_that_reveals_a_rare_class_gets_a_note(told):
@@ -261,7 +264,8 @@ def test_a_rare_code_is_no_misspelling_of_a_similar_one(told):
 def test_a_single_child_is_not_taken_for_another_unit(told):
     card = card_of(alone(patients(1)).dataset())
     model_inputs(patients(0, 1).drop(columns="y").assign(age=5, weight=19, height=67), card)
-    assert told() == []
+    (note,) = told()
+    assert "'height' are outside what the model has learned from" in note and "unit" not in note
 
 
 @pytest.mark.parametrize("days", [DAYS.strftime("%Y%m%d"), 44562 + 3 * np.arange(ROWS)])

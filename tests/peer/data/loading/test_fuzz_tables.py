@@ -25,6 +25,7 @@ from peer.data.sources.spec import encoded
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.export.prediction import Given, read_inputs
+from peer.export.rows import any_rows
 from peer.plan import Plan
 from tests.support import tables as support
 
@@ -210,9 +211,10 @@ def check_csv(table: Table) -> None:
 def predicted(path: Path, spec: str, samples: Samples, separator: str | None = None) -> None:
     """Assert that a table is read for prediction as it was for training."""
     data = read_data(spec, Plan(n=2, model="custom"), dealt=True)
-    again = read_inputs(
-        path, support.card_of(data.dataset()), Given(dialect=Dialect(separator=separator))
-    )
+    with any_rows():
+        again = read_inputs(
+            path, support.card_of(data.dataset()), Given(dialect=Dialect(separator=separator))
+        )
     assert np.isfinite(again).all()
     np.testing.assert_array_equal(again[data.sites[0].labels.present], samples.train[0])
 
