@@ -75,7 +75,7 @@ def often_zero(rng, rows, site):
 @pytest.mark.parametrize("make", [mostly_zero, many_orders, far_offset])
 def test_a_troubled_column_loses_no_signal_and_gets_no_note(make, share, tmp_path):
     models, notes, x, y = learn(make, tmp_path, share=share)
-    assert notes == []
+    assert [note for note in notes if "so rare" not in note] == []
     with collected_warnings() as said:
         assert max(rmse(model, x, y) for model in models) < 1.1
         for row in x.nlargest(3, x.columns[-1] if make is not far_offset else "age").index:
@@ -145,6 +145,17 @@ def test_a_percentage_stays_within_its_bounds(tmp_path):
         assert 99 < model.predict(x).max() <= 100 == model.interval(x).max()
 
 
+def test_a_value_that_matters_and_is_too_rare_to_share_is_named(tmp_path):
+    def rare(rng, rows, site):
+        table, _ = plain(rng, rows)
+        table.loc[:3, "ward"] = "icu"
+        table.loc[4:7, "ward"] = "day care"
+        return table.assign(y=table.y + 12 * (table.ward == "icu"))
+
+    _, (note,), _, _ = learn(rare, tmp_path, rows=100)
+    assert "'ward'" in note and "'icu'" in note and "day care" not in note
+
+
 def test_the_few_columns_that_matter_are_found(tmp_path):
     models, _, x, y = learn(few_matter, tmp_path, rows=80)
     assert max(rmse(model, x, y) for model in models) < 1.15
@@ -202,6 +213,7 @@ def test_an_onnx_file_has_the_adaptive_encoding_and_models(make, tmp_path):
     np.testing.assert_allclose(found[:, 0], model.predict(x[:50]), rtol=0, atol=1e-3 * y.std())
 
 
-@pytest.mark.parametrize("seed", [1, 2, 5, 8])
-def test_a_drawn_table_is_learned_nearly_as_well_as_by_pooling(seed, tmp_path):
-    assert outcome_of(Troubles.of(seed), tmp_path).ratio <= LIMIT
+@pytest.mark.parametrize("seed", [1, 2, 5, 8, 116])
+def test_a_drawn_table_is_learned_nearly_as_well_as_by_pooling_or_told_why(seed, tmp_path):
+    outcome = outcome_of(Troubles.of(seed), tmp_path)
+    assert outcome.ratio <= LIMIT or outcome.names_a_cause

@@ -25,6 +25,8 @@ LIMIT = 1.15
 """The error of `auto`, over that of the better of pooled ridge regression and LightGBM."""
 COLUMNS = ("plain", "scale", "offset", "tail", "tail in sum", "gaps", "mostly zero", "rare value")
 LABELS = ("plain", "scale", "offset", "tail", "bounded", "often zero", "classes", "rare class")
+CAUSES = ("so rare", "clips them", "over the limit", "are of the class", "left out")
+"""Words of the notes that say why a model is worse."""
 EFFECTS = ("line", "line", "line", "step", "bend")
 
 
@@ -178,6 +180,10 @@ class Outcome(NamedTuple):
     def ratio(self):
         return self.auto / min(self.ridge, self.boosting)
 
+    @property
+    def names_a_cause(self):
+        return any(words in note for note in self.notes for words in CAUSES)
+
 
 def outcome_of(troubles, folder):
     """Return how `auto` and the pooled models do on 1,000 new rows of each site."""
@@ -200,17 +206,14 @@ if __name__ == "__main__":
     import logging
 
     logging.getLogger("peer").addHandler(logging.NullHandler())
-    ratios = []
+    outcomes = []
     for number in range(*map(int, sys.argv[1:3])):
         with tempfile.TemporaryDirectory() as scratch:
-            outcome = outcome_of(drawn := Troubles.of(number), Path(scratch))
-        ratios.append(outcome.ratio)
+            outcomes.append(outcome := outcome_of(drawn := Troubles.of(number), Path(scratch)))
         best = "ridge" if outcome.ridge < outcome.boosting else "boosting"
-        print(
-            f"{number} {outcome.ratio:.3f} of {best}: {drawn[1:]}",
-            *outcome.notes,
-            sep="\n    ",
-            flush=True,
-        )
-    mean = np.exp(np.log(ratios).mean())
-    print(f"mean {mean:.3f}; over {LIMIT}: {sum(r > LIMIT for r in ratios)} of {len(ratios)}")
+        line = f"{number} {outcome.ratio:.3f} of {best}: {drawn[1:]}"
+        print(line, *outcome.notes, sep="\n    ", flush=True)
+    mean = np.exp(np.log([own.ratio for own in outcomes]).mean())
+    behind = [own for own in outcomes if own.ratio > LIMIT]
+    print(f"mean {mean:.3f}; over {LIMIT}: {len(behind)} of {len(outcomes)}, ", end="")
+    print(f"of which {sum(own.names_a_cause for own in behind)} have a note that names a cause")

@@ -15,6 +15,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.data.encoding.inputs import Layout, inputs_of
+from peer.data.encoding.ridge import ridge
 from peer.data.encoding.summarising import moments_of
 from peer.data.encoding.summary import CLIP, WIDE_CLIP, Logs, Tail
 from peer.plan.tables.data import ColumnEncoding, Encoding
@@ -34,7 +35,6 @@ _APART = 3.0
 _LOG_GAIN = 0.9
 """[choice] A label is learned by its logarithm if that leaves this share of the squared error."""
 _MOST_CLASSES = 8
-_PENALTIES = np.logspace(-2, 4, 7)
 
 
 class Tails(NamedTuple):
@@ -44,19 +44,6 @@ class Tails(NamedTuple):
     columns: tuple[Tail, ...] = ()
     label: Logs | None = None
     harmed: tuple[str, ...] = ()
-
-
-class _Fit(NamedTuple):
-    """A ridge regression: its `weights` [inputs, k], and the `residuals` [m, k] of each row when
-    that row is left out."""
-
-    weights: Numbers
-    residuals: Numbers
-
-    @property
-    def error(self) -> float:
-        """The sum of the squared residuals."""
-        return float(np.square(self.residuals).sum())
 
 
 class _Candidate(NamedTuple):
@@ -115,14 +102,8 @@ def tails_of(cells: Numbers, encoding: Encoding, labels: npt.NDArray[np.generic]
     if label_logs is not None and not _logarithm_fits(x, candidates, values, label_logs):
         label_logs = None
 
-    if label_logs is not None:
-        y = np.log(values + label_logs.as_scale().shift)[:, None]
-    elif is_number:
-        y = values[:, None]
-    else:
-        usual = np.argsort(-np.bincount(labels), kind="stable")[:_MOST_CLASSES]
-        y = (labels[:, None] == usual).astype(np.float64)
-    fit = _ridge(x, y)
+    y = _targets(labels, label_logs)
+    fit = ridge(x, y)
     found = []
     harmed = []
     for candidate in candidates:
@@ -136,11 +117,20 @@ def tails_of(cells: Numbers, encoding: Encoding, labels: npt.NDArray[np.generic]
         if _is_harmed(candidate, rest):
             harmed.append(candidate.name)
     if harmed:  # of two columns that repeat each other, each may seem needed to undo the other
-        plain = _ridge(x[:, : x.shape[1] - len(log_places)], y)
-        unclipped = _ridge(_unclipped(x, candidates), y)
+        plain = ridge(x[:, : x.shape[1] - len(log_places)], y)
+        unclipped = ridge(_unclipped(x, candidates), y)
         if plain.error < 1.05 * min(fit.error, unclipped.error):
             harmed = []
     return Tails(tuple(found), label_logs, tuple(harmed))
+
+
+def _targets(labels: npt.NDArray[np.generic], logs: Logs | None) -> Numbers:
+    """Return what a regression learns [m, k] of labels [m]: numbers, or marks of usual classes."""
+    if labels.dtype.kind != "f":
+        usual = np.argsort(-np.bincount(labels.astype(np.int64)), kind="stable")[:_MOST_CLASSES]
+        return np.asarray(labels[:, None] == usual, np.float64)
+    values = labels.astype(np.float64)[:, None]
+    return values if logs is None else np.log(values + logs.as_scale().shift)
 
 
 def _unclipped(x: Numbers, candidates: Sequence[_Candidate]) -> Numbers:
@@ -218,21 +208,6 @@ def _error(columns: Sequence[Numbers], y: Numbers) -> float:
     return float(np.square(centred - x @ np.linalg.lstsq(x, centred, rcond=None)[0]).sum())
 
 
-def _ridge(x: Numbers, y: Numbers) -> _Fit:
-    """Return the ridge regression of y [m, k] on x [m, inputs] whose penalty errs least."""
-    left, sizes, right = np.linalg.svd(x - x.mean(axis=0), full_matrices=False)
-    centred = y - y.mean(axis=0)
-    projected = left.T @ centred
-    fits = []
-    for penalty in _PENALTIES:
-        kept = sizes**2 / (sizes**2 + penalty)
-        leverage = np.square(left) @ kept + 1 / len(y)
-        residuals = (centred - (left * kept) @ projected) / (1 - leverage).clip(1e-9)[:, None]
-        weights = (right.T * (sizes / (sizes**2 + penalty))) @ projected
-        fits.append(_Fit(weights, residuals))
-    return min(fits, key=lambda fit: fit.error)
-
-
 def _logarithm_fits(
     x: Numbers, candidates: Sequence[_Candidate], labels: Numbers, logs: Logs
 ) -> bool:
@@ -242,12 +217,12 @@ def _logarithm_fits(
     """
     shift = logs.as_scale().shift
     logged = np.log(labels + shift)
-    residuals = _ridge(x, logged[:, None]).residuals[:, 0]
+    residuals = ridge(x, logged[:, None]).residuals[:, 0]
     smearing = np.exp(residuals - residuals.mean()).mean()
     by_log = np.exp(np.minimum(logged - residuals, logged.max())) * smearing
 
     wide = _unclipped(x, candidates)
-    plain = [_ridge(inputs, labels[:, None]).residuals[:, 0] for inputs in (x, wide)]
+    plain = [ridge(inputs, labels[:, None]).residuals[:, 0] for inputs in (x, wide)]
     # A few rows have most of the squared error. Poisson's weights let the others count, too.
     weights = 1 / (by_log + np.median(by_log))
     least = min(float(np.square(errors) @ weights) for errors in plain)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
+from typing import NamedTuple
 
 import numpy as np
 
@@ -28,20 +29,36 @@ _GAP = 6.0
 """[choice] A mistyped label is so many times as far from the median as any other."""
 
 
-def site_tails(site: Site, keep: Collection[str]) -> Tails:
-    """Return the tails of a site's training rows. Columns in `keep` are read as they are."""
+class Sample(NamedTuple):
+    """Training rows of a site: their `cells` [m, columns] by its own `encoding`, and their `labels`
+    [m], which are class numbers, or floats in the label's unit."""
+
+    cells: Array
+    encoding: Encoding
+    labels: Array
+
+
+def sample_of(site: Site, keep: Collection[str]) -> Sample | None:
+    """Return a sample of a site's training rows; None if it has too few, or no own encoding.
+    Columns in `keep` are read as they are."""
     features = [column for column in site.features if column.name not in site.identifiers]
     if len(site.train) < _LEAST_ROWS:
-        return Tails()
+        return None
     own = own_columns(site.table, features, site.train, Encoding(), keep)
     if own is None:
-        return Tails()
+        return None
     own = own.model_copy(update={"double": True})
     most = min(_MOST_ROWS, _MOST_CELLS // sum(map(width_of, own.columns)))
     rows = site.train[:: math.ceil(len(site.train) / most)]
     labels = site.labels.values[rows]
     labels = labels if site.labels.names else labels[:, 0].astype(np.float64)
-    return tails_of(cells_of(site.table, rows, own), own, labels)
+    return Sample(cells_of(site.table, rows, own), own, labels)
+
+
+def site_tails(site: Site, keep: Collection[str]) -> Tails:
+    """Return the tails of a site's training rows. Columns in `keep` are read as they are."""
+    sample = sample_of(site, keep)
+    return Tails() if sample is None else tails_of(*sample)
 
 
 def with_tails(own: Encoding, tails: Tails) -> Encoding:

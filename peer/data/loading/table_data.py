@@ -38,6 +38,7 @@ from peer.data.loading.labels import Classes, RowLabels, is_comparison, read_lab
 from peer.data.loading.lacking import lacking_columns
 from peer.data.loading.local_data import LocalData, Reading, scaled_target, statistics_of
 from peer.data.loading.own_inputs import with_own_encodings
+from peer.data.loading.rare_values import rare_value_notes
 from peer.data.loading.site_table import site_table_of
 from peer.data.loading.site_tails import site_tails, without_mistyped
 from peer.data.loading.sites import Site, file_names, groups_of
@@ -295,6 +296,9 @@ class TableData(LocalData):
         for site in self.sites:
             tails = partial(self._tails_of, site)
             notes += clipping_notes(site, encoding, tails, is_adapted=is_adapted)
+            if is_adapted and self.targets == "number":
+                keep = _names(site.table, (*self.roles.keep, *self.roles.categorical))
+                notes += rare_value_notes(site, keep, tails())
         tell(without_repeats(notes))
         return self._dataset(encoding, classes, lacking=lacking)
 

@@ -15,6 +15,8 @@ _MISSED = 4
 """[choice] A number bounds the labels if a normal distribution would have put so many beyond it."""
 _PILED = 5
 """[choice] Labels that must equal the least or the largest one, if it is no usual bound."""
+_CAPPED = 3
+"""[choice] Or else it must be so many times as frequent as the ten next values, as a cap is."""
 _USUAL_LEAST, _USUAL_MOST = (0.0,), (1.0, 100.0)
 
 
@@ -59,17 +61,25 @@ def bounds_of(y: Array, target: Scale | None) -> Bounds:
         for usual in (_USUAL_LEAST, _USUAL_MOST)
     )
     mirrored = _least(-y, [-score for score in usual_most])
-    return Bounds(_least(y, usual_least), None if mirrored is None else -mirrored)
+    least = _least(y, usual_least)
+    most = None if mirrored is None else -mirrored
+    (zero,) = usual_least
+    is_share = most is not None and np.isclose(most, usual_most, rtol=1e-5).any()
+    if least is None and is_share and y.min() >= zero - _rounding(zero):
+        least = zero + _rounding(zero)
+    return Bounds(least, most)
 
 
 def _least(y: Array, usual: list[float]) -> float | None:
     """Return the lower bound of labels y [m]: their least, or one of the `usual` scores."""
     normal = NormalDist(y.mean(), y.std())
     lowest = float(y.min())
-    # Whole numbers have ties at their lowest value anyway, but fewer than at the next.
     values, counts = np.unique(y, return_counts=True)
+    # Whole numbers have ties at their lowest value anyway, but fewer than at the next.
     is_piled = counts[0] >= max(_PILED, counts[1] / 2)
-    if is_piled and len(y) * normal.cdf(lowest - (values[1] - lowest) / 2) >= _MISSED:
+    is_cut = is_piled and len(y) * normal.cdf(lowest - (values[1] - lowest) / 2) >= _MISSED
+    is_capped = len(values) > 10 and counts[0] >= _CAPPED * counts[1:11].mean()
+    if is_cut or is_capped:
         return lowest + _rounding(lowest)
     for score in usual:
         is_reached = np.count_nonzero(y <= score + _rounding(score)) > 1

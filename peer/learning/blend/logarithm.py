@@ -13,8 +13,9 @@ from peer.data.dataset.partition import PeerData
 
 LINK = "link"
 """The name of an `Exponential`'s own tensor."""
-_HEADROOM = 2.0
-"""[choice] No prediction is over e to this power times the site's largest training label."""
+_HEADROOM, _USUAL_REACH = 0.2, 3.5
+"""[choice] A prediction's logarithm exceeds that of the site's largest label by so much at most, or
+else their mean by so many deviations. The exponential of a far input would be absurd."""
 
 
 @dataclass(frozen=True)
@@ -70,5 +71,6 @@ class LogLabels(NamedTuple):
         """
         centred = self.scale * (residuals - residuals.mean(dtype=np.float64))
         smearing = math.log(np.exp(centred.clip(max=10)).mean())
-        highest = self.scale * float(z.max()) + self.centre + _HEADROOM
+        reach = max(self.scale * float(z.max()) + _HEADROOM, self.scale * _USUAL_REACH)
+        highest = self.centre + reach
         return np.array([self.scale, self.centre + smearing, min(highest, 60.0), self.floor])

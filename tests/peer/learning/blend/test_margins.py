@@ -42,7 +42,12 @@ def test_the_hardest_and_the_easiest_rows_are_both_covered(kind):
 
 @pytest.mark.parametrize(
     ("low", "high", "expected"),
-    [(-np.inf, np.inf, (-np.inf, np.inf)), (-np.inf, 100, (-np.inf, 100)), (85, 97.5, (85, 97.5))],
+    [
+        (-np.inf, np.inf, (-np.inf, np.inf)),
+        (-np.inf, 100, (0, 100)),
+        (-np.inf, 108, (-np.inf, 108)),
+        (85, 97.5, (85, 97.5)),
+    ],
 )
 def test_a_bound_is_where_the_labels_pile_up(low, high, expected):
     labels = np.random.default_rng(0).normal(92, 8, 300).clip(low, high)
