@@ -43,7 +43,7 @@ from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose,
 from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
-from peer.export.rows import check_answers, check_filled, decoded
+from peer.export.rows import check_answers, check_filled, columns_of_rows, decoded
 from peer.export.stored_rules import notes_on
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
@@ -200,8 +200,7 @@ def _by_column(inputs: Any, card: ModelCard) -> Any:
     takes_rows = card.columns or (card.base is not None and card.base.columns)
     if not takes_rows or is_frame(inputs) or not all(isinstance(row, Mapping) for row in rows):
         return inputs
-    names = dict.fromkeys(name for row in rows for name in row)
-    return {name: [row.get(name) for row in rows] for name in names} or inputs
+    return columns_of_rows(rows, card) or inputs
 
 
 def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> Array:
@@ -334,9 +333,13 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     else:
         x[np.isinf(x)] = np.nan
         check_filled(x, table.where)
-        check_cells(table.source, x, used, card, lambda row: f"{table.unit} {table.places[row]}")
-    needed |= set(map(name_key, given.keep))
-    if features and (unknown := [name for name in names if name_key(name) not in needed]):
+        # A stored conversion is not applied to a column that has the federation's name.
+        applied = replace(card, dialect=table.dialect)
+        check_cells(table.source, x, used, applied, lambda row: f"{table.unit} {table.places[row]}")
+    taken = {column.name for name in features or () if (column := table.find(name))}
+    kept = set(map(name_key, given.keep))
+    unknown = [name for name in names if name not in taken and name_key(name) not in kept]
+    if features and unknown:
         warn_once(f"{table.source}: ignored {shown(unknown)}, which the model does not know")
     return x
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import printable, shown
+from peer.base.names import name_key, printable, shown
 from peer.data.dataset.card import ModelCard, SiteTable
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import as_numbers, category_name, distinct, is_yes_no, truth_of
@@ -29,6 +31,29 @@ def any_rows() -> Iterator[None]:
         yield
     finally:
         _takes_any.reset(token)
+
+
+def columns_of_rows(rows: Sequence[Mapping[Any, Any]], card: ModelCard) -> dict[Any, list[Any]]:
+    """Return rows as lists by column. Each row may spell a name in its own way, as it may alone.
+    Warns of a model's column that only some rows name."""
+    spellings: dict[str, list[Any]] = defaultdict(list)
+    for name in dict.fromkeys(name for row in rows for name in row):
+        spellings[name_key(str(name))].append(name)
+    taken = Counter(map(name_key, set(card.columns)))
+    columns = {}
+    for key, names in spellings.items():
+        given = [[name for name in names if name in row] for row in rows]
+        if taken[key] > 1 or max(map(len, given)) > 1:  # they are different columns
+            columns |= {name: [row.get(name) for row in rows] for name in names}
+            continue
+        pairs = zip(rows, given, strict=True)
+        columns[names[0]] = [row[own[0]] if own else None for row, own in pairs]
+        if taken[key] and [] in given:
+            warn_once(
+                f"the inputs, row {given.index([]) + 1} has no {printable(str(names[0]))!r}, which "
+                "counts as missing; write null or None for a value that is not known"
+            )
+    return columns
 
 
 def check_filled(cells: Array, where: Callable[[int], str]) -> None:
@@ -107,7 +132,7 @@ def _check_answer_cells(table: Table, column: Column, codes: Mapping[str, str]) 
 
 
 def _unknown_answer(where: str, name: str, cell: str, codes: Mapping[str, str]) -> UserError:
-    meanings = [f"{code} for {label}" for code, label in codes.items()]
+    meanings = [f"{code} for {label}" for code, label in codes.items() if label]
     option = mending_option("recode", (name, cell, "ANSWER"))
     return UserError(
         f"{where}: {printable(cell)!r} in column {printable(name)!r} is neither yes nor no",

@@ -122,6 +122,10 @@ def predict(
     paths = [*map(user_path, file or ())]
     if not (paths or text):
         raise UserError("there is nothing to predict", "name a file or a folder, or give --text")
+    if any("#" in path.name and not path.exists() for path in paths):
+        raise UserError(
+            "peer predict takes no options after a file's name", "give them as flags, as --convert"
+        )
     if out is not None and out.is_file() and any(p.exists() and out.samefile(p) for p in paths):
         raise UserError(f"--out {out} is the file to predict", "name another file")
     if out is not None and out.suffix.lower() in _NOT_WRITTEN:

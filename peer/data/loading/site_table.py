@@ -63,7 +63,7 @@ def _range_of(values: Array) -> tuple[float, float]:
     )
     if skew_of(seen) > SKEWED:
         # The next largest value of a long tail is a multiple of the last one.
-        high = max(high, most * min(most / float(np.median(seen[seen > 0])), 1e6) ** (2 * margin))
+        high = max(high, most * min(most / float(np.median(seen[seen > 0])), 1e6) ** (1.5 * margin))
     if least >= 0:
         low = max(low, 0.0)
     digits = 1 - math.floor(math.log10(most - least))

@@ -167,10 +167,28 @@ class _Typing:
             self.notes.append(f"{first} is read with a decimal comma; other columns have points")
         if not doubtful.any():
             return low
+        if option == "decimal":
+            word = word or self._mark_of_training(column, doubtful)
         word = word or self._known(option) or self._fallback(option)
         if word in (None, "ymd"):
             word = self._customary(column, found, doubtful)
         return np.where(doubtful, values[:, _WORDS[option].index(word)], low)
+
+    def _mark_of_training(self, column: Column, doubtful: Mask) -> str | None:
+        """Return the training file's decimal mark if another column contradicts it in rows that are
+        no file, and thus may come from several sources. A file keeps its own, with a note."""
+        trained = self.options.fallback.decimal
+        if trained is None or self._known("decimal") in (None, trained):
+            return None
+        here, there = self.options.dialect.separator, self.options.fallback.separator
+        if here is None:
+            return trained
+        if here == there:
+            self.notes.append(
+                f"{self._first(column, doubtful)} is read with a separator of thousands, as other "
+                f"columns suggest; add #decimal={trained} to read it as the training's file was"
+            )
+        return None
 
     def _fallback(self, option: str) -> str | None:
         here, there = self.options.dialect.separator, self.options.fallback.separator

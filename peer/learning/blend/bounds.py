@@ -17,7 +17,9 @@ _PILED = 5
 """[choice] Labels that must equal the least or the largest one, if it is no usual bound."""
 _CAPPED = 3
 """[choice] Or else it must be so many times as frequent as the ten next values, as a cap is."""
-_USUAL_LEAST, _USUAL_MOST = (0.0,), (1.0, 100.0)
+_MOST_STEPS = 11
+"""[choice] Labels of so few values are a scale, such as a rating from 0 to 10."""
+_USUAL_LEAST, _USUAL_MOST = (0.0,), (0.0, 1.0, 100.0)
 
 
 class Bounds(NamedTuple):
@@ -37,7 +39,7 @@ class Bounds(NamedTuple):
         found = []
         for end in self.ends:
             value = end * target.scale + target.centre
-            if math.isfinite(end):  # a stored bound lies just inside the round number that it is
+            if end and math.isfinite(end):  # a stored bound lies just inside its round number
                 value = round(value, -math.ceil(math.log10(10 * _rounding(end) * target.scale)))
             found.append(value + 0.0)
         return found[0], found[1]
@@ -45,7 +47,7 @@ class Bounds(NamedTuple):
 
 def _rounding(score: float) -> float:
     """Return how far float32 may move a score, as a label is, and the score of an export."""
-    return 2e-7 * abs(score) or 1e-30
+    return 2e-7 * abs(score)
 
 
 def bounds_of(y: Array, target: Scale | None) -> Bounds:
@@ -64,7 +66,7 @@ def bounds_of(y: Array, target: Scale | None) -> Bounds:
     least = _least(y, usual_least)
     most = None if mirrored is None else -mirrored
     (zero,) = usual_least
-    is_share = most is not None and np.isclose(most, usual_most, rtol=1e-5).any()
+    is_share = most is not None and np.isclose(most, usual_most[1:], rtol=1e-5).any()
     if least is None and is_share and y.min() >= zero - _rounding(zero):
         least = zero + _rounding(zero)
     return Bounds(least, most)
@@ -78,8 +80,9 @@ def _least(y: Array, usual: list[float]) -> float | None:
     # Whole numbers have ties at their lowest value anyway, but fewer than at the next.
     is_piled = counts[0] >= max(_PILED, counts[1] / 2)
     is_cut = is_piled and len(y) * normal.cdf(lowest - (values[1] - lowest) / 2) >= _MISSED
-    is_capped = len(values) > 10 and counts[0] >= _CAPPED * counts[1:11].mean()
-    if is_cut or is_capped:
+    is_capped = len(values) > _MOST_STEPS and counts[0] >= _CAPPED * counts[1:11].mean()
+    is_scale = len(values) <= _MOST_STEPS and counts[0] >= _PILED
+    if is_cut or is_capped or is_scale:
         return lowest + _rounding(lowest)
     for score in usual:
         is_reached = np.count_nonzero(y <= score + _rounding(score)) > 1

@@ -1,5 +1,7 @@
 """Rows to predict: empty ones, codes of yes and no, and values that the training never met."""
 
+from dataclasses import replace
+
 import numpy as np
 import pandas as pd
 import pyreadstat
@@ -7,7 +9,9 @@ import pytest
 
 from panmesh import Plan, held_out, load_model
 from peer.base.logs import collected_warnings
+from peer.data.tables.table import Dialect
 from peer.errors import UserError
+from peer.export.prediction import model_inputs
 from peer.export.rows import any_rows
 from tests.support.bootstrapped import federate
 
@@ -82,3 +86,20 @@ def test_an_odd_value_gets_one_note(state, cells, told):
     with collected_warnings() as notes:
         load_model(state).predict(ROW | cells)
     assert len(notes) == 1 and told in notes[0]
+
+
+def test_a_row_gets_the_same_answer_beside_rows_that_are_written_otherwise(state):
+    card = replace(load_model(state).card, dialect=Dialect(decimal="point"))
+    rows = [ROW | {"male": "1,0"}, {"AGE": "61.125", "Male": 0, "smoker": "Yes", "ward": "West"}]
+    with collected_warnings() as notes:
+        together = model_inputs(rows, card)
+    np.testing.assert_array_equal(together, [model_inputs(row, card)[0] for row in rows])
+    assert notes == []
+
+
+def test_a_column_that_one_row_lacks_or_that_stands_twice_gets_a_note(state):
+    model = load_model(state)
+    with collected_warnings() as notes:
+        model.predict([ROW, {name: cell for name, cell in ROW.items() if name != "age"}])
+        model.predict(pd.DataFrame([ROW | {"Age": 30}]))
+    assert "row 2 has no 'age'" in notes[0] and "ignored Age" in notes[1]

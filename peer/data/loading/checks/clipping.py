@@ -126,7 +126,8 @@ def range_notes(
     span = f"about {_written(low, column)} to {_written(high, column)}"
     if is_binary or low == high:
         span = "0 and 1" if is_binary else f"always {_written(low, column)}"
-    text = f"values of {quoted(column.name)} are outside what the model has learned from ({span}), "
+    known = "what the model has learned from" if limits else "the scale of the model"
+    text = f"values of {quoted(column.name)} are outside {known} ({span}), "
     text += f"such as {_written(value, column)} in {row_name(first)}"
     if abs(value - column.centre) > reach and column.log is None:
         text += ", which it clips"

@@ -82,8 +82,8 @@ def one_class_notes(where: str, name: str, site: Site, classes: Classes) -> list
         return []
     only = str(numbers[0]) if classes.names is None else classes.names[numbers[0]]
     text = f"training labels in {quoted(name)} are of the class {quoted(only)}, so this site's "
-    text += "model will answer that for every row; to tell the classes apart, take the model of "
-    text += "peer export --common" + ", or choose a --threshold" * (classes.size == 2)
+    text += "model will answer that for every row; to tell the classes apart, a device takes the "
+    text += "federation's model by peer export --common"
     return [Note("the label", where, name, len(site.train), len(site.train), text)]
 
 

@@ -265,7 +265,7 @@ def test_a_single_child_is_not_taken_for_another_unit(told):
     card = card_of(alone(patients(1)).dataset())
     model_inputs(patients(0, 1).drop(columns="y").assign(age=5, weight=19, height=67), card)
     (note,) = told()
-    assert "'height' are outside what the model has learned from" in note and "unit" not in note
+    assert "'height' are outside the scale of the model" in note and "unit" not in note
 
 
 @pytest.mark.parametrize("days", [DAYS.strftime("%Y%m%d"), 44562 + 3 * np.arange(ROWS)])

@@ -56,6 +56,13 @@ def test_a_bound_is_where_the_labels_pile_up(low, high, expected):
     assert bounds_of(y, target).in_unit(target) == expected
 
 
+def test_a_rating_ends_at_both_ends_of_its_scale_and_a_loss_at_0():
+    ratings = np.repeat([1.0, 2, 3, 4, 5], [6, 30, 60, 70, 20])
+    assert bounds_of(ratings, Scale()).in_unit(Scale()) == (1, 5)
+    losses = -np.random.default_rng(0).lognormal(3, 1, 200)
+    assert bounds_of(losses, Scale()).in_unit(Scale()) == (-np.inf, 0)
+
+
 @pytest.mark.parametrize(
     ("inputs", "classes", "keys", "told"),
     [
