@@ -13,7 +13,8 @@ from rich.console import Console
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.inputs import UNSEEN, cells_of, width_of
-from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Logs, Moments, merge
+from peer.data.encoding.summary import CLIP, LEAST_ROWS, ColumnSummary, Moments, merge
+from peer.data.encoding.votes import Logs
 from peer.data.loading.advice import why_left_out
 from peer.data.loading.labels import infer_task
 from peer.data.loading.loading import read_data

@@ -2,5 +2,5 @@
 
 Each peer describes its training rows (`summarising`) in a `Summary`. `summary.merge` makes one
 `peer.plan.tables.data.Encoding` of all summaries, and `inputs` applies it, in training, prediction
-and exports alike.
+and exports alike. Under an adaptive plan, a summary also has `votes` on the columns' `tails`.
 """

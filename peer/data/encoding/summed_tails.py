@@ -14,7 +14,8 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key
-from peer.data.encoding.summary import Logs, Summary, Tail, Votes, adapted
+from peer.data.encoding.summary import Summary
+from peer.data.encoding.votes import Logs, Tail, Votes, adapted
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.common import LEAST_MEMBERS

@@ -17,7 +17,8 @@ import numpy.typing as npt
 from peer.data.encoding.inputs import Layout, inputs_of
 from peer.data.encoding.ridge import ridge
 from peer.data.encoding.summarising import moments_of
-from peer.data.encoding.summary import CLIP, WIDE_CLIP, Logs, Tail
+from peer.data.encoding.summary import CLIP
+from peer.data.encoding.votes import WIDE_CLIP, Logs, Tail
 from peer.plan.tables.data import ColumnEncoding, Encoding
 
 Numbers = npt.NDArray[np.float64]

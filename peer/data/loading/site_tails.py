@@ -14,8 +14,9 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import Rows
 from peer.data.encoding.inputs import cells_of, width_of
 from peer.data.encoding.own import own_columns, scale_of
-from peer.data.encoding.summary import CLIP, Tail, Votes, adapted
+from peer.data.encoding.summary import CLIP
 from peer.data.encoding.tails import SKEWED, Tails, skew_of, tails_of
+from peer.data.encoding.votes import Tail, Votes, adapted
 from peer.data.loading.checks.notes import MOST_COLUMNS, quoted
 from peer.data.loading.sites import Site
 from peer.plan.tables.data import Encoding

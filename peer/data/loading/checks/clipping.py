@@ -10,8 +10,8 @@ import numpy as np
 
 from peer.data.dataset.card import SiteTable
 from peer.data.dataset.dataset import Array
-from peer.data.encoding.summary import FINE
 from peer.data.encoding.tails import LONG, Tails, are_apart, skew_of
+from peer.data.encoding.votes import FINE
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted
 from peer.data.loading.checks.numbers import missing_codes
 from peer.data.loading.sites import Site

@@ -5,8 +5,9 @@ import pytest
 
 from peer.data.encoding.inputs import inputs_of, width_of
 from peer.data.encoding.scales import encoding_of, names_of
-from peer.data.encoding.summary import WIDE_CLIP, ColumnSummary, Logs, Moments, Summary, Tail
+from peer.data.encoding.summary import ColumnSummary, Moments, Summary
 from peer.data.encoding.tails import tails_of
+from peer.data.encoding.votes import WIDE_CLIP, Logs, Tail
 from peer.plan.tables.data import ColumnEncoding, Encoding, LogScale
 from tests.support.summed import summed_plan
 
