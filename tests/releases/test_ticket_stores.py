@@ -214,6 +214,7 @@ def test_the_command_of_the_sites_gives_the_same_runs_on_the_same_split(monkeypa
     monkeypatch.setattr(table_options, "table_spec", lambda *given: f"{spec(*given)}#version=3")
     monkeypatch.setattr(workers, "MOST_WORKERS", 1)  # a pool would leave its helper process behind
     words = [*SITES, "sites", "--overwrite", "--set", "final.sums=false"]
+    words += ["--set", "adaptive=false"]
     result = CliRunner().invoke(app, words, catch_exceptions=False)
     assert result.exit_code == 0, result.output
     cells = [{cell.name for cell in folder.glob("cells/*")} for folder in (Path("sites"), old)]

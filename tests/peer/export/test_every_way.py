@@ -140,14 +140,26 @@ def test_threads_from_the_first_prediction_on(kind, source):
     np.testing.assert_equal(found, [alone.scores(rows) for rows in batches[:2]] * 24)
 
 
+_IN_WORKERS = """
+import sys
+import joblib
+estimators, names, rows = joblib.load(sys.argv[1])
+methods = map(getattr, estimators, names)
+# With max_nbytes, arrays arrive as memory that cannot be written.
+with joblib.parallel_config("loky", max_nbytes=1):
+    joblib.dump(joblib.Parallel(2)(joblib.delayed(own)(rows) for own in methods), sys.argv[1])
+"""
+
+
 @pytest.mark.system
-def test_workers_of_joblib(source):
+def test_workers_of_joblib(source, tmp_path):
     estimators = [load_model(source(kind)).estimator() for kind in KINDS]
     rows = drawn(0)[0]
-    # With max_nbytes, arrays arrive as memory that cannot be written.
-    with joblib.parallel_config("loky", idle_worker_timeout=1, max_nbytes=1):
-        found = joblib.Parallel(2)(joblib.delayed(method_of(own))(rows) for own in estimators)
-    np.testing.assert_equal(found, [answer(own, rows) for own in estimators])
+    names = ["predict_proba" if hasattr(own, "classes_") else "predict" for own in estimators]
+    joblib.dump((estimators, names, rows), file := tmp_path / "asked.pkl")
+    # In a process of its own, because joblib's helpers outlive their pool.
+    subprocess.run([sys.executable, "-c", _IN_WORKERS, file], check=True)
+    np.testing.assert_equal(joblib.load(file), [answer(own, rows) for own in estimators])
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -163,13 +163,16 @@ async def test_a_stored_model_keeps_its_scale_and_its_split(
         return (await host(settings, plan=small()))[0]
 
     path = (await run(80)).state
-    card = (path / MODEL_CARD).read_bytes()
+    card = json.loads((path / MODEL_CARD).read_bytes())
     with StateDirectory(path) as state:
         before = state.sides()
     for lost in (MODEL_CARD, CARD_COPY):
         (path / lost).unlink()
         await run(120)
-        assert (path / MODEL_CARD).read_bytes() == card
+        # Only the ranges of the site's values follow the new rows.
+        found = json.loads((path / MODEL_CARD).read_bytes())
+        assert found["site"]["ranges"] != card["site"]["ranges"]
+        assert found == card | {"site": card["site"] | {"ranges": found["site"]["ranges"]}}
     assert "40 samples are new" in caplog.text
     with StateDirectory(path) as state:
         after = state.sides()

@@ -131,10 +131,10 @@ def test_empty_rows_are_scored_and_a_subjects_rows_count_as_fewer(tmp_path: Path
     frame.to_csv(data := str(tmp_path / "mine.csv"), index=False)
     state = learned(tmp_path, data, table={"label": "state", "subject": "who"})
     rows, _ = panmesh.held_out(state, data)
-    assert rows.isna().all(axis=1).any()
+    subjects = len(rows) // 3  # one row of each is empty, and is not for a model to be asked
     text = text_of(site_report(state, data))
-    assert f"of {len(rows)} test rows" in text and "Each column was shuffled" in text
-    assert f"The test rows form {len(rows) // 4} such groups" in text
+    assert f"of {4 * subjects} test rows" in text and "Each column was shuffled" in text
+    assert f"The test rows form {subjects} such groups" in text
 
 
 def test_the_rarest_of_many_classes_are_one_in_the_chart() -> None:
