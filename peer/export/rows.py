@@ -40,7 +40,7 @@ def columns_of_rows(rows: Sequence[Mapping[Any, Any]], card: ModelCard) -> dict[
     for name in dict.fromkeys(name for row in rows for name in row):
         spellings[name_key(str(name))].append(name)
     taken = Counter(map(name_key, set(card.columns)))
-    columns = {}
+    columns: dict[Any, list[Any]] = {}
     for key, names in spellings.items():
         given = [[name for name in names if name in row] for row in rows]
         if taken[key] > 1 or max(map(len, given)) > 1:  # they are different columns

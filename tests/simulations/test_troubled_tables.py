@@ -53,7 +53,7 @@ def many_orders(rng, rows, site):
 
 def far_offset(rng, rows, site):
     table, _ = plain(rng, rows)
-    return table.assign(sugar=table.sugar + 2e9, y=table.y + 3e9)
+    return table.assign(sugar=table.sugar + 2e9, y=table.y + 3e11)
 
 
 def few_matter(rng, rows, site):
@@ -154,6 +154,17 @@ def test_a_value_that_matters_and_is_too_rare_to_share_is_named(tmp_path):
 
     _, (note,), _, _ = learn(rare, tmp_path, rows=100)
     assert "'ward'" in note and "'icu'" in note and "day care" not in note
+
+
+def test_the_far_labels_of_a_rare_event_are_not_taken_for_mistyped(tmp_path):
+    def broken(rng, rows, site):
+        table, _ = plain(rng, rows)
+        table.loc[: 2 if site is not None else 50, "ward"] = "icu"
+        return table.assign(y=table.y + 2000 * (table.ward == "icu"))
+
+    models, notes, x, y = learn(broken, tmp_path)
+    assert not [note for note in notes if "mistyped" in note]
+    assert min(rmse(model, x, y) for model in models) < 10
 
 
 def test_the_few_columns_that_matter_are_found(tmp_path):

@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -26,6 +27,7 @@ from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, Scale
 
 Whole = npt.NDArray[np.int64]
+Numbers = npt.NDArray[Any]
 
 STEPS = 3
 _BASE, _ORDERS = 16.0, 32
@@ -34,6 +36,8 @@ _ZERO, _GAPS, _COUNTS = _ORDERS, _ORDERS + 1, _ORDERS + 2
 """After the orders, a column's counts are of the sites with only zeros, and of those with gaps."""
 _UNIT, _LARGEST = 2.0**30, 1024.0
 """Steps for each usual magnitude, and the most of these magnitudes that a site gives."""
+_FINE_UNIT = 2.0**16
+"""Under an adaptive plan, each step has so many finer ones: a timestamp varies by little."""
 
 
 def names_of(summary: Summary) -> Summary:
@@ -89,31 +93,49 @@ def _may_drop_columns(plan: Plan) -> bool:
 
 
 def size_of(names: Encoding, step: int, *, adaptive: bool = False) -> int:
-    """Return how many values the sum of a step has, under an `adaptive` plan or another."""
-    of_tails = summed_tails.size_of(names, step) if adaptive else 0
-    return (len(names.columns) + 1) * (1 if step else _COUNTS) + of_tails
+    """Return how many values the sum of a step has, under an `adaptive` plan or another.
+
+    An adaptive plan adds further digits of each mean and distance, and then the tails.
+    """
+    size = (len(names.columns) + 1) * (1 if step else _COUNTS)
+    if not adaptive:
+        return size
+    return size * (2 if step else 1) + summed_tails.size_of(names, step)
 
 
-def _parted(names: Encoding, totals: Sequence[Whole]) -> tuple[list[Whole], list[Whole]]:
-    """Return the totals of the scales, and those of the tails."""
-    ends = [size_of(names, step) for step in range(len(totals))]
-    pairs = [*zip(totals, ends, strict=True)]
-    return [total[:end] for total, end in pairs], [total[end:] for total, end in pairs]
+def _parted(
+    names: Encoding, totals: Sequence[Whole], *, adaptive: bool
+) -> tuple[list[Numbers], list[Whole]]:
+    """Return the totals of the scales, with all their digits, and those of the tails."""
+    of_scales: list[Numbers] = []
+    of_tails = []
+    for step, total in enumerate(totals):
+        size = size_of(names, step)
+        if adaptive and step:
+            of_scales.append(total[:size] + total[size : 2 * size] / _FINE_UNIT)
+            of_tails.append(total[2 * size :])
+        else:
+            of_scales.append(total[:size])
+            of_tails.append(total[size:])
+    return of_scales, of_tails
 
 
 def site_values(
     summary: Summary, names: Encoding, totals: Sequence[Whole], *, adaptive: bool = False
 ) -> Whole:
     """Return what a site adds to the next sum, after the `totals` so far, for each column of the
-    encoding `names` and then for the label. Under an `adaptive` plan their tails follow."""
-    of_scales, of_tails = _parted(names, totals)
+    encoding `names` and then for the label. See `size_of` for an `adaptive` plan."""
+    of_scales, of_tails = _parted(names, totals, adaptive=adaptive)
     values = _scale_values(summary, names, of_scales)
+    parts = [np.rint(values)]
+    if adaptive and totals:
+        parts.append(np.rint((values - parts[0]) * _FINE_UNIT))
     if adaptive:
-        return np.concatenate([values, summed_tails.site_values(summary, names, of_tails)])
-    return values
+        parts.append(summed_tails.site_values(summary, names, of_tails))
+    return np.concatenate(parts).astype(np.int64)
 
 
-def _scale_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) -> Whole:
+def _scale_values(summary: Summary, names: Encoding, totals: Sequence[Numbers]) -> Numbers:
     own = {key: c for c in summary.columns for key in (name_key(c.name), f"\0{c.name}")}
     columns = [own.get(f"\0{c.name}") or own.get(name_key(c.name)) for c in names.columns]
     alike = [
@@ -135,10 +157,10 @@ def _scale_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) ->
         values = np.hypot(mean - totals[1] / _UNIT * magnitude / givers.clip(1), deviation)
     gives = (counted & (order[:, None] == np.arange(_GAPS))).any(axis=1)
     values = np.where(gives, values / magnitude, 0).clip(-_LARGEST, _LARGEST)
-    return np.asarray(np.rint(values * _UNIT), np.int64)
+    return np.asarray(values * _UNIT)
 
 
-def _givers(counts: Whole) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.bool_], Whole]:
+def _givers(counts: Numbers) -> tuple[npt.NDArray[np.float64], npt.NDArray[np.bool_], Whole]:
     """Return for each column its usual magnitude, the orders whose sites give, and how many those
     sites are. [choice] A site whose numbers are far larger, as in another unit, stays out if enough
     others remain. Nobody gives to a sum of fewer than `LEAST_MEMBERS`."""
@@ -159,10 +181,10 @@ def with_scales(names: Encoding, totals: Sequence[Whole], plan: Plan) -> Encodin
     A column that seems constant is left out: a summary hides the few rows that differ from the
     rest, and an input would mark just those.
     """
-    totals, of_tails = _parted(names, totals)
+    totals, of_tails = _parted(names, totals, adaptive=plan.adaptive)
     magnitude, _, givers = _givers(totals[0])
     means, reaches = (own / _UNIT * magnitude / givers.clip(1) for own in totals[1:])
-    varies = reaches > 4 * magnitude / _UNIT
+    varies = reaches > 4 * magnitude / (_UNIT * (_FINE_UNIT if plan.adaptive else 1))
     scales = []
     for mean, reach, count, usual, is_spread in zip(
         means, reaches, givers, magnitude, varies, strict=True
@@ -173,7 +195,10 @@ def with_scales(names: Encoding, totals: Sequence[Whole], plan: Plan) -> Encodin
                 Scale(centre=round(float(mean), digits), scale=round(float(reach), digits))
             )
         else:  # a constant is only centred; of too few sites, only the magnitude is known
-            scales.append(Scale(centre=float(f"{mean:.8g}"), scale=1.0 if count else float(usual)))
+            digits = 13 if plan.adaptive else 8
+            scales.append(
+                Scale(centre=float(f"{mean:.{digits}g}"), scale=1.0 if count else float(usual))
+            )
     columns, gaps = [], totals[0].reshape(-1, _COUNTS)[:, _GAPS]
     for column, scale, lacking in zip(names.columns, scales, gaps, strict=False):
         keys: dict[str, object] = {"indicator": bool(lacking >= LEAST_MEMBERS)}

@@ -123,6 +123,11 @@ def merge(summaries: Mapping[int, Summary], plan: Plan) -> Encoding:
         for key, tail in {name_key(tail.name): tail for tail in site.tails}.items():
             tails[key].append(tail)
     votes = [_votes(tails[name_key(column.name)], len(sites)) for column in encoding.columns]
+    # No model has learned what another value does in a constant column, so it stays clipped.
+    constant = {c.name for c in columns if c.moments is None or not c.moments.deviation}
+    for at, encoded in enumerate(encoding.columns):
+        if encoded.name in constant:
+            votes[at] = votes[at]._replace(idle=votes[at].idle + 1)
     label = _pooled_logs([site.log_target for site in sites], len(sites))
     return adapted(encoding, votes, label, may_widen=plan.model != CUSTOM)
 

@@ -79,7 +79,9 @@ def without_mistyped(site: Site, label: str, *, leaves_out: bool) -> Site:
     limit = _limit(values, median)
     for rows, is_training in ((site.train, True), (site.test, False)):
         far = np.sort(rows[np.abs(site.labels.values[rows, 0] - median) > limit])
-        far = far[~_has_far_cell(site, far)] if len(far) else far
+        if len(far):
+            is_far = np.abs(site.labels.values[:, 0] - median) > limit
+            far = far[~(_has_far_cell(site, far) | _has_far_category(site, far, is_far))]
         if not len(far):
             continue
         usual = values[np.abs(values - median) <= limit]
@@ -122,3 +124,19 @@ def _has_far_cell(site: Site, rows: Rows) -> Array:
         if is_number and (scale := scale_of(column.values[site.train])) is not None:
             is_far |= np.abs(column.values[rows] - scale.centre) > CLIP * scale.scale
     return is_far
+
+
+def _has_far_category(site: Site, rows: Rows, is_far: Array) -> Array:
+    """Return which rows [m] have a category whose labels are mostly far, as those of a rare event
+    are. `is_far` marks those labels among all rows of the table."""
+    every = np.concatenate([site.train, site.test])
+    is_explained = np.zeros(len(rows), dtype=bool)
+    for column in site.features[:MOST_COLUMNS]:
+        if column.kind == "text" and column.name not in site.identifiers:
+            cells = column.values[every]
+            counts = np.bincount(cells)
+            # Among many single categories, any row may have one by chance.
+            if np.count_nonzero(counts == 1) <= max(1, len(every) // 100):
+                shares = np.bincount(cells, is_far[every]) / counts.clip(1)
+                is_explained |= shares[column.values[rows]] > 0.5
+    return is_explained

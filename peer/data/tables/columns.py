@@ -153,6 +153,7 @@ class _Typing:
                     "write all dates in one order, and name it: #dates=dmy or #dates=mdy",
                 )
             found.stray[wrong] = True
+            self._note_other_order(column, values, order)
             return values[:, ORDERS.index(order)]
         low: Floats = np.fmin.reduce(values[:, :2], axis=1)
         doubtful = low < np.fmax.reduce(values[:, :2], axis=1)
@@ -173,6 +174,18 @@ class _Typing:
         if word in (None, "ymd"):
             word = self._customary(column, found, doubtful)
         return np.where(doubtful, values[:, _WORDS[option].index(word)], low)
+
+    def _note_other_order(self, column: Column, values: Floats, order: str) -> None:
+        """Note dates that the `order` of their column reads otherwise than the training's would."""
+        trained = self.options.fallback.dates
+        if self.options.dialect.dates is None and {order, trained} == {"dmy", "mdy"}:
+            doubtful = np.abs(values[:, 0] - values[:, 1]) > 0
+            if doubtful.any():
+                self.notes.append(
+                    f"{self._first(column, doubtful)} is read in the order {order}, which another "
+                    f"date shows, but the training's file had {trained}; write all dates in one "
+                    "order, or as 2024-01-31"
+                )
 
     def _mark_of_training(self, column: Column, doubtful: Mask) -> str | None:
         """Return the training file's decimal mark if another column contradicts it in rows that are

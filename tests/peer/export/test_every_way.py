@@ -3,6 +3,7 @@
 import copy
 import json
 import pickle
+import subprocess
 import sys
 import zipfile
 from concurrent.futures import ThreadPoolExecutor

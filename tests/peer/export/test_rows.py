@@ -9,6 +9,7 @@ import pytest
 
 from panmesh import Plan, held_out, load_model
 from peer.base.logs import collected_warnings
+from peer.data.tables.reading import from_frame
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.export.prediction import model_inputs
@@ -103,3 +104,10 @@ def test_a_column_that_one_row_lacks_or_that_stands_twice_gets_a_note(state):
         model.predict([ROW, {name: cell for name, cell in ROW.items() if name != "age"}])
         model.predict(pd.DataFrame([ROW | {"Age": 30}]))
     assert "row 2 has no 'age'" in notes[0] and "ignored Age" in notes[1]
+
+
+def test_dates_that_are_read_in_another_order_than_the_trainings_get_a_note():
+    trained = Dialect(dates="dmy")
+    assert from_frame({"day": ["03/11/2024", "23/04/2024"]}, "rows", fallback=trained).notes == ()
+    (note,) = from_frame({"day": ["03/11/2024", "04/23/2024"]}, "rows", fallback=trained).notes
+    assert "'03/11/2024' in column 'day' is read in the order mdy" in note

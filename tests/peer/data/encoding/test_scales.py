@@ -49,3 +49,9 @@ def test_nobody_gives_to_a_sum_of_two_sites():
     counts = sum(site_values(own, names, []) for own in sites.values())
     assert not site_values(sites[0], names, [counts]).any()
     assert 100 < encoding_of(sites, PLAN).columns[0].scale < 3000
+
+
+@pytest.mark.parametrize("moments", [(1.7e12, 3000), (1.7e9, 0.5), (7.5, 0), (1.7e12, 0)])
+def test_an_adaptive_plan_sums_enough_digits_for_a_timestamp(moments):
+    found = encoding_of(summaries(*[moments] * 3), summed_plan(share="sums", adaptive=True))
+    assert (found.target.centre, found.target.scale) == (moments[0], moments[1] or 1)
