@@ -33,6 +33,10 @@ _EVIDENCE = 6.0
 """[choice] A difference of summed squared errors counts if it is over so many rows' errors."""
 _APART = 3.0
 """[choice] Far values lie apart if they are so many times as far out as all the others."""
+_ORDERS = 1.5
+"""[choice] The deviation of the logarithms from which a column's size needs far more evidence."""
+_MOST_ZEROS = 0.25
+"""[choice] A label with this share of zeros is not learned by its logarithm."""
 _LOG_GAIN = 0.9
 """[choice] A label is learned by its logarithm if that leaves this share of the squared error."""
 _MOST_CLASSES = 8
@@ -90,7 +94,8 @@ def tails_of(cells: Numbers, encoding: Encoding, labels: npt.NDArray[np.generic]
     candidates = [candidate for candidate in described if candidate is not None]
     is_number = labels.dtype.kind == "f"
     values = labels.astype(np.float64)
-    label_logs = logs_of(values) if is_number and skew_of(values) > SKEWED else None
+    is_skewed = is_number and np.mean(values == 0) < _MOST_ZEROS and skew_of(values) > SKEWED
+    label_logs = logs_of(values) if is_skewed else None
     if not candidates and label_logs is None:
         return Tails()
 
@@ -170,6 +175,9 @@ def _tail(candidate: _Candidate, rest: Numbers) -> Tail:
     evidence = _EVIDENCE * by_both / len(rest)
 
     size_counts = by_both < by_log - evidence / 2
+    spans_orders = candidate.logs is not None and candidate.logs.deviation > _ORDERS
+    if spans_orders:  # the next far value would be multiplied by a weight that one row has set
+        size_counts = size_counts and by_both < by_log / 2
     log_counts = by_both < by_size - evidence
     has_log = log_counts or (candidate.skew > LONG and not size_counts)
     logs = candidate.logs if has_log else None

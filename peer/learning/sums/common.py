@@ -137,6 +137,6 @@ def _fitted(rows: Rows, *, adaptive: bool) -> Program[Common]:
     linear = yield from linear_model(rows, selects=adaptive and is_table)
     trees = None
     if is_table and rows.classes <= (MOST_CLASSES_ADAPTED if adaptive else MOST_CLASSES):
-        trees = yield from boosted_trees(rows, linear)
+        trees = yield from boosted_trees(rows, linear, favours=adaptive)
     counts = rows.counts.get(rows.members, 0), max(rows.counts.values(), default=0)
     return Common(rows.serial, rows.members, linear, trees, *counts)

@@ -40,6 +40,10 @@ CUTS = 2, 24, 96
 """[choice] The cuts that a level tries: so many for each input, at least and at most."""
 _MOST_SUMS = 400
 """Of one node. Many classes get fewer cuts, so that a round stays below 2 MB."""
+_MANY_INPUTS = 20
+"""[choice] From so many inputs on, a level tries too few cuts of each to find the good ones."""
+_TOP_NODES = 4
+"""[choice] The cuts of the nodes before this one, which have the most rows, count as wins."""
 BINS = 64
 """[choice] The most thresholds of one input."""
 _UNIT = 2.0**10
@@ -62,9 +66,12 @@ class Trees(NamedTuple):
     values: Numbers
 
 
-def boosted_trees(rows: Rows, linear: Numbers) -> Program[Trees | None]:
+def boosted_trees(rows: Rows, linear: Numbers, *, favours: bool = False) -> Program[Trees | None]:
     """Fit trees to what a share of the `linear` model leaves unexplained, and return the rounds up
-    to the least held-out error. Return None if no input varies, or if the counts cannot be true."""
+    to the least held-out error. Return None if no input varies, or if the counts cannot be true.
+
+    If it `favours`, a table of many inputs tries more cuts of those that have won before.
+    """
     totals = yield from rows.summed(partial(_counts, rows))
     cuts, count = _quantiles(totals.small.reshape(rows.x.shape[1], -1))
     if not len(cuts.feature):
@@ -77,6 +84,8 @@ def boosted_trees(rows: Rows, linear: Numbers) -> Program[Trees | None]:
     start[:, :, -1] += (1 - START) * mean.clip(-LARGEST_W, LARGEST_W)
     shares = np.maximum(CUT_ROWS / count, SITE_CUT_ROWS / rows.sizes).clip(max=1)
     growth = _Growth(rows, start, cuts, DRAWN * np.repeat(shares, rows.sizes))
+    if favours and len(np.unique(cuts.feature)) >= _MANY_INPUTS:
+        growth.wins = np.zeros((FOLDS, rows.x.shape[1]), np.int64)
     errors: list[int] = []
     for t in range(DEPTH + ROUNDS + 1):
         totals = yield from rows.summed(partial(growth.question, t))
@@ -140,6 +149,8 @@ class _Growth:
         self._threshold = np.full((*places, DEPTH + 1, LEAVES), NEVER, np.float32)
         self._is_open = np.broadcast_to(np.arange(LEAVES) == 1, (*places, LEAVES)).copy()
         self.finished: list[tuple[Numbers, ...]] = []
+        self.wins: Numbers | None = None
+        """How often each input [FOLDS, inputs] has won a top node, if such inputs are favoured."""
 
     def question(self, t: int) -> Sum:
         """Return the sums of round t: left of each cut of each open node, and in each leaf."""
@@ -180,18 +191,32 @@ class _Growth:
         most = min(most, len(odds), _MOST_SUMS // (self._rows.q + 1))
         wanted = min(max(each * len(counts), least), most)
         # Evenly spaced draws spread over the inputs, and over the range of each.
-        ends, rng = odds.cumsum(), self._rows.shared_draws(t)
-        places = (np.arange(wanted) + rng.random((FOLDS, TREES, wanted))) / wanted * ends[-1]
-        at = np.searchsorted(ends, places).clip(max=len(odds) - 1)
+        rng = self._rows.shared_draws(t)
+        places = (np.arange(wanted) + rng.random((FOLDS, TREES, wanted))) / wanted
+        at = np.zeros(places.shape, np.intp)
+        for fold in range(FOLDS):
+            ends = self._favoured(odds, fold).cumsum()
+            at[fold] = np.searchsorted(ends, places[fold] * ends[-1]).clip(max=len(odds) - 1)
         last = ((0, 0), (0, 0), (0, 1))
         threshold = np.pad(cuts.threshold[at], last, constant_values=NEVER)
         return _Cuts(np.pad(cuts.feature[at], last), threshold)
+
+    def _favoured(self, odds: Numbers, fold: int) -> Numbers:
+        """Return the `odds` [c] of the cuts in a fold. Half of them go to the inputs by their wins,
+        which are whole numbers, so that all members draw alike."""
+        if self.wins is None or not self.wins[fold].any():
+            return odds
+        won = odds * np.square(self.wins[fold, self._cuts.feature])
+        return np.asarray(odds + won * (odds.sum() / won.sum()))
 
     def take(self, t: int, totals: Sum) -> None:
         """Give the finished trees their leaves, and split the open nodes of the others."""
         if t >= DEPTH:
             self._finish(totals.large[:-1])
         feature, threshold = self._split(totals.small)
+        if self.wins is not None:
+            fold, tree, node = np.nonzero(threshold[:, :, :_TOP_NODES] < NEVER)
+            np.add.at(self.wins, (fold, feature[fold, tree, node]), 1)
         offsets = np.arange(len(self._rows.x))
         for level in reversed(range(min(t + 1, DEPTH))):
             new = slice(2**level, 2 ** (level + 1))
