@@ -104,6 +104,9 @@ def _is_strict(name: str, card: ModelCard) -> bool:
     values in it was told so then, and its own models have learned them."""
     if _takes_any.get():
         return False
+    # A site may have only Y and N in a column in which the federation knows further categories.
+    if card.cells and any(c.name == name and c.kind != "yes-no" for c in card.cells.columns):
+        return False
     if card.site is not None:
         return name not in card.site.ranges
     own = card.own.own.columns if card.own else ()

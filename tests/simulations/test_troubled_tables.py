@@ -167,6 +167,15 @@ def test_the_far_labels_of_a_rare_event_are_not_taken_for_mistyped(tmp_path):
     assert min(rmse(model, x, y) for model in models) < 10
 
 
+def test_a_site_that_has_only_yes_and_no_takes_the_federations_third_answer(tmp_path):
+    def paved(rng, rows, site):
+        table, _ = plain(rng, rows)
+        return table.assign(paved=rng.choice(["Y", "N", "P"][: 2 if site == 0 else 3], rows))
+
+    (model, *_), _, x, y = learn(paved, tmp_path)
+    assert model.columns.count("paved") == 2 and rmse(model, x, y) < 1.15
+
+
 def test_the_few_columns_that_matter_are_found(tmp_path):
     models, _, x, y = learn(few_matter, tmp_path, rows=80)
     assert max(rmse(model, x, y) for model in models) < 1.15

@@ -37,6 +37,8 @@ def site_table_of(site: Site, columns: Sequence[ColumnEncoding], *, ranges: bool
         if wanted.kind not in ("number", "yes-no") or wanted.name not in found:
             continue
         values, words = as_numbers(found[wanted.name], site.train)
+        if wanted.kind == "yes-no":  # the site must be able to ask about its own test rows
+            words = np.append(words, as_numbers(found[wanted.name], site.test)[1])
         values = values[np.isfinite(values)]
         if not len(values):
             continue
