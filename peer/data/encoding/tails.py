@@ -31,8 +31,6 @@ _LEAST_VALUES = 10
 """[choice] Distinct positive values from which a tail can be told."""
 _EVIDENCE = 6.0
 """[choice] A difference of summed squared errors counts if it is over so many rows' errors."""
-_APART = 3.0
-"""[choice] Far values lie apart if they are so many times as far out as all the others."""
 _ORDERS = 1.5
 """[choice] The deviation of the logarithms from which a column's size needs far more evidence."""
 _MOST_ZEROS = 0.25
@@ -148,7 +146,7 @@ def _unclipped(x: Numbers, candidates: Sequence[_Candidate]) -> Numbers:
 
 
 def _candidate(column: ColumnEncoding, place: int, values: Numbers) -> _Candidate | None:
-    """Return a column of cells [m] if it has far values or a long tail."""
+    """Return a column of cells [m] if it has far values, a long tail, or mostly one value."""
     if column.kind != "number":
         return None
     values = values.astype(np.float64)
@@ -158,7 +156,11 @@ def _candidate(column: ColumnEncoding, place: int, values: Numbers) -> _Candidat
     logs = logs_of(known) if skew > SKEWED else None
     if logs is None:
         is_far = np.abs(wide).max() > CLIP
-        return _Candidate(column.name, place, wide, skew, None, None) if is_far else None
+        # The next value of a column that is mostly 0 may be far, even if none is yet.
+        is_sparse = 2 * np.sum(known == np.median(known)) > len(known) and len(np.unique(known)) > 2
+        if not (is_far or is_sparse):
+            return None
+        return _Candidate(column.name, place, wide, skew, None, None)
     scale = logs.as_scale()
     logged = np.nan_to_num((np.log(values + scale.shift) - scale.centre) / scale.scale)
     return _Candidate(column.name, place, wide, skew, logs, logged.clip(-CLIP, CLIP))
@@ -174,21 +176,18 @@ def _tail(candidate: _Candidate, rest: Numbers) -> Tail:
     by_both = _error([wide, *logged], rest)
     evidence = _EVIDENCE * by_both / len(rest)
 
-    size_counts = by_both < by_log - evidence / 2
+    size_counts = by_both < by_log - evidence
     spans_orders = candidate.logs is not None and candidate.logs.deviation > _ORDERS
     if spans_orders:  # the next far value would be multiplied by a weight that one row has set
         size_counts = size_counts and by_both < by_log / 2
     log_counts = by_both < by_size - evidence
     has_log = log_counts or (candidate.skew > LONG and not size_counts)
     logs = candidate.logs if has_log else None
-    is_far = np.abs(wide) > CLIP
-    if logs is None and not is_far.any():
-        return Tail(candidate.name)
     if _error([clipped, *logged], rest) < by_both - evidence:
         return Tail(candidate.name, "stray", logs)
     # Clipping a column of two values loses nothing, and keeps a rare mark from swaying a model.
     is_mark = len(np.unique(wide)) <= 2
-    if is_mark or (not size_counts and (logs is not None or are_apart(np.abs(wide), is_far))):
+    if is_mark or not size_counts:
         return Tail(candidate.name, "idle", logs)
     return Tail(candidate.name, "real", logs)
 
@@ -199,15 +198,6 @@ def _is_harmed(candidate: _Candidate, rest: Numbers) -> bool:
     least = _error([candidate.wide, *logged], rest)
     clipped = _error([candidate.wide.clip(-CLIP, CLIP)], rest)
     return clipped > least * (1.05 + 2 * _EVIDENCE / len(rest))
-
-
-def are_apart(distances: Numbers, is_far: npt.NDArray[np.bool_]) -> bool:
-    """Tell whether the far ones of a column's `distances` [m] from its centre, in standard
-    deviations, lie well apart from the others. In a column that is mostly 0, none do."""
-    others = distances[~is_far]
-    if not is_far.any() or not len(others) or 2 * np.sum(others == np.median(others)) > len(others):
-        return False
-    return bool(distances[is_far].min() > _APART * others.max())
 
 
 def _error(columns: Sequence[Numbers], y: Numbers) -> float:

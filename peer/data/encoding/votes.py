@@ -12,6 +12,8 @@ from peer.plan.tables.data import Encoding, LogScale, Scale, Text
 
 WIDE_CLIP = 64.0
 """[choice] Standard deviations at which a column is cut off, unless its far values do harm."""
+_IDLE_TO_REAL = 3
+"""[choice] Votes of idle that one of real outweighs. Small sites often see no effect."""
 MOST_ADAPTED = 2000
 """Columns of the widest table whose tails are looked at."""
 FINE = 2.0**14
@@ -33,8 +35,8 @@ class Logs(NamedTuple):
 
 
 Reach = Literal["usual", "real", "stray", "idle"]
-"""What a site's labels say of a column's far values. usual: there are none. real: they may act by
-their size. stray: they would mislead a linear model. idle: clipping them loses nothing."""
+"""What a site's labels say of a column's far values. usual: there are none. real: the labels
+follow their size. stray: they would mislead a linear model. idle: clipping them loses nothing."""
 
 
 class Tail(NamedTuple):
@@ -71,7 +73,8 @@ def adapted(
     for column, vote in zip(encoding.columns, votes, strict=True):
         keys: dict[str, object] = {}
         if column.kind == "number":
-            is_wide = vote.real > vote.stray or not (vote.stray or vote.idle)
+            is_real = vote.real > vote.stray and _IDLE_TO_REAL * vote.real >= vote.idle
+            is_wide = is_real or not (vote.stray or vote.idle)
             keys["clip"] = WIDE_CLIP if is_wide else None
             keys["log"] = vote.logs.as_scale() if vote.logs and may_widen else None
         columns.append(column.model_copy(update=keys))

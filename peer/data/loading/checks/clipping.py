@@ -10,7 +10,7 @@ import numpy as np
 
 from peer.data.dataset.card import SiteTable
 from peer.data.dataset.dataset import Array
-from peer.data.encoding.tails import LONG, Tails, are_apart, skew_of
+from peer.data.encoding.tails import LONG, Tails, skew_of
 from peer.data.encoding.votes import FINE
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted
 from peer.data.loading.checks.numbers import missing_codes
@@ -21,6 +21,8 @@ from peer.plan.tables.data import ColumnEncoding, Encoding
 _ADAPT = "a new model keeps them if its plan has adaptive = true, and neither noise nor [encoding]"
 _CLIPPED = "clipped values"
 _MISTYPED = "; correct them if they are mistyped"
+_APART = 3.0
+"""[choice] Far values lie apart if they are so many times as far out as all the others."""
 _FEW = 0.05
 """Where a larger share of a column is clipped, the site differs as a whole: see `unit_notes`."""
 
@@ -57,13 +59,22 @@ def clipping_notes(
         text += f"such as {values[farthest]:.12g} in {site.table.unit} "
         text += f"{site.table.places[site.train[farthest]]}"
         is_known = ~np.isnan(values)
-        if are_apart(distances[is_known], is_clipped[is_known]) and skew_of(known) < LONG:
+        if _are_apart(distances[is_known], is_clipped[is_known]) and skew_of(known) < LONG:
             text += _MISTYPED
         elif not is_adapted and wanted.clip is None and column.name in tails().harmed:
             text += f", although the label follows them; {_ADAPT}"
         else:
             continue
         yield Note(_CLIPPED, where, wanted.name, count, len(values), text)
+
+
+def _are_apart(distances: Array, is_far: Array) -> bool:
+    """Tell whether the far ones of a column's `distances` [m] from its centre, in standard
+    deviations, lie well apart from the others. In a column that is mostly 0, none do."""
+    others = distances[~is_far]
+    if not is_far.any() or not len(others) or 2 * np.sum(others == np.median(others)) > len(others):
+        return False
+    return bool(distances[is_far].min() > _APART * others.max())
 
 
 def without_repeats(notes: Sequence[Note]) -> list[Note]:

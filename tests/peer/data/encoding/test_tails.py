@@ -52,6 +52,7 @@ def sites(*tails):
         ("usual usual stray", None),
         ("usual usual idle", None),
         ("real usual idle", WIDE_CLIP),
+        ("real idle idle idle idle", None),
         ("real usual stray", None),
         ("real real stray", WIDE_CLIP),
     ],
