@@ -23,6 +23,8 @@ _CLIPPED = "clipped values"
 _MISTYPED = "; correct them if they are mistyped"
 _APART = 3.0
 """[choice] Far values lie apart if they are so many times as far out as all the others."""
+_USUAL_REACH = 3.0
+"""Standard deviations that the values of an ordinary column reach."""
 _FEW = 0.05
 """Where a larger share of a column is clipped, the site differs as a whole: see `unit_notes`."""
 
@@ -74,7 +76,8 @@ def _are_apart(distances: Array, is_far: Array) -> bool:
     others = distances[~is_far]
     if not is_far.any() or not len(others) or 2 * np.sum(others == np.median(others)) > len(others):
         return False
-    return bool(distances[is_far].min() > _APART * others.max())
+    # A small site's other rows may all be near the centre by chance.
+    return bool(distances[is_far].min() > _APART * max(others.max(), _USUAL_REACH))
 
 
 def without_repeats(notes: Sequence[Note]) -> list[Note]:
