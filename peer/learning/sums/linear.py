@@ -90,7 +90,7 @@ def _sparse(problem: _Problem, gram: Numbers) -> Program[_Solution]:
     def newton(gradient: Numbers) -> Numbers:
         step = np.zeros_like(gradient)
         for fold, used in enumerate(is_used):
-            solved = np.linalg.lstsq(hessian[np.ix_(used, used)], gradient[fold][:, used].T)
+            solved = np.linalg.lstsq(hessian[np.ix_(used, used)], gradient[fold][:, used].T, None)
             step[fold][:, used] = solved[0].T
         return step
 
