@@ -112,9 +112,8 @@ def stored_plan(state: Path) -> Plan | None:
     try:
         return Plan.load(state / run.PLAN)
     except UserError:
-        if (state / run.PLAN).exists():
-            raise
-        return None
+        # A running peer may have written its next plan just after the first look.
+        return Plan.load(state / run.PLAN) if (state / run.PLAN).exists() else None
 
 
 def is_behind(state: Path, plan: Plan) -> bool:
