@@ -35,6 +35,8 @@ _ORDERS = 1.5
 """[choice] The deviation of the logarithms from which a column's size needs far more evidence."""
 _MOST_ZEROS = 0.25
 """[choice] A label with this share of zeros is not learned by its logarithm."""
+_HARM = 1.05
+"""[choice] Clipping harms if it raises the squared error by this factor."""
 _LOG_GAIN = 0.9
 """[choice] A label is learned by its logarithm if that leaves this share of the squared error."""
 _MOST_CLASSES = 8
@@ -123,7 +125,7 @@ def tails_of(cells: Numbers, encoding: Encoding, labels: npt.NDArray[np.generic]
     if harmed:  # of two columns that repeat each other, each may seem needed to undo the other
         plain = ridge(x[:, : x.shape[1] - len(log_places)], y)
         unclipped = ridge(_unclipped(x, candidates), y)
-        if plain.error < 1.05 * min(fit.error, unclipped.error):
+        if plain.error < _HARM * min(fit.error, unclipped.error):
             harmed = []
     return Tails(tuple(found), label_logs, tuple(harmed))
 
@@ -197,7 +199,7 @@ def _is_harmed(candidate: _Candidate, rest: Numbers) -> bool:
     logged = [] if candidate.logged is None else [candidate.logged]
     least = _error([candidate.wide, *logged], rest)
     clipped = _error([candidate.wide.clip(-CLIP, CLIP)], rest)
-    return clipped > least * (1.05 + 2 * _EVIDENCE / len(rest))
+    return clipped > least * (_HARM + 2 * _EVIDENCE / len(rest))
 
 
 def _error(columns: Sequence[Numbers], y: Numbers) -> float:
