@@ -139,8 +139,8 @@ class Plan(PlanTable):
     )
     share: Literal["models", "sums"] = Field(
         default="models",
-        description="what leaves a site: its models, or only masked sums, which need three sites "
-        "and cannot find groups of similar sites; with sums the method is auto if not given",
+        description="what leaves a site: its models, or only masked sums, which need three sites; "
+        "with sums the method is auto if not given",
     )
     epsilon: float | None = Field(
         default=None,
@@ -517,6 +517,11 @@ class Plan(PlanTable):
         """Whether peers fit common models from masked sums, if their data are of that kind."""
         is_apart = self.final.single_network or self.traits.is_alone or self.privacy.enabled
         return (self._wants_sums or self.by_sums) and self.blends and not is_apart
+
+    @property
+    def finds_groups(self) -> bool:
+        """Whether a fit of the common models also looks for groups of sites."""
+        return self.final.groups and self.has_sums and not self.epsilon
 
     @property
     def _wants_sums(self) -> bool:

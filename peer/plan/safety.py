@@ -45,7 +45,9 @@ _KEYS_BY_EFFECT: Final = {
         network="staleness precision quantisation history request_timeout round_timeout "
         "probe_interval probe_timeout suspicion linger norm_limit ban_score",
     ),
-    Effect.LEVEL: _keys("share epsilon", privacy="noise clip delta epsilon repeatable"),
+    Effect.LEVEL: _keys(
+        "share epsilon", privacy="noise clip delta epsilon repeatable", final="groups"
+    ),
     Effect.COLUMNS: _keys(
         "start data classes class_names",
         task="kind infer",

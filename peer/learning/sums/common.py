@@ -14,6 +14,7 @@ from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rare import Hidden, rare_at_site, rare_inputs
 from peer.learning.sums.rows import FOLDS, Numbers, Program, Regrouped, Rows, Site, outputs_of
 from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
+from peer.metrics.groups import Grouping
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 
 MOST_MEMBERS = 1000
@@ -40,6 +41,7 @@ class Common:
     trees: Trees | None
     rows: int = 0
     first_rows: int = 0
+    grouping: Grouping | None = None
 
     @cached_property
     def digest(self) -> str:

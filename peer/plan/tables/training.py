@@ -70,6 +70,12 @@ class FinalPlan(PlanTable):
         description="with a table or pretrained features, also fit boosted trees and a linear "
         "model from masked sums, and blend them in; it gives any method a blend",
     )
+    groups: bool = Field(
+        default=False,
+        description="with models from sums and without epsilon, also test whether the sites "
+        "differ, find their groups, and fit models for these; all members learn who is in which "
+        "group, and each group's totals",
+    )
     single_network: bool = Field(
         default=False, description="use the best single neural network in place of the blend"
     )
