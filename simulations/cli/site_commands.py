@@ -71,7 +71,7 @@ def sites(
     """Run one peer per site of your data, and compare with training alone and with pooling."""
     from peer.data.tables.table import Dialect
     from simulations.experiments.grid import parse_seeds, parse_single
-    from simulations.experiments.sites.planning import check_out, kept_in, plan_sites
+    from simulations.experiments.sites.planning import check_out, kept_in, plan_sites, wants_groups
     from simulations.experiments.sites.workers import Workers
     from simulations.running.jobs import on_ctrl_c
     from simulations.running.study import check_methods
@@ -121,4 +121,5 @@ def sites(
             model=model,
             device=device.resolved,
             sums=planned.plan.final.sums if "final.sums" in changes else None,
+            groups=wants_groups(planned.plan, changes),
         )

@@ -117,7 +117,7 @@ def test_virtual_means_go_on_without_a_member_and_take_it_back(tmp_path):
     ("count", "flags", "told"),
     [
         (2, ["--share", "sums"], ["sums need three sites", "no exported model uses anything"]),
-        (3, ["--epsilon", "4"], ["no clusters are found", "treated as public"]),
+        (3, ["--epsilon", "4"], ["only masked sums leave", "treated as public"]),
     ],
 )
 def test_simulate_sites_says_what_the_flags_mean(count, flags, told, tmp_path):

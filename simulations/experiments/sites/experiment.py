@@ -34,6 +34,7 @@ from simulations.experiments.sites.planning import (
     Planned,
     read_sites,
     with_public_ranges,
+    with_sums,
 )
 from simulations.experiments.sites.planning import check_out as check_out  # noqa: PLC0414
 from simulations.experiments.sites.results import Results, verdicts_of
@@ -69,15 +70,19 @@ def run_sites(
     model: str | None = None,
     device: str = "cpu",
     sums: bool | None = None,
+    groups: bool = True,
     workers: Workers | None = None,
 ) -> None:
     """Run methods and baselines on the sites of `spec` into `out`, which `check_out` has allowed.
 
     `modules` register methods; `notes` about the data go into the report. A pretrained `model`
-    computes its features on `device`. `sums` is final.sums, if the user has set it. `workers`
-    that were started beforehand save time. Raises UserError.
+    computes its features on `device`. `sums` is final.sums, if the user has set it. With `groups`,
+    the methods that have sums look for groups. `workers` that were started beforehand save time.
+    Raises UserError.
     """
     plan, task, _ = planned
+    # A trial derives each method's plan from this one, and drops the key where it has no effect.
+    plan = changed(plan, {"final.groups": groups})
     methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
     compute = ComputeOptions(
         True, data=spec, model=model, task=task if plan.task.kind == CUSTOM else None
@@ -194,7 +199,9 @@ def _introduction(planned: Planned, trial: Trial) -> list[str]:
 def _what_leaves(plan: Plan) -> list[str]:
     if not plan.by_sums:
         return []
-    lines = ["only masked sums leave a site, so no clusters are found: each learns with all others"]
+    lines = ["only masked sums leave a site"]
+    if plan.finds_groups:
+        lines[0] += "; members also learn who is in which group, and each group's totals"
     lines.append(
         "on devices, each site's scores and verdict would stay there; only a simulation shows them"
     )
@@ -214,7 +221,8 @@ def _what_leaves(plan: Plan) -> list[str]:
 
 def _begin(trial: Trial, sources: dict[str, str]) -> None:
     """Remove an earlier experiment's files, and no others; write the plan."""
-    out, plan = trial.out, trial.plan
+    out = trial.out
+    plan = with_sums(trial.plan, trial.plan.final.sums)
     out.mkdir(parents=True, exist_ok=True)
     for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS):
         (out / name).unlink(missing_ok=True)

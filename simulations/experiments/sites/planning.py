@@ -136,6 +136,7 @@ def plan_sites(
     steps = round(median(len(site.train) for site in peers) / BATCH)
     keys: dict[str, Any] = {
         "n": len(peers),
+        "final.groups": True,
         "partition.names": [site.name for site in peers],
         # At most half of the others, so that there is something to choose.
         "matching.k": min(plan.matching.k, max(1, (len(peers) - 1) // 2)),
@@ -152,10 +153,20 @@ def plan_sites(
 
 def with_sums(plan: Plan, wanted: bool | None) -> Plan:
     """Return the plan with or without models from sums. If nothing is `wanted`, a method gets them
-    that has a blend anyway: the others are compared as their papers have them."""
+    that has a blend anyway: the others are compared as their papers have them.
+
+    `final.groups` stays only where it has an effect, so that other plans keep their digests.
+    """
     if wanted is None:
         wanted = changed(plan, {"final.sums": False}).blends and plan.n <= OPEN_PLACES
-    return changed(plan, {"final.sums": wanted})
+    plan = changed(plan, {"final.sums": wanted})
+    return changed(plan, {"final.groups": plan.finds_groups})
+
+
+def wants_groups(plan: Plan, changes: Mapping[str, Any]) -> bool:
+    """Tell whether the user's `changes` let methods with sums look for groups. The `plan` cannot
+    say so, because its own method may have no sums."""
+    return changed(plan, {"final.groups": changes.get("final.groups", True)}).final.groups
 
 
 def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
