@@ -16,6 +16,7 @@ from peer.base.names import shown
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
 
@@ -111,6 +112,7 @@ def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[st
     if before.by_sums > plan.by_sums or before.has_noise > plan.has_noise:
         sent = "sums without noise" if plan.by_sums else "their whole networks"
         yield f"This plan protects less: the devices now send {sent}, unless a floor refuses that."
+    yield from _of_groups(before, plan)
     if plan.by_sums or plan.has_noise:
         yield (
             "A device with a floor waits for its owner's consent to another label or subject, "
@@ -122,3 +124,17 @@ def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[st
         "bootstrap status shows how far they are, and which cannot follow. The new verdicts may "
         "rest on other test rows, so they cannot be compared with the last ones."
     )
+
+
+def _of_groups(before: Plan, plan: Plan) -> Iterator[str]:
+    """Yield what a change means for the search for groups."""
+    if plan.finds_groups and not before.finds_groups:
+        yield (
+            f"The devices now look for groups of sites: {GROUPS_REVEAL}. A device with a floor "
+            "waits for its owner's consent to that. One of release 0.4.0 or earlier needs an "
+            "upgrade first."
+        )
+    elif before.finds_groups and not plan.finds_groups:
+        yield "The devices no longer look for groups of sites in their sums."
+    elif plan.final.groups and not plan.finds_groups:
+        yield "final.groups does nothing in this plan: it needs final.sums, and no noise."

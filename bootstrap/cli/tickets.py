@@ -18,6 +18,7 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import HUB, OWN
 from peer.plan.periods import OPEN, seconds_of
+from peer.plan.safety import GROUPS_REVEAL
 from peer.storage.run_directory import PLAN
 
 if TYPE_CHECKING:
@@ -170,7 +171,11 @@ def tell_of_founding(made: FederationDirectory) -> None:
     if plan.task.infer:
         print("the first devices' labels decide between classification and regression")
     if plan.by_sums:
-        print("only masked sums leave the devices; they need three, and find no clusters")
+        print("only masked sums leave the devices; they need three")
+    if plan.finds_groups:
+        print(f"six or more devices look for groups: {GROUPS_REVEAL}")
+    elif plan.by_sums:
+        print("the devices find no clusters")
     if plan.epsilon:
         print(
             f"one fit spends epsilon = {plan.epsilon:g}, among the first {plan.quorum} or more "

@@ -94,7 +94,7 @@ def next_text(text: str, served: Plan | None, change: Change) -> str:
     if change.metric is not None:
         keys["task.metric"] = change.metric
     if change.epsilon is not None:
-        keys |= {"share": "sums", "epsilon": change.epsilon}
+        keys |= {"share": "sums", "epsilon": change.epsilon, "final.groups": None}
     text = edited(text, keys)
     if change.example is not None:
         return _with_example(text, change.example)

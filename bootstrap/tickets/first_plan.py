@@ -16,6 +16,7 @@ from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING
 from peer.plan.periods import OPEN
+from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.data import Encoding, TablePlan
 
@@ -59,13 +60,14 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 {training}
 [final]
 sums = true  # from three devices on, also fit trees and a linear model from masked sums
-
+{groups}
 {base}[network]
 # Patient enough for relays and mobile links: a silent device counts as dead after about 12 s.
 probe_timeout = 2.0
 suspicion = 6.0
 request_timeout = 30.0
 {encoding}"""
+_GROUPS: Final = f"groups = true  # find groups of similar sites; {GROUPS_REVEAL}\n"
 
 
 class Wishes(NamedTuple):
@@ -105,6 +107,7 @@ def plan_text(wishes: Wishes) -> str:
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
         share=_share_lines(wishes),
+        groups="" if wishes.epsilon else _GROUPS,
         encoding=_encoding_lines(wishes.example),
         task=_task_lines(wishes, card),
         base=tomli_w.dumps(_tables_of_base(card)),

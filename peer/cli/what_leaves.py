@@ -14,6 +14,7 @@ from peer.data.loading.table_data import TableData
 from peer.data.sources.spec import encoded
 from peer.network.wire.contents import contents_of
 from peer.plan import Plan
+from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.floors import Floors
 
 _PERSONAL = re.compile(r"name\b|\b(e ?mail|phone|address)\b|^(patient|doctor|nurse|customer)$")
@@ -94,16 +95,24 @@ def promise_lines(plan: Plan, floors: Floors) -> list[str]:
             said.append("It does not hide the number of rows.")
     elif plan.by_sums:
         said = [
-            "No model or score of this site alone leaves, and the plan finds no clusters. But "
-            "there is no guarantee for one person: a total can show an unusual person's whole "
-            "record, and their site."
+            "No model or score of this site alone leaves. But there is no guarantee for one "
+            "person: a total can show an unusual person's whole record, and their site."
         ]
     else:
         said = ["There is no guarantee for one person: a network or a total can reveal rows."]
+    if plan.finds_groups:
+        said.append(
+            f"The plan looks for groups of sites: {GROUPS_REVEAL}. The operator sees the groups, "
+            "too. In a group of three, two members together can read the third's sums."
+        )
+    elif plan.by_sums:
+        said.append("The plan looks for no groups of sites.")
     if plan.by_sums and floors.members:
         said.append(
             "Only this device and its --members count for a sum's three sites and its noise."
         )
+        if plan.finds_groups:
+            said.append("It declines a group with fewer than three that count.")
     elif plan.by_sums:
         said.append(
             "You must trust the operator, who could admit devices of its own and so take off the "

@@ -22,6 +22,7 @@ class Effect(Enum):
     NONE = "who meets when, and what is made of values that have left already or never do"
     LEVEL = "what leaves and with how much noise; a floor compares it with its own level"
     COLUMNS = "which columns are used, and whose names leave; the owner must agree to them"
+    GROUPS = "whether members learn which sites are alike; the owner must agree to that"
     ROWS = "which rows count; `check_rows` accepts only some values"
     LEARNING = "what is computed of the rows; that is masked, and under noise clipped"
 
@@ -45,9 +46,8 @@ _KEYS_BY_EFFECT: Final = {
         network="staleness precision quantisation history request_timeout round_timeout "
         "probe_interval probe_timeout suspicion linger norm_limit ban_score",
     ),
-    Effect.LEVEL: _keys(
-        "share epsilon", privacy="noise clip delta epsilon repeatable", final="groups"
-    ),
+    Effect.LEVEL: _keys("share epsilon", privacy="noise clip delta epsilon repeatable"),
+    Effect.GROUPS: _keys(final="groups"),
     Effect.COLUMNS: _keys(
         "start data classes class_names",
         task="kind infer",
@@ -73,6 +73,9 @@ _KEYS_BY_EFFECT: Final = {
 }
 EFFECTS: Final = {key: effect for effect, keys in _KEYS_BY_EFFECT.items() for key in keys}
 """The effect of every key, by its dotted name."""
+
+GROUPS_REVEAL: Final = "the members learn who is in which group, and each group's totals"
+"""What owners and operators are told of a plan that finds groups."""
 
 LEAST_IN_ROUND: Final = 10
 """[choice] Rows that a round must train on, where the mean of the networks has no noise."""

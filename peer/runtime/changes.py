@@ -14,9 +14,11 @@ from peer.network.transport.router import Router, refuse_for_now
 from peer.network.wire.devices import AWAITS_CONSENT
 from peer.network.wire.messages import Reason, Reply
 from peer.plan import Plan
+from peer.plan.safety import GROUPS_REVEAL
 from peer.runtime.data_source import DataWatch
 from peer.runtime.floors import Floors
 from peer.storage.generations import earlier_models, retire_model, stored_plan
+from peer.storage.owner.consent import Consent
 from peer.storage.state import StateDirectory, stored_card
 
 log = logging.getLogger(__name__)
@@ -89,7 +91,8 @@ class Refusals:
             self._watch.await_consent(self._state)
             log.warning("%s", error.message)
             log.warning("it waits and sends nothing of its table; any last model stays in use")
-            log.warning("to keep a column out, start the peer with it in #omit")
+            if Consent.stored(self._state).asks_for_columns:
+                log.warning("to keep a column out, start the peer with it in #omit")
             log.warning("%s", error.hint)
             return True
         self._reason = "this device cannot follow the plan"
@@ -120,6 +123,8 @@ def begin_generation(state: StateDirectory, plan: Plan) -> None:
             "the changed plan sends more than the last one did; peer doctor lists what, and "
             "--share sums or --epsilon E refuse it"
         )
+    if before and plan.finds_groups and not before.finds_groups:
+        log.warning("the changed plan looks for groups of sites: %s", GROUPS_REVEAL)
 
 
 def begin_with_the_others(state: StateDirectory) -> None:

@@ -67,10 +67,13 @@ class Floors(Checksummed):
     def keep(self, state: Path, spare: Path | None = None) -> None:
         """Store them, unless the device has never had any. Raises StateError."""
         before = self.stored(state)
-        if self == Floors() == self.stored(state, spare):
+        had_none = self.stored(state, spare) == Floors()
+        if self == Floors() and had_none:
             return
         if self == Floors():  # a later floor starts from the use of the table at that time
             Consent().keep(state, spare)
+        elif had_none and Consent.stored(state, spare).agreed is None:
+            Consent(is_floor_new=True).keep(state, spare)
         write_record(self, FLOORS, state, spare)
         if self != before:
             level = logging.INFO if before == Floors() else logging.WARNING

@@ -14,6 +14,7 @@ from peer.storage.state import StateDirectory
 from simulations.running.launcher import free_port
 from tests.privacy.devices import read
 from tests.privacy.drawn import with_keys
+from tests.privacy.test_consent_to_groups import agree_after_restarts
 from tests.releases.archives import assert_same_weights, files_in, unpack
 from tests.releases.test_ticket_stores import assert_same_answers
 from tests.releases.write_sums import FLOORS, MEMBERS, ROUNDS, audit_of, peer
@@ -75,6 +76,20 @@ def test_a_stored_floor_remembers_the_columns_of_its_model(omit):
         retire_model(state)
     with nullcontext() if omit else pytest.raises(ConsentError, match=r"category names of state$"):
         assert read(plan, "0.csv", "changed/north")[0] is not None
+
+
+def test_a_stored_floor_asks_before_groups():
+    with StateDirectory(Path("changed/north")) as state:
+        plan = with_keys(stored_plan(state.path), {"generation": 3, "final.groups": True})
+        retire_model(state)
+    agree_after_restarts(plan, "0.csv", "changed/north")
+
+
+def test_a_stored_floor_without_a_model_asks_before_groups():
+    Path("unused").mkdir()
+    Path("changed/north/floors.json").rename("unused/floors.json")
+    plan = with_keys(stored_plan(Path("changed/north")), {"final.groups": True})
+    agree_after_restarts(plan, "0.csv", "unused")
 
 
 @pytest.mark.system

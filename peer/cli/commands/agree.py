@@ -1,4 +1,4 @@
-"""`peer agree`: the owner's consent to a smaller table, or to another use of its columns."""
+"""`peer agree`: the owner's consent to a smaller table, another use of its columns, or groups."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def agree(
     ] = None,
     state: State = None,
 ) -> None:
-    """Confirm a smaller table, or let a device with a floor use further columns.
+    """Confirm a smaller table, or let a device with a floor use further columns or find groups.
 
     Without CODE, show what is agreed and what is asked. A running peer goes on by itself.
     """
@@ -53,16 +53,17 @@ def agree(
             f"no device with a floor has read a table with the state {path}",
             "give its --state DIR; a device without a floor follows every plan without asking",
         )
-    if code is None or consent.asked is None:
+    if (code is None or consent.asked is None) and consent.agreed != Use():
         _print_list("You have agreed to:", consent.agreed.beyond(Use(), MAX_COLUMNS))
     if consent.asked is None:
         print("The device waits for no consent.")
     elif code is None:
         _print_list("The device waits for your consent to:", consent.question(MAX_COLUMNS))
-        print("peer doctor lists the names that would leave.")
-        print("To refuse a column, start the peer with it in #omit; if the others use it already,")
-        print("the operator must then repeat the change. If you do nothing, this device stays out,")
-        print("and the others may be too few to go on.")
+        print("peer doctor lists what would leave, and who would see it.")
+        if consent.asks_for_columns:
+            print("To refuse a column, start the peer with it in #omit; if the others use it")
+            print("already, the operator must then repeat the change.")
+        print("If you do nothing, this device stays out, and the others may be too few to go on.")
         print(harmless(f"To agree, run: {consent.command(path)}"))
     elif code.lower() == consent.asked.code:
         Consent(agreed=consent.asked.added_to(consent.agreed)).keep(path)

@@ -14,6 +14,7 @@ from peer.network.wire.messages import (
     TellCondition,
 )
 from peer.plan import Plan
+from peer.plan.safety import GROUPS_REVEAL
 
 MASKED = "masked-sum"
 _WIRE = {
@@ -74,12 +75,18 @@ def contents_of(plan: Plan) -> dict[str, Content]:
         parts = [
             "the network's weights" * plan.averages,
             "sums over its rows for a linear model and trees" * plan.has_sums,
+            "sums that tell whether and how the sites differ" * plan.finds_groups,
             "column scales, errors and its verdict" * (plan.by_sums and not plan.has_noise),
         ]
         what = f"{'; '.join(filter(None, parts)) or 'nothing'}{noise}"
         what += "; how much of that budget is left" * bool(plan.epsilon)
-        found[MASKED] = Content(f"{what}. Only the sum of three or more sites can be read", members)
-        found["total"] = Content("totals over all sites, and the models made of them", members)
+        what += ". Only the sum of three or more sites can be read"
+        totals = "totals over all sites, and the models made of them"
+        if plan.finds_groups:
+            what += ", except for this site's choice of a group"
+            totals += f". If groups of sites are found, {GROUPS_REVEAL} and models"
+        found[MASKED] = Content(what, members)
+        found["total"] = Content(totals, members)
     if not plan.by_sums:
         to = "the coordinator" if plan.traits.is_central else "any member that asks"
         found["model"] = Content(f"its whole network{noise}, and its number of rows", to)
@@ -103,6 +110,8 @@ def _columns(plan: Plan) -> str:
 
 def _progress(plan: Plan) -> str:
     rounds = "its rounds, partners and traffic"
+    if plan.finds_groups:
+        rounds += ", who is in which group and how the groups differ"
     if not plan.hides_scores:
         return f"{rounds}, its scores on its test rows, and its verdict"
     return (

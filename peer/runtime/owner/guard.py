@@ -15,7 +15,7 @@ from peer.errors import ConsentError, UserError
 from peer.plan.safety import MOST_TESTED, dependent_draw
 from peer.plan.tables.data import TablePlan
 from peer.runtime.floors import Floors
-from peer.runtime.last_data import spare_of
+from peer.runtime.last_data import has_own_rows, spare_of
 from peer.runtime.owner.use import use_by_model, use_of
 from peer.settings import PeerSettings
 from peer.storage.generations import model_directory
@@ -28,6 +28,7 @@ class Guard:
     """Holds the data of some settings against their floors, and against the owner's consent.
 
     The first use of a table counts as agreed, because its owner has just started the device for it.
+    A search for groups does so only under a new floor, not under one of an earlier release.
     A guard that `is_trial` stores nothing.
     """
 
@@ -47,19 +48,27 @@ class Guard:
             return
         if not floors.keeps_rows(data.plan, self._state):
             _check_rows(data, floors)
-        if isinstance(data, TableData):
-            self._check_use(data, use_of(data, dataset))
+        if isinstance(data, TableData) or has_own_rows(self._settings):
+            self._check_use(data, dataset)
 
-    def _check_use(self, data: TableData, use: Use) -> None:
+    def _check_use(self, data: LocalData, dataset: Dataset | None) -> None:
         spare = spare_of(self._settings)
         stored = Consent.stored(self._state, spare)
-        agreed = stored.agreed or self._agreed or self._first_use(data, use)
+        agreed = stored.agreed or self._agreed
+        if isinstance(data, TableData):
+            use = use_of(data, dataset)
+        else:  # other data have no columns to ask for
+            use = (agreed or Use()).model_copy(update={"finds_groups": data.plan.finds_groups})
+        if agreed is None:
+            # In a trial, a new floor has not been stored.
+            is_floor_new = stored.is_floor_new or Floors.stored(self._state, spare) == Floors()
+            agreed = self._first_use(data, use, is_floor_new=is_floor_new)
         # To omit a column withdraws the consent to it.
         self._agreed = agreed = agreed.without(omitted_by_owner(data.reading.request))
         consent = Consent(agreed=agreed, asked=use if any(use.beyond(agreed)) else None)
         if not self._is_trial:
             consent.keep(self._state, spare)
-            if stored.agreed is None:
+            if stored.agreed is None and agreed != Use():
                 log.info(
                     "this device's floor remembers its use of the table, and asks you before any "
                     "other: %s", "; ".join(agreed.beyond(Use())),
@@ -72,11 +81,14 @@ class Guard:
         asked = "; ".join(consent.question())
         raise ConsentError(f"this device's owner has not agreed to {asked}", hint)
 
-    def _first_use(self, data: TableData, use: Use) -> Use:
+    def _first_use(self, data: LocalData, use: Use, *, is_floor_new: bool) -> Use:
         request = data.reading.request
         if request.resumed:
-            return use.added_to(use_by_model(self._state, request) or use)
-        return use_by_model(model_directory(self._state), request) or use
+            first = use.added_to(use_by_model(self._state, request) or use)
+        else:
+            first = use_by_model(model_directory(self._state), request) or use
+        of_columns = first if isinstance(data, TableData) else Use()
+        return of_columns.model_copy(update={"finds_groups": first.finds_groups and is_floor_new})
 
 
 def _check_rows(data: LocalData, floors: Floors) -> None:

@@ -49,6 +49,7 @@ def use_of(data: TableData, dataset: Dataset | None) -> Use:
         split=spelled(*_OF_SPLIT),
         twins=tuple(name for name in table.header if spellings[name_key(name)] > 1),
         columns=columns,
+        finds_groups=data.plan.finds_groups,
     )
 
 
@@ -78,4 +79,5 @@ def use_by_model(folder: Path, request: Request) -> Use | None:
         subject=named_by(roles, "subject"),
         split=named_by(roles, *_OF_SPLIT),
         columns=columns,
+        finds_groups=plan.finds_groups,
     )

@@ -13,6 +13,7 @@ from pydantic import BaseModel, ConfigDict
 
 from peer.base.files.checksummed import Checksummed
 from peer.base.names import MAX_SHOWN, name_key, shown
+from peer.plan.safety import GROUPS_REVEAL
 from peer.storage.owner.spare import read_record, write_record
 
 CONSENT: Final = "consent.json"
@@ -33,12 +34,14 @@ _WORDS: Final = {
     Extent.VALUES: "the values of {}",
     Extent.HEADING: "the heading, but no cell, of {}",
 }
+_GROUPS: Final = f"a search for groups of sites, by which {GROUPS_REVEAL}"
 
 
 class Use(BaseModel):
     """What a plan makes of a table: its `labels`, whether it `names_classes` by their cells, the
     `subject` that epsilon protects, the columns of the `split`, and the other `columns`.
-    `twins` are the table's columns that only their exact spelling tells from another."""
+    `twins` are the table's columns that only their exact spelling tells from another. A plan that
+    `finds_groups` also uses the rows to tell which sites are alike."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
@@ -48,6 +51,7 @@ class Use(BaseModel):
     split: tuple[str, ...] = ()
     columns: dict[str, Extent] = {}
     twins: tuple[str, ...] = ()
+    finds_groups: bool = False
 
     @property
     def code(self) -> str:
@@ -69,6 +73,8 @@ class Use(BaseModel):
         for extent, words in _WORDS.items():
             if names := [name for name, own in further.items() if own is extent]:
                 yield words.format(shown(names, most))
+        if self.finds_groups and not agreed.finds_groups:
+            yield _GROUPS
 
     def added_to(self, agreed: Use) -> Use:
         """Return what is agreed once this use is, too. There is only one label and one subject."""
@@ -76,6 +82,7 @@ class Use(BaseModel):
         update = {
             "names_classes": self.names_classes or (is_same_label and agreed.names_classes),
             "columns": agreed.columns | self._further(agreed),
+            "finds_groups": self.finds_groups or agreed.finds_groups,
         }
         return self.model_copy(update=update)
 
@@ -110,11 +117,17 @@ class Consent(Checksummed):
 
     agreed: Use | None = None
     asked: Use | None = None
+    is_floor_new: bool = False
+    """The floor was set by a release that knows groups, and has seen no data yet. An earlier
+    release has promised its owner that sums find no groups."""
 
     @classmethod
     def stored(cls, state: Path, spare: Path | None = None) -> Consent:
         """Return the consent of a state, else of its spare copy. Raises StateError."""
-        return read_record(cls, CONSENT, state, spare) or cls()
+        consent = read_record(cls, CONSENT, state, spare) or cls()
+        if consent.is_floor_new:  # the state may be a backup from before its first use
+            return read_record(cls, CONSENT, None, spare) or consent
+        return consent
 
     def keep(self, state: Path, spare: Path | None = None) -> None:
         """Store it. Raises StateError."""
@@ -123,6 +136,11 @@ class Consent(Checksummed):
     def question(self, most: int = MAX_SHOWN) -> list[str]:
         """Return in words what the owner is asked for; nothing if the device does not wait."""
         return [*self.asked.beyond(self.agreed or Use(), most)] if self.asked else []
+
+    @property
+    def asks_for_columns(self) -> bool:
+        """Whether more is asked than a search for groups, which no omission can refuse."""
+        return any(words != _GROUPS for words in self.question())
 
     def command(self, state: Path) -> str:
         """Return the command by which the owner agrees to what is asked."""

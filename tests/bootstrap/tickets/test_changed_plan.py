@@ -2,8 +2,11 @@
 
 import pandas as pd
 import pytest
+from typer.testing import CliRunner
 
-from bootstrap.tickets.changed_plan import Change, next_text
+from bootstrap.cli.main import app
+from bootstrap.tickets.changed_plan import Change, edited, next_text
+from bootstrap.tickets.directory import FederationDirectory
 from bootstrap.tickets.first_plan import Wishes, plan_text
 from peer.errors import UserError
 from peer.plan import Plan
@@ -62,3 +65,25 @@ def test_noise_takes_its_columns_from_an_example(tmp_path):
     assert [column.name for column in before.encoding.columns] == ["age"]
     assert [column.name for column in after.encoding.columns] == ["age", "troponin"]
     assert (before.budget, after.budget, after.generation) == (4, 8, 3)
+    assert not before.final.groups
+
+
+@pytest.mark.parametrize("wishes", [{}, {"share": "sums"}, {"epsilon": 4}])
+def test_the_first_plan_finds_groups_unless_it_has_epsilon(wishes):
+    plan = Plan.from_toml(plan_text(Wishes("clinics", ILL, **wishes)))
+    assert plan.final.groups == plan.finds_groups == ("epsilon" not in wishes)
+
+
+def test_only_the_operator_turns_groups_on_and_is_told_what_they_reveal(tmp_path, monkeypatch):
+    def run(*words):
+        output = CliRunner().invoke(app, [*words, str(tmp_path)], catch_exceptions=False).output
+        return " ".join(output.split())
+
+    assert "who is in which group" in run("init", "--listen", "127.0.0.1:7700")
+    older = edited(FIRST, {"final.groups": None})
+    monkeypatch.setattr(FederationDirectory, "served", lambda _: Plan.from_toml(older))
+    file = tmp_path / "plan.toml"
+    for text, finds_groups in ((older, False), (FIRST, True)):
+        file.write_text(text)
+        assert ("who is in which group" in run("change", "--state")) == finds_groups
+        assert Plan.load(file).finds_groups == finds_groups
