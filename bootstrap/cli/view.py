@@ -76,7 +76,9 @@ def print_results(results: Results, reports: Sequence[DeviceReport] = ()) -> Non
     from peer.views import status_text, terminal
 
     log = log_of(results.plan, reports)
-    verdicts = status_text.gain_and_partners(log) if log.verdicts() or log.overall else []
+    verdicts = (
+        status_text.gain_and_partners(log) if log.verdicts() or log.overall or log.groups() else []
+    )
     if not sys.stdout.isatty():
         print("\n".join(result_lines(results, reports)), flush=True)
         status_text.print_parts(verdicts)

@@ -106,6 +106,9 @@ class HeldFit:
     since: float | None
     is_partial: bool = False  # a fit under epsilon has broken off, and will go on
     dropped: tuple[int, ...] = ()  # those of the members that gave to only a part of the fit
+    # Records of `peer.metrics.groups`, as JSON because that is a higher layer.
+    grouping: str | None = None
+    place: str | None = None
 
 
 @dataclass

@@ -23,6 +23,7 @@ MOST_NEEDED = 1_000_000
 """`rows_needed` at most."""
 _OWN_BY_DEFAULT = frozenset({"network", "linear", "trees"})
 """The own parts of release 4d309dc, whose verdicts do not list them."""
+_FROM_SUMS = ("common-", "group-", "personal-")
 
 
 class Verdict(BaseModel):
@@ -83,7 +84,7 @@ class Verdict(BaseModel):
     @property
     def from_sums(self) -> float:
         """The weight of those parts."""
-        return sum(w for n, w in self.parts.items() if n.startswith(("common-", "personal-")))
+        return sum(w for n, w in self.parts.items() if n.startswith(_FROM_SUMS))
 
     @property
     def is_apart(self) -> bool:

@@ -35,6 +35,9 @@ _PARTS = {
     "common-trees": "trees of all sites",
     "personal-linear": "linear model of all sites adapted here",
     "personal-trees": "trees of all sites adapted here",
+    "group-linear": "linear model of its group",
+    "group-trees": "trees of its group",
+    "personal-group-trees": "trees of its group adapted here",
 }
 """Words for those models of a blend whose names do not explain themselves."""
 HEADINGS = {
@@ -296,6 +299,8 @@ def _interval(headline: Headline, verdict: Verdict) -> str:
 def _partners(plan: Plan, told: PeerVerdict) -> str:
     verdict = told.verdict
     own = sum(verdict.parts.get(name, 0) for name in verdict.own_parts)
+    if any("group-" in name for name, weight in verdict.parts.items() if weight > 0):
+        return "its group and all others, by sums"
     if plan.by_sums and (verdict.has_sums or told.partners):
         return "all, by sums only"
     if verdict.has_sums and (told.partners == () or own + verdict.from_sums > 0.999):

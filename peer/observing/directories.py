@@ -12,10 +12,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peer.errors import StateError, UserError
+from peer.metrics.found_groups import FoundGroups
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.network.wire.conditions import ToldCondition
 from peer.observing.federation_log import FederationLog
 from peer.observing.presence import Presence
+from peer.observing.run_groups import groups_of_run
 from peer.observing.stored import is_revoked, member_list_in
 from peer.plan import Plan
 from peer.storage.health_file import is_deserted, is_overdue
@@ -24,6 +26,7 @@ from peer.storage.run_directory import (
     HEALTH,
     LEFT,
     METRICS,
+    MODELS,
     PLAN,
     SUMMARY,
     TOPOLOGY,
@@ -56,6 +59,7 @@ class _News(NamedTuple):
     rows: list[tuple[MetricRow, TopologyRow | None]]
     life: _Life | None
     has_ended: bool
+    groups: FoundGroups | None
 
 
 class _Directory:
@@ -68,6 +72,7 @@ class _Directory:
         self._stamps = self._written(PLAN), self._written(ADMISSION)
         self._is_revoked = False
         self._ended_at: float | None = None
+        self._groups_stamps = (0, 0)
         self.plan = self._read_plan()
 
     def _rewind(self) -> None:
@@ -121,7 +126,16 @@ class _Directory:
             self._told = True
             logger.warning("%s: damaged lines are skipped", self.path)
         has_ended = self._written(SUMMARY) >= self._written(METRICS) > 0
-        return _News(self.plan, rows, self._life(), has_ended)
+        life = self._life()
+        return _News(self.plan, rows, life, has_ended, None if life else self._new_groups())
+
+    def _new_groups(self) -> FoundGroups | None:
+        """Return the groups of a run, if its results were written since the last look."""
+        stamps = self._written(SUMMARY), self._written(MODELS)
+        if stamps == self._groups_stamps:
+            return None
+        self._groups_stamps = stamps
+        return groups_of_run(self.path, self.plan)
 
     def _life(self) -> _Life | None:
         try:
@@ -189,6 +203,8 @@ class Directories:
         for news in found:
             for row, choice in news.rows if news.plan.generation == log.plan.generation else ():
                 log.add(row, choice)
+            if news.groups is not None:
+                log.see_groups(news.groups)
             if news.life is not None:
                 log.see(news.life.peer, news.life.presence, news.life.since)
                 log.see_condition(news.life.peer, news.life.condition, news.life.texts)

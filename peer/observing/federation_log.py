@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from peer.base.condition import Cause
 from peer.metrics.difference import Overall
 from peer.metrics.formatting import peer_names
+from peer.metrics.found_groups import FoundGroups
 from peer.metrics.headline import balanced_beside, headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import (
@@ -36,6 +37,8 @@ RENEWALS = 500
 CATCHING_UP = 60.0
 """Seconds after its arrival for which a peer may be far behind the others."""
 _YEARS = 10 * 366 * 86_400.0
+_OF_GROUPS = {"grouping", "differing", "place"}
+"""The keys of a fit that `summary` has under `grouping` instead."""
 
 
 class Event(NamedTuple):
@@ -68,6 +71,7 @@ class FederationLog:
         self.is_settled = False
         """Whether the source has told what it can of every peer."""
         self._name = name
+        self._stored_groups: FoundGroups | None = None
         self._metrics: dict[int, dict[int, MetricRow]] = {}
         self._topology: dict[int, dict[int, TopologyRow]] = {}
         self._last: dict[int, MetricRow] = {}
@@ -92,6 +96,7 @@ class FederationLog:
         self.version += 1
         if plan.digest != before.digest:
             self.overall, self._overall_round, self.renewals = None, 0, {}
+            self._stored_groups = None
         for index, seen in [*self._seen.items()]:
             if plan.digest != before.digest:
                 self.forget(index)
@@ -241,6 +246,32 @@ class FederationLog:
             for _, copies in sorted(held.items(), reverse=True)
         }
 
+    def see_groups(self, found: FoundGroups) -> None:
+        """Take in the groups of a run directory, whose peers tell no conditions."""
+        self.version += found != self._stored_groups
+        self._stored_groups = found
+
+    def groups(self) -> FoundGroups | None:
+        """Return what the newest fit has found out about groups; None if that is not known."""
+        fits = {
+            index: told.fit
+            for index in (self.peers if self.partial else self.members)
+            if (told := self.sighting(index).condition) is not None and told.fit is not None
+        }
+        # Of the copies of one fit, a member's own has the effects that others may not tell.
+        newest = max(
+            fits.values(),
+            key=lambda fit: (fit.serial, fit.members, not fit.differing),
+            default=None,
+        )
+        if newest is None or newest.grouping is None:
+            return self._stored_groups
+        places = {i: fit.place for i, fit in fits.items() if fit.place and fit.is_same_fit(newest)}
+        classes = dict(enumerate(self.plan.class_names or ()))
+        if positive := next((told.verdict.positive for told in self.verdicts()), None):
+            classes[1] = positive
+        return FoundGroups(newest.grouping, places, newest.differing or (), classes)
+
     def _see_overall(self, t: int, overall: Overall | None) -> None:
         if overall is None:
             return
@@ -386,7 +417,11 @@ class FederationLog:
             "finished": self.is_over,
             "trouble": self.trouble,
             "findings": [found._asdict() for found in self.findings],
-            "fits": [fit.model_dump() | {"held_by": peers} for fit, peers in self.fits().items()],
+            "fits": [
+                fit.model_dump(exclude=_OF_GROUPS) | {"held_by": peers}
+                for fit, peers in self.fits().items()
+            ],
+            **({"grouping": groups.to_json()} if (groups := self.groups()) else {}),
             "n": plan.n or len(members),
             "rounds": plan.rounds if plan.until == "open" else plan.last,
             "open_rounds": plan.until == "open",
@@ -410,7 +445,9 @@ class FederationLog:
         told |= {"state": str(seen.presence), "since": seen.since, "wrong": self.wrong(index)}
         told |= {"path": seen.path, "partners": self.partners_of(index)}
         if seen.condition is not None:
-            told |= seen.condition.model_dump(mode="json", exclude={"is_outside"})
+            told |= seen.condition.model_dump(
+                mode="json", exclude={"is_outside": True, "fit": {"grouping", "differing"}}
+            )
         if self.plan.partition.names:
             told["site"] = self.plan.name_of(index)
         if row is not None:

@@ -33,7 +33,7 @@ from peer.network.wire.messages import (
 from peer.observing.federation_log import FederationLog
 from peer.observing.greeting import check_greeting
 from peer.observing.presence import FORMER, GONE, NO_MEMBER, Presence
-from peer.observing.stored import own_reports_in, presence_in, reports_in
+from peer.observing.stored import own_reports_in, presence_in, reports_in, with_own_groups
 from peer.plan import Plan
 from peer.storage.journal import PART, read_lines
 
@@ -245,6 +245,8 @@ class FederationObserver:
                 ending = ToldCondition(ending=own.condition.ending if own.condition else None)
                 stop = {"state": own.state, "since": own.since, "condition": ending}
                 self._reports[own.index] = report.model_copy(update=stop)
+            elif report is not None:
+                self._reports[own.index] = with_own_groups(report, own)
 
     async def _ask_node(self, address: str) -> str:
         """Take in a bootstrap node's plan, members and reports. Return why not; empty if it did."""

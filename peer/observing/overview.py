@@ -6,9 +6,10 @@ Names are users' text: callers show all of it as text.
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 from peer.base.condition import Cause
-from peer.metrics import verdict_text
+from peer.metrics import group_text, verdict_text
 from peer.metrics.formatting import (
     clock_time,
     duration,
@@ -17,6 +18,7 @@ from peer.metrics.formatting import (
     round_of,
     site_name,
 )
+from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.findings import PAUSED
@@ -48,7 +50,7 @@ METHODS = {
 }
 """What the usual methods do, as the rest of a sentence."""
 OTHER_METHOD = "decides whose networks a site averages with its own"
-SUMMED = "learns from masked sums over all sites here, so no site chooses partners"
+SUMMED = "learns from masked sums here, so no site chooses partners for its network"
 _ORDER = {state: place for place, state in enumerate(Presence)}
 _PAUSES = (PAUSED, Cause.AWAITS_COMPANY, Cause.AWAITS_COORDINATOR, Cause.AWAITS_START)
 _TITLES = {"balanced": "balanced accuracy", "bag": "partners", "path": "connection"}
@@ -212,6 +214,26 @@ def former_lines(log: FederationLog) -> list[str]:
     return [f"The networks keep what they learned from {who}.{refit}"]
 
 
+def group_lines(log: FederationLog) -> list[str]:
+    """Return the groups of the newest fit. A device's own record also says whom it is like."""
+    if (found := log.groups()) is None:
+        return []
+    if not log.partial or len(log.peers) != 1:
+        return group_text.lines(log.plan, found)
+    of_all = group_text.lines(log.plan, replace(found, places={}))
+    return of_all + group_text.site_lines(log.plan, found, log.peers[0])
+
+
+def chance_lines(log: FederationLog) -> list[str]:
+    """Return the caution that must stand beside partners, if any peer has chosen among others."""
+    plan = log.plan
+    if plan.by_sums or has_planted_groups(plan):
+        return []
+    everybody = (plan.n or len(plan.devices) or plan.places) if log.partial else len(log.members)
+    counts = (len(log.partners_of(index) or ()) for index in log.members)
+    return [group_text.MAY_BE_CHANCE] if any(0 < count < everybody - 1 for count in counts) else []
+
+
 def partner_lines(log: FederationLog) -> list[str]:
     """Return who learns with whom. Peers that all learn with each other share a line."""
     if log.plan.epsilon:  # the rounds have no partners then
@@ -229,6 +251,9 @@ def partner_lines(log: FederationLog) -> list[str]:
         if learns(index) and (partners := log.partners_of(index)) is not None:
             circle = frozenset(filter(learns, (index, *partners)))
             groups.setdefault(circle, []).append(index)
+    found = log.groups()
+    if found and found.grouping.answer == "alike" and len(groups) > 1 and chance_lines(log):
+        return [group_text.ONLY_CHANCE]
     plan, lines = log.plan, []
     without_partners = (
         "from the others by the common models, not by their networks" if log.fits() else "alone"

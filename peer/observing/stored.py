@@ -65,6 +65,16 @@ def own_reports_in(state: Path) -> Sequence[DeviceReport]:
     return ()
 
 
+def with_own_groups(report: DeviceReport, own: DeviceReport) -> DeviceReport:
+    """Return a node's report of a device, with what only the device's `own` says of the groups."""
+    told = report.condition
+    held = own.condition.fit if own.condition else None
+    if told is None or told.fit is None or held is None or not held.is_same_fit(told.fit):
+        return report
+    fit = held.model_copy(update={"since": told.fit.since})  # by the node's clock
+    return report.model_copy(update={"condition": told.model_copy(update={"fit": fit})})
+
+
 def presence_in(
     plan: Plan, report: DeviceReport, *, is_current: bool
 ) -> tuple[Presence, float | None]:

@@ -75,7 +75,7 @@ def stored_fit(state: StateDirectory) -> HeldFit | None:
         fit = ToldFit.model_validate(read_json(state.path / HEALTH, STATE)["condition"]["fit"])
     except (UserError, KeyError, TypeError, ValueError):
         return None
-    return HeldFit(fit.serial, fit.members, fit.since, dropped=fit.dropped or ())
+    return fit.as_held()
 
 
 class HealthFile:

@@ -11,7 +11,7 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from peer.metrics import verdict_text
+from peer.metrics import group_text, verdict_text
 from peer.metrics.formatting import columns_of, human_bytes, rounds_of, site_name
 from peer.metrics.headline import headline_of
 from peer.metrics.verdict_figures import PeerVerdict
@@ -88,16 +88,18 @@ def learning(log: FederationLog) -> list[RenderableType]:
 
 
 def gain_and_partners(log: FederationLog) -> list[RenderableType]:
-    """Return the verdicts, and who learns with whom."""
+    """Return the verdicts, the groups, and who learns with whom."""
     return [*_gain(log), *_partners(log)]
 
 
 def _partners(log: FederationLog) -> list[RenderableType]:
-    """Return who learns with whom unless a single verdict has said so, and who no longer does."""
-    lines = overview.partner_lines(log)
-    lines = [] if len(lines) == len(log.verdicts()) == 1 else lines
-    lines += overview.former_lines(log)
-    return [Text(line) for line in ("", *lines) if lines]
+    """Return the groups, who learns with whom unless a single verdict has said so, and who no
+    longer does."""
+    partners = overview.partner_lines(log)
+    caution = [] if partners in ([], [group_text.ONLY_CHANCE]) else overview.chance_lines(log)
+    partners = [] if len(partners) == len(log.verdicts()) == 1 else partners
+    paragraphs = overview.group_lines(log), [*caution, *partners, *overview.former_lines(log)]
+    return [Text(line) for lines in paragraphs if lines for line in ("", *lines)]
 
 
 def _gain(log: FederationLog) -> list[RenderableType]:

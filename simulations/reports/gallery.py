@@ -223,12 +223,6 @@ def pictures_of_collection(collection: Collection) -> Iterator[Drawn]:
             "stage 1 if peers of the own cluster are always the more similar.",
             bags_figure(collection),
         )  # fmt: skip
-    yield from pictures_of_averaging(collection)
-
-
-def pictures_of_averaging(collection: Collection) -> Iterator[Drawn]:
-    """Yield who averaged with whom in many runs, if anybody did."""
-    runs = collection.runs
     if any(row.neighbours for run in runs if not run.plan.by_sums for row in run.topology):
         yield Drawn(
             "averaging", "Who averaged with whom",

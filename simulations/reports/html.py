@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
-from PIL import Image
 
 from peer.base.files.atomic import write_atomically
 from peer.storage.run_directory import panmesh_version
@@ -16,6 +15,9 @@ from simulations.reports.latex import Sheet
 from simulations.reports.partners import PartnerTable
 from simulations.reports.verdicts import VerdictTable
 
+PLOTS = "plots"
+SITES_PAGE = ".report.html"
+"""The copy of the page of `simulate sites`, which cannot be made again without the data."""
 CSS_DPI = 96.0
 TYPES = {".png": "image/png", ".gif": "image/gif"}
 
@@ -36,6 +38,8 @@ class Picture:
     @property
     def width(self) -> int:
         """Its width on the page in CSS pixels: a drawing has more dots, for dense screens."""
+        from PIL import Image
+
         with Image.open(self.file) as image:
             dots = float(image.info.get("dpi", (CSS_DPI, CSS_DPI))[0])
             return round(image.width * CSS_DPI / dots)
@@ -64,7 +68,10 @@ class Page:
     verdicts: VerdictTable | None = None
     advice: Sequence[str] = ()
     """Sentences under the verdicts."""
-    first_picture: Picture | None = None
+    groups: str = ""
+    """The HTML of `groups_section`."""
+    by_size: str = ""
+    """The HTML of `scores_by_size`."""
     methods: Sequence[tuple[str, str]] = ()
     """The names in `sheet`, each with the rest of a sentence that explains it."""
 

@@ -7,7 +7,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from peer.metrics import group_text
 from peer.metrics.formatting import site_name
+from peer.metrics.found_groups import FoundGroups, has_planted_groups
 from peer.metrics.headline import headline_of
 from peer.plan import Plan
 from peer.storage.run_directory import read_metrics, read_plan, read_topology
@@ -27,6 +29,8 @@ class PartnerTable:
     metric: str
     relation: str
     lines: Sequence[tuple[str, str, Sequence[tuple[str, str]]]]
+    caution: str = ""
+    """What a reader must know first. A table with a caution is folded."""
 
 
 def partners(run: Path) -> dict[int, list[tuple[int, float]]]:
@@ -79,13 +83,16 @@ def named_partners(plan: Plan, found: Sequence[tuple[int, float]]) -> list[tuple
 
 
 def has_partners(plan: Plan) -> bool:
-    """Return whether a report has the table: the peers are sites, and do not learn alone."""
+    """Return whether a report has the table: the peers are sites, and exchange their models."""
     sites = plan.partition.kind == "sites" or bool(plan.partition.names)
-    return sites and not plan.traits.is_alone
+    return sites and not (plan.traits.is_alone or plan.by_sums)
 
 
-def partner_table(run: Path, title: str) -> PartnerTable:
-    """Return the table of a run directory. Raises UserError when it holds no run."""
+def partner_table(run: Path, title: str, groups: FoundGroups | None = None) -> PartnerTable:
+    """Return the table of a run directory, which has no lines if the test for `groups` has found
+    the sites alike. Raises UserError when the directory holds no run."""
+    if groups is not None and groups.grouping.answer == "alike":
+        return PartnerTable(title, "", "", [], group_text.ONLY_CHANCE)
     plan = read_plan(run)
     headline = headline_of(plan)
     scores = final_scores(run, headline)
@@ -94,5 +101,5 @@ def partner_table(run: Path, title: str) -> PartnerTable:
         for i, found in partners(run).items()
     ]
     relation = "shared a model with" if plan.traits.is_central else "averaged with"
-    relation = "in masked sums with" if plan.by_sums else relation
-    return PartnerTable(f"{title}, seed {plan.seed}", headline.heading, relation, lines)
+    caution = "" if has_planted_groups(plan) else group_text.MAY_BE_CHANCE
+    return PartnerTable(f"{title}, seed {plan.seed}", headline.heading, relation, lines, caution)

@@ -8,14 +8,18 @@ runs, `report.csv` the tables, and `report.html` everything.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
+from peer.metrics import group_text
 from peer.metrics.formatting import human_bytes, ratio
+from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline, headline_in, headline_of, scores_in
 from peer.metrics.rows import MetricRow
+from peer.observing.run_groups import summary_entry
 from peer.plan import Plan
 from peer.plan.periods import OPEN
 from peer.storage.run_directory import (
@@ -37,7 +41,8 @@ from simulations.reports.devices import as_run, is_open, notes_of
 from simulations.reports.figures.bags import animate_bags
 from simulations.reports.figures.style import describe_partition, save
 from simulations.reports.gallery import Drawn, pictures_of_collection, pictures_of_run, shown
-from simulations.reports.html import Page, Picture, write_page
+from simulations.reports.groups import groups_among, groups_section
+from simulations.reports.html import PLOTS, SITES_PAGE, Page, Picture, write_page
 from simulations.reports.latex import Sheet, latex, run_sheet, study_sheet
 from simulations.reports.partners import has_partners, partner_table
 from simulations.reports.tables import write_csv, write_rows
@@ -45,12 +50,11 @@ from simulations.reports.verdicts import verdict_table
 from simulations.running.run import SITES, check_out
 from simulations.scenarios.spec.scenario import SCENARIO
 
-PLOTS = "plots"
 REPORT, PAGE = "report", "report.html"
 ROUNDS = "rounds.csv"
-SITES_PAGE = f".{PAGE}"
-"""The copy of the page of `simulate sites`, which cannot be made again without the data."""
 MEASURES: tuple[Measure, ...] = ("accuracy", "loss", "precision", "recall", "payload_received")
+_OF_PARTNERS = frozenset({"heatmap", "similarity", "topology", "evolution", "averaging", "bags"})
+"""The pictures in which partners look like kin. Averaging also makes their models alike."""
 
 
 def locate(paths: Sequence[Path], out: Path | None, *, overwrite: bool = False) -> Path:
@@ -74,8 +78,10 @@ def locate(paths: Sequence[Path], out: Path | None, *, overwrite: bool = False) 
     check_out(out, overwrite=overwrite)
     # The first one's plan is kept, and a device that left early lacks later names and rounds.
     summary = merge(sorted(runs, key=_news, reverse=True), out)
+    summary |= summary_entry(groups_among(runs))
     if summary["finished"] < summary["peers"]:
-        write_json(out / SUMMARY, summary | {INTERRUPTED: True})  # to be merged again
+        summary[INTERRUPTED] = True  # to be merged again
+    write_json(out / SUMMARY, summary)
     return out
 
 
@@ -120,6 +126,7 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
     if attackers := sorted({row.index for row in rows if row.attacker}):
         names = ", ".join(map(str, attackers))
         notes.append(f"Peers {names} attack ({summary.get('attack', '')}); figures are of others.")
+    found = groups_among([run])
     page = Page(
         title=f"{plan.name}: {plan.method}",
         lead=_lead(plan),
@@ -127,8 +134,9 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         facts=_facts(stated, summary),
         verdicts=verdict_table(stated, rows, topology),
         sheet=sheet,
-        pictures=pictures,
-        partners=[partner_table(run, plan.method)] if has_partners(plan) else [],
+        groups=groups_section(plan, found),
+        pictures=_without_chance([stated], pictures),
+        partners=[partner_table(run, plan.method, found)] if has_partners(plan) else [],
         files=[(name, (run / name).read_text("utf-8")) for name in (PLAN, SCENARIO, SUMMARY)
                if (run / name).exists()],
     )  # fmt: skip
@@ -150,6 +158,10 @@ def _report_collection(path: Path) -> list[Path]:
         notes.append(f"Runs that are not finished, and left out: {collection.unfinished}.")
     first = collection.runs[0]
     plan = first.plan
+    # Other settings may have other sites, so one answer cannot stand for them.
+    is_one_setting = not any(group.labels for group in collection.groups)
+    firsts = (group.runs[0].folder for group in collection.groups)
+    found = groups_among(firsts) if is_one_setting else None
     page = Page(
         title=collection.name,
         lead=_lead(plan, several=True),
@@ -162,7 +174,8 @@ def _report_collection(path: Path) -> list[Path]:
             ("rounds", str(plan.rounds)),
         ],
         sheet=sheet,
-        pictures=pictures,
+        groups=groups_section(plan, found) if found else "",
+        pictures=_without_chance([run.plan for run in collection.runs], pictures),
         files=[
             (f"{PLAN} of {first.folder.name}", (first.folder / PLAN).read_text("utf-8")),
             ("all runs", "\n".join(run.folder.name for run in collection.runs)),
@@ -170,7 +183,7 @@ def _report_collection(path: Path) -> list[Path]:
         collection=True,
         partners=[
             partner_table(
-                group.runs[0].folder, f"{group.name} {setting_name(group.labels)}".strip()
+                group.runs[0].folder, f"{group.name} {setting_name(group.labels)}".strip(), found
             )
             for group in collection.groups
             if has_partners(group.runs[0].plan)
@@ -210,6 +223,21 @@ def save_pictures(path: Path, drawn: Iterator[Drawn]) -> tuple[list[Path], list[
     return files, pictures
 
 
+def _without_chance(plans: Sequence[Plan], pictures: Sequence[Picture]) -> Sequence[Picture]:
+    """Return the pictures for a page. Without planted groups, a pattern of partners or a split may
+    be chance: it gets a caution, and where nobody knows the truth, it stays in `plots/`."""
+    if any(map(has_planted_groups, plans)):
+        return pictures
+    if not any(plan.knows_clusters for plan in plans):
+        pictures = [picture for picture in pictures if picture.name not in _OF_PARTNERS]
+    return [
+        replace(picture, caption=f"{picture.caption} {group_text.MAY_BE_CHANCE}")
+        if picture.name in _OF_PARTNERS or picture.name == "clustering"
+        else picture
+        for picture in pictures
+    ]
+
+
 def _lead(plan: Plan, *, several: bool = False) -> str:
     parts = [
         plan.data,
@@ -224,12 +252,13 @@ def _lead(plan: Plan, *, several: bool = False) -> str:
 def _facts(plan: Plan, summary: Mapping[str, Any]) -> list[tuple[str, str]]:
     """Return what matters most of a summary, as texts; what it does not have is left out."""
     headline, (mean, worst) = headline_in(summary), scores_in(summary)
+    clusters = summary["clusters_found"] if has_planted_groups(plan) else None
     told = [
         (f"{headline.title}, mean over peers", headline.format(mean)),
         (f"{headline.title}, worst peer", headline.format(worst)),
         ("precision of the bags", ratio(summary["precision"])),
         ("recall of the bags", ratio(summary["recall"])),
-        ("clusters found", str(summary["clusters_found"] or "-")),
+        ("clusters found", str(clusters or "-")),
         ("payload sent", human_bytes(summary["bytes_sent"])),
         ("peers with rows", str(summary["peers"]))
         if plan.until == OPEN

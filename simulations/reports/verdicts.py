@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from peer.metrics import verdict_text
+from peer.metrics import group_text, verdict_text
+from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import PeerVerdict, verdict_in
 from peer.plan import Plan
@@ -51,16 +52,21 @@ def verdict_table(
     headings = {key: text for key, text in headings.items() if key not in _DRAWN}
     headings |= {"alone": "model alone, chosen on training rows"}
     headings |= {"peer": "site"} if named.partition.names else {}
+    if plan.finds_groups:  # the groups say better whom a site is like
+        del headings["partners"]
     lines = [verdict_text.table_cells(named, told) for told in listed]
     columns = {text: [line.get(key, "-") for line in lines] for key, text in headings.items()}
-    caption = "Partners are those at the end of the run."
+    caption = []
     if goes_on:
         columns["round"] = [f"{rounds[told.index]:,}" for told in listed]
-        caption = "Each peer has its newest verdict here, and its partners of that round."
+        caption.append("Each peer has its newest verdict here.")
+    if "partners" in headings:
+        caption.append("The partners are those of the verdict's round.")
+        caption += [] if has_planted_groups(plan) else [group_text.MAY_BE_CHANCE]
     return VerdictTable(
         verdicts,
         verdict_text.overall_lines(named, verdicts),
         verdict_text.warning_lines(named, verdicts),
         intervals.STYLE + intervals.comparison(named, verdicts, pooled=pooled),
-        Sheet(caption, columns, [], [None] * len(listed)),
+        Sheet(" ".join(caption), columns, [], [None] * len(listed)),
     )

@@ -12,8 +12,9 @@ from typing import Annotated, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from peer.base.condition import Cause, Condition, Ending
+from peer.base.condition import Cause, Condition, Ending, HeldFit
 from peer.base.names import printable
+from peer.metrics.groups import MOST_COLUMNS, Grouping, Place
 from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.wire.messages import Index, Pong
 from peer.plan import Plan
@@ -29,6 +30,7 @@ _LATEST: Final = 1e11
 _Time = Annotated[float, Field(ge=0, le=_LATEST)]
 _Members = Annotated[tuple[Index, ...], Field(max_length=MAX_MEMBERS)]
 _Name = Annotated[str, Field(max_length=64)]
+_Columns = Annotated[tuple[_Name, ...], Field(max_length=MOST_COLUMNS)]
 
 
 class _Told(BaseModel):
@@ -45,12 +47,63 @@ class ToldNotice(_Told):
 
 
 class ToldFit(_Told):
-    """A `HeldFit`."""
+    """A `HeldFit`. `differing` names the columns of a `grouping` that comes without them."""
 
     serial: Annotated[int, Field(ge=0, lt=2**63)]
     members: _Members
     since: _Time | None = None
     dropped: Annotated[_Members | None, OMITTED_IF_NONE] = None
+    grouping: Annotated[Grouping | None, OMITTED_IF_NONE] = None
+    differing: Annotated[_Columns | None, OMITTED_IF_NONE] = None
+    place: Annotated[Place | None, OMITTED_IF_NONE] = None
+
+    @classmethod
+    def of(cls, held: HeldFit) -> ToldFit:
+        """Return all of a fit, with long lists and names cut short."""
+        grouping = Grouping.model_validate_json(held.grouping) if held.grouping else None
+        return cls(
+            serial=held.serial,
+            members=held.members[:MAX_MEMBERS],
+            since=held.since,
+            dropped=held.dropped[:MAX_MEMBERS] or None,
+            grouping=grouping and _with_short_names(grouping),
+            place=Place.model_validate_json(held.place) if held.place else None,
+        )
+
+    def as_held(self) -> HeldFit:
+        """Return the fit as the device that has told it held it."""
+        return HeldFit(
+            self.serial,
+            self.members,
+            self.since,
+            dropped=self.dropped or (),
+            grouping=self.grouping.model_dump_json() if self.grouping else None,
+            place=self.place.model_dump_json() if self.place else None,
+        )
+
+    def is_same_fit(self, other: ToldFit) -> bool:
+        """Tell whether another device holds the same models."""
+        return (self.serial, self.members) == (other.serial, other.members)
+
+    def for_others(self, plan: Plan) -> ToldFit:
+        """Return what may leave the device. Where its verdict stays, its place does too. So do the
+        groups' slopes then: they are parts of models, which only members get."""
+        if not plan.hides_scores:
+            return self
+        told: dict[str, object] = {"place": None}
+        if self.grouping is not None and self.grouping.columns:
+            told["grouping"] = self.grouping.model_copy(update={"columns": ()})
+            told["differing"] = tuple(effects.column for effects in self.grouping.columns)
+        return self.model_copy(update=told)
+
+
+def _with_short_names(grouping: Grouping) -> Grouping:
+    columns = []
+    for effects in grouping.columns:
+        category = effects.category and printable(effects.category)
+        names = {"column": printable(effects.column), "category": category}
+        columns.append(effects.model_copy(update=names))
+    return grouping.model_copy(update={"columns": tuple(columns)})
 
 
 class ToldCondition(_Told):
@@ -76,14 +129,8 @@ class ToldCondition(_Told):
             )
             for cause, notice in sorted(condition.notices.items())
         )
-        fit = None
-        if (held := condition.fit) is not None:
-            fit = ToldFit(
-                serial=held.serial,
-                members=held.members[:MAX_MEMBERS],
-                since=held.since,
-                dropped=held.dropped[:MAX_MEMBERS] or None,
-            )
+        held = condition.fit
+        fit = None if held is None else ToldFit.of(held)
         return cls(notices=notices, fit=fit, ending=ending, is_outside=condition.is_outside)
 
     def notice(self, cause: Cause) -> ToldNotice | None:
@@ -99,7 +146,8 @@ class ToldCondition(_Told):
             for notice in self.notices
             if notice.cause not in _NAMING or (tells_names and notice.names)
         )
-        return self.model_copy(update={"notices": notices})
+        fit = self.fit and self.fit.for_others(plan)
+        return self.model_copy(update={"notices": notices, "fit": fit})
 
     def shifted(self, seconds: float) -> ToldCondition:
         """Return the same by a clock that is `seconds` ahead of the device's."""

@@ -62,6 +62,7 @@ def site_report(state: Path, data: str | None = None, threshold: float | None = 
     page: dict[str, Any] = {"notes": [], "why_not": "the peer has not finished a round yet"}
     with suppress(OSError):
         page["notes"] = (folder / NOTES).read_text("utf-8", "replace").splitlines()
+    model = None
     if threshold is not None or usable_checkpoint(folder) is not None:
         try:
             model = load_model(folder, threshold=threshold)
@@ -81,7 +82,7 @@ def site_report(state: Path, data: str | None = None, threshold: float | None = 
     return _template().render(
         plan=plan, seen=seen, name=records.name_of(state), gain=records.gain(seen),
         is_earlier=folder != state, sent=records.departures(state, stored_plan(state) or plan),
-        is_alone=folder.parent == state / "alone",
+        is_alone=folder.parent == state / "alone", groups=records.likeness(seen, model),
         today=time.strftime("%Y-%m-%d %H:%M"), **page,
     )  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""What a state's own records say: the verdict, and what has left the device."""
+"""What a state's own records say: the verdict, the site's group, and what has left the device."""
 
 from __future__ import annotations
 
@@ -7,12 +7,15 @@ from pathlib import Path
 from typing import Any
 
 from peer.base.audit import FILE, read_audit
+from peer.export.model import LearnedModel
+from peer.learning.blend import blend
+from peer.metrics.found_groups import FoundGroups
 from peer.network.wire.contents import contents_of
 from peer.observing.federation_log import FederationLog
 from peer.plan import Plan
 from peer.runtime.floors import Floors
 from peer.storage.admission import Admission
-from peer.views.web import intervals
+from peer.views.web import groups, intervals
 
 
 def name_of(state: Path) -> str:
@@ -33,6 +36,23 @@ def gain(log: FederationLog) -> Any:
         "overall": intervals.comparison(log.plan, [], overall=log.overall),
         "style": intervals.STYLE,
     }
+
+
+def likeness(log: FederationLog, model: LearnedModel | None) -> str:
+    """Return the HTML that says whom a log's only peer is like: by the `model` in use, or else by
+    the newest fit, which no model may use yet."""
+    found = log.groups()
+    site = next(iter(log.peers), None)
+    if (
+        model is not None
+        and (records := getattr(blend, "groups_in", lambda _: None)(model.checkpoint.local))
+        is not None
+    ):
+        grouping, place = records
+        site = model.checkpoint.index
+        classes = dict(enumerate(model.card.schema.class_names or ()))
+        found = FoundGroups(grouping, {site: place}, class_names=classes)
+    return groups.STYLE + groups.section(log.plan, found, site)
 
 
 def departures(state: Path, plan: Plan) -> Any:

@@ -9,6 +9,7 @@ from statistics import fmean
 from typing import Any, TypeGuard, TypeVar
 
 from peer.metrics.formatting import CLUSTER_COLOURS, peer_title, site_name
+from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline
 from peer.metrics.rows import TopologyRow, mutual_components
 from peer.observing.federation_log import FederationLog
@@ -50,8 +51,17 @@ def living_topology(log: FederationLog) -> Mapping[int, TopologyRow]:
     return {i: own for i, own in log.latest_topology().items() if log.presence(i) not in GONE}
 
 
-def found_clusters(choices: Mapping[int, TopologyRow]) -> dict[int, int]:
-    """Return the number of each peer's component in the graph of mutual bags, largest first."""
+def found_clusters(log: FederationLog, choices: Mapping[int, TopologyRow]) -> dict[int, int]:
+    """Return the number of each peer's group, by which it is coloured and placed.
+
+    Beside planted groups, that is its component in the graph of mutual bags, largest first. Chance
+    makes such components too, so elsewhere only tested groups count, and one more has all others.
+    """
+    if not has_planted_groups(log.plan):
+        if (found := log.groups()) is None:
+            return {}
+        others = len(found.grouping.groups)
+        return {i: others if (group := found.group_of(i)) is None else group for i in log.peers}
     components = mutual_components({i: row.bag or row.neighbours for i, row in choices.items()})
     return {i: number for number, own in enumerate(components) for i in own}
 
@@ -84,7 +94,7 @@ def topology_options(
     or this round's averaging (an arrow to the peer that takes the model)."""
     peers = [i for i in log.peers if log.presence(i) not in (Presence.INVITED, Presence.EXPIRED)]
     true = {i: log.cluster_of(i) for i in peers}
-    found: Mapping[int, int | None] = found_clusters(choices)
+    found: Mapping[int, int | None] = found_clusters(log, choices)
     groups = found if by_found else true
     places = positions(true if any(c is not None for c in true.values()) else found, peers)
     nodes = {index: _node(log, index, places[index], groups.get(index)) for index in peers}
@@ -222,7 +232,7 @@ def usable_options(log: FederationLog, peers: Sequence[int]) -> Options:
 def accuracy_options(log: FederationLog) -> Options:
     """Return the headline metric over rounds: mean, worst, and each peer's where they are few."""
     rounds = _some(log.rounds)
-    curve, found = log.curve("score", rounds), found_clusters(living_topology(log))
+    curve, found = log.curve("score", rounds), found_clusters(log, living_topology(log))
     cluster_of = log.cluster_of if has_true_clusters(log) else found.get
     values = {t: log.values(t, "score") for t in rounds}
     series = []
@@ -301,8 +311,9 @@ def similarity_options(log: FederationLog, index: int) -> Options | None:
     margin = 0.1 * (high - low) or 0.1
     grid = [low - margin + place * (high - low + 2 * margin) / 120 for place in range(121)]
     series: list[Options] = []
+    nearer = "own cluster" if has_planted_groups(log.plan) else "preferred as partners"
     for number, (mean, sigma, weight) in enumerate(gaussians):
-        name = ("own cluster", "others")[number % 2]
+        name = (nearer, "others")[number % 2]
         curve = [[x, weight * math.exp(-(((x - mean) / sigma) ** 2) / 2) / sigma] for x in grid]
         series.append(_line(name, curve, {"color": ("#009E73", "#d32f2f")[number % 2]}))
     series.append(

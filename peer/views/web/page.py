@@ -9,12 +9,13 @@ from typing import Any
 from nicegui import ui
 
 from peer.metrics.formatting import peer_title
+from peer.metrics.found_groups import has_planted_groups
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
-from peer.views.web import charts, intervals
+from peer.views.web import charts, groups, intervals
 from peer.views.web.parts import Lines, heading, show_chart
 from peer.views.web.peer_page import PeerPage
-from peer.views.web.status import Health, Peers, Verdicts
+from peer.views.web.status import Groups, Health, Peers, Verdicts
 
 REFRESH = 1.0
 """Seconds between two updates of a page."""
@@ -47,7 +48,7 @@ def _frame(title: str) -> None:
     """Lay out what every page has."""
     ui.page_title("panmesh: " + re.sub(r"[^\w .,:()-]", "?", title))
     ui.add_head_html("<script>document.documentElement.lang = 'en'</script>")
-    ui.add_head_html(intervals.STYLE)
+    ui.add_head_html(intervals.STYLE + groups.STYLE)
     dark = ui.dark_mode(None)
     with ui.element("header").classes("w-full flex items-center justify-between"):
         named = ui.label(title).classes("text-xl font-medium [overflow-wrap:anywhere]")
@@ -79,7 +80,7 @@ class _Panel:
     def __init__(self, log: FederationLog, number: int) -> None:
         self._log = log
         with ui.element("section").classes("w-full min-w-0").props(f'aria-label="{log.plan.name}"'):
-            self._status = Health(log), Verdicts(log, number), Peers(log, number)
+            self._status = Health(log), Verdicts(log, number), Groups(log), Peers(log, number)
             with ui.element("div").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-x-6"):
                 with ui.element("div").classes("min-w-0"):
                     heading("Who learns with whom")
@@ -104,7 +105,7 @@ class _Panel:
         log = self._log
         for part in self._status:
             part.draw()
-        self._method.text = overview.method_line(log)
+        self._method.text = " ".join([overview.method_line(log), *overview.chance_lines(log)])
         self._partners.show([*overview.partner_lines(log), *overview.former_lines(log)])
         self._topology.draw()
         # With a blend, nobody uses the network of a round by itself.
@@ -145,10 +146,13 @@ class _Topology:
         arrow = "An arrow leads to the peer that took another's network in this round."
         if log.plan.by_sums:
             arrow = "Arrows join the peers of one masked sum; none of them sees another's network."
+        colour = "Peers differ in colour only if the test for groups has told them apart."
+        if has_planted_groups(log.plan):
+            colour = "A colour is a group that learns together."
         ui.label(
             f"{arrow} Among the "
             "chosen partners, a line joins two peers that chose each other, and a dashed arrow "
-            "leads from one to its choice. A colour is a group that learns together. A grey peer "
+            f"leads from one to its choice. {colour} A grey peer "
             "is gone, a hollow one is not here yet, and one with a red edge does not answer."
         ).classes("text-sm")
         with ui.row().classes("w-full items-center no-wrap gap-4"):

@@ -13,7 +13,8 @@ from peer.metrics.verdict_figures import PeerVerdict
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.views.web import charts
-from peer.views.web.parts import show_chart
+from peer.views.web.parts import Lines, show_chart
+from peer.views.web.status import Groups
 
 SHOWN_ROUNDS = 500
 _DRAWN = ("similarities", "gaussians")
@@ -38,6 +39,8 @@ class PeerPage:
         with ui.element("main").classes("w-full grid grid-cols-1 lg:grid-cols-2 gap-4"):
             self._facts = ui.label().classes("text-base lg:col-span-2").props("role=status")
             self._verdict = _VerdictList(log, index)
+            self._caution = Lines("lg:col-span-2")
+            self._groups = Groups(log, index)
             self._curves = ui.echart(charts.peer_options(log, index)).classes("w-full h-72")
             self._curves.props('role=img aria-label="figures over rounds"')
             self._similarities = ui.echart({}).classes("w-full h-72")
@@ -60,6 +63,8 @@ class PeerPage:
             facts.append(f"cluster {cluster}")
         self._facts.text = ", ".join(facts)
         self._verdict.draw()
+        self._caution.show(overview.chance_lines(log))
+        self._groups.draw()
         curves = charts.peer_options(log, index)
         self._curves.visible = bool(curves["series"][0]["data"])
         show_chart(self._curves, curves)

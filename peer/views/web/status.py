@@ -1,4 +1,4 @@
-"""A federation's status on the page: its health, its verdicts, and its peers."""
+"""A federation's status on the page: its health, its verdicts, its groups, and its peers."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from peer.metrics.formatting import columns_of
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.observing.fit_text import fit_lines
-from peer.views.web import charts, intervals
+from peer.views.web import charts, groups, intervals
 from peer.views.web.parts import Lines, PeerTable, heading, show_chart
 
 _ALL_WELL = "Nothing is wrong."
@@ -84,6 +84,23 @@ def _numbers(log: FederationLog, index: int) -> dict[str, float | None]:
     if row is not None:
         numbers |= {"sent": row.wire_sent, "received": row.wire_received}
     return numbers
+
+
+class Groups:
+    """Which sites are alike, where the plan asks that; on a `site`'s page, whom it is like."""
+
+    def __init__(self, log: FederationLog, site: int | None = None) -> None:
+        self._log = log
+        self._site = site
+        with ui.element("div").classes("w-full min-w-0 col-span-full") as self._box:
+            heading("Which sites are alike?")
+            self._drawing = ui.html(sanitize=False)  # `groups` escapes all text
+
+    def draw(self) -> None:
+        """Show what the log has now."""
+        log = self._log
+        self._box.visible = log.plan.finds_groups
+        self._drawing.content = groups.section(log.plan, log.groups(), self._site)
 
 
 class Verdicts:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import shutil
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +18,8 @@ from peer.base.files.user_files import write_output
 from peer.base.names import shown
 from peer.data.loading.checks.notes import INFLATING
 from peer.learning.build import tell_of_limits
+from peer.metrics import group_text
+from peer.metrics.found_groups import FoundGroups
 from peer.metrics.headline import headline_of, positive_of
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan import Plan
@@ -39,13 +40,11 @@ from simulations.experiments.sites.planning import (
 from simulations.experiments.sites.planning import check_out as check_out  # noqa: PLC0414
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.experiments.sites.workers import Workers
-from simulations.reports.collection import read_collection
-from simulations.reports.figures.sites import models_figure
-from simulations.reports.gallery import Drawn, pictures_of_averaging
-from simulations.reports.html import Page, write_page
+from simulations.reports.groups import groups_among, groups_section, named_groups
+from simulations.reports.html import PLOTS, SITES_PAGE, Page, write_page
 from simulations.reports.latex import Sheet
-from simulations.reports.partners import partner_table
-from simulations.reports.report import PLOTS, SITES_PAGE, save_pictures
+from simulations.reports.partners import has_partners, partner_table
+from simulations.reports.sizes import scores_by_size
 from simulations.reports.tables import make_console
 from simulations.reports.verdicts import VerdictTable
 from simulations.running.divergence import tell_divergence
@@ -55,7 +54,9 @@ from simulations.running.run import SITES, changed
 from simulations.running.study import CELLS
 
 PREDICTIONS, VERDICTS = "predictions.csv", "verdicts.json"
+GROUPS = "groups.json"
 _PRINTED_SITES = 40
+_PRINTED_MEMBERS = 6
 
 
 def run_sites(
@@ -123,12 +124,13 @@ def run_sites(
     _print(results.by_method(), console)
     for name, text in results.explanations():
         console.print(Text(f"{name} {text}.", "dim"))
+    found_groups = _tell_groups(results)
     if advice:
         print("", *advice, sep="\n")
-    _report(planned, results, notes, tables.get(plan.method), advice)
+    _report(planned, results, notes, tables.get(plan.method), advice, groups=found_groups)
     for doubt in _doubts(notes):
         print(f"\n{doubt}")
-    files = [PREDICTIONS, SCORES, *([VERDICTS] if tables else []), f"{MODELS}/"]
+    files = [PREDICTIONS, SCORES, *([VERDICTS] if tables else []), GROUPS, f"{MODELS}/"]
     print(f"\nwrote {out / REPORT}, {', '.join(files)}, and {PLAN} for live peers")
     tell_divergence([read_json(path) for path in sorted((out / CELLS).glob(f"*/{SUMMARY}"))])
 
@@ -163,6 +165,17 @@ def _conclude(results: Results, tables: Mapping[str, VerdictTable], console: Con
     if "from_sums" in figures[best]["verdicts"] and not plan.by_sums:
         advice.append("Its plan has models from sums. --set final.sums=false shows what they add.")
     return advice
+
+
+def _tell_groups(results: Results) -> FoundGroups | None:
+    """Print and write the groups of the first seed. All methods with sums find the same."""
+    trial = results.first
+    plan = trial.plan
+    found = groups_among(map(trial.folder, results.methods))
+    write_json(trial.out / GROUPS, {"version": 1, "seed": plan.seed} | named_groups(plan, found))
+    if found is not None:
+        print("", *group_text.lines(plan, found, _PRINTED_MEMBERS), sep="\n")
+    return found
 
 
 def recommended(counts: Mapping[str, Mapping[str, Any]]) -> str | None:
@@ -224,7 +237,7 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     out = trial.out
     plan = with_sums(trial.plan, trial.plan.final.sums)
     out.mkdir(parents=True, exist_ok=True)
-    for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS):
+    for name in (REPORT, SITES_PAGE, PREDICTIONS, SCORES, VERDICTS, GROUPS):
         (out / name).unlink(missing_ok=True)
     for name in (CELLS, MODELS, PLOTS):
         shutil.rmtree(out / name, ignore_errors=True)
@@ -262,21 +275,15 @@ def _report(
     notes: Sequence[str],
     verdicts: VerdictTable | None,
     advice: Sequence[str],
+    *,
+    groups: FoundGroups | None,
 ) -> None:
     trial = results.first
     out, plan, data = trial.out, trial.plan, trial.dataset
-    (out / PLOTS).mkdir(exist_ok=True)
     # The curves of the rounds are left to `simulate report`: they are of the bare networks.
     models = {"alone": BEST, "federated": plan.method, "pooled": trial.pooled}
     models = models if verdicts else {"alone": ALONE, "federated": plan.method}
     scores = {name: results.scores(method) for name, method in models.items()}
-    by_size = Drawn(
-        "sites", "The usable model against training alone",
-        "The sites are ordered by their training rows. Those with few have the most to gain.",
-        models_figure(plan, results.headline, results.sizes[0][: plan.n], scores),
-    )  # fmt: skip
-    drawn = chain([by_size], pictures_of_averaging(read_collection(out)))
-    _, (first, *pictures) = save_pictures(out, drawn)
     seeds = f" with seed {plan.seed}; the tables below have means over all seeds"
     above = f'"Federated" is the method {plan.method}{seeds * (len(results.chosen) > 1)}.'
     facts = {
@@ -295,12 +302,17 @@ def _report(
         facts=[(name, f"{value:,}") for name, value in facts.items()],
         sheet=results.by_method(),
         by_site=results.by_site(dict.fromkeys([*models.values(), *results.metrics])),
-        partners=[partner_table(trial.folder(name), name) for name in results.methods[:-1]],
+        partners=[
+            partner_table(trial.folder(name), name, groups)
+            for name in results.methods
+            if has_partners(trial.plan_of(name))
+        ],
         verdicts=verdicts,
         advice=[above, *advice],
-        first_picture=first,
+        groups=groups_section(planned.plan, groups),
+        by_size=scores_by_size(plan, results.headline, results.sizes[0], scores),
         methods=results.explanations(),
-        pictures=pictures,
+        pictures=[],
         files=[
             ("notes on the data", "\n".join(notes) or "none"),
             (PLAN, (out / PLAN).read_text("utf-8")),

@@ -29,7 +29,7 @@ from simulations.reports.curves import (
     over_time,
     value_of,
 )
-from simulations.reports.figures.sites import alike_together, name_axes, side_of, site_label
+from simulations.reports.figures.sites import name_axes, side_of, site_label
 from simulations.reports.figures.style import (
     COSINES,
     COUNTS,
@@ -144,8 +144,6 @@ def similarity_figure(plan: Plan, peers: Sequence[int], cosines: Values) -> Figu
         axes = run_panel(figure, plan, "How alike the final models are")
         clusters = [plan.cluster_of(index) for index in peers]
         places = sorted(range(len(peers)), key=lambda place: (clusters[place], peers[place]))
-        if plan.partition.kind == "sites":
-            places = alike_together(cosines)
         shown = cosines[np.ix_(places, places)]
         image = axes.imshow(shown, cmap=COSINES, vmin=-1, vmax=1, interpolation="nearest")
         _frame_clusters(axes, plan, [clusters[place] for place in places])
@@ -175,12 +173,9 @@ def draw_counts(
 
 
 def peer_order(plan: Plan, topology: Sequence[TopologyRow]) -> list[int]:
-    """Return the peers by true cluster. Sites have none: those that averaged stand together."""
+    """Return the peers by true cluster. Sorting by their partners would make blocks of chance."""
     clusters = _clusters(plan, topology)
-    order = sorted(clusters, key=lambda index: (clusters[index], index))
-    if plan.partition.kind != "sites":
-        return order
-    return [order[place] for place in alike_together(aggregation_counts(topology, order))]
+    return sorted(clusters, key=lambda index: (clusters[index], index))
 
 
 def aggregation_counts(

@@ -1,23 +1,16 @@
-"""Named sites in figures: their order, names that stay text and legible, and their scores."""
+"""Named sites in figures: names that stay text and legible."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 from matplotlib.axes import Axes
-from matplotlib.figure import Figure
 from matplotlib.font_manager import findfont, get_font
-from scipy.cluster.hierarchy import leaves_list, linkage
 
 from peer.metrics.formatting import site_name
-from peer.metrics.headline import Headline
 from peer.plan import Plan
-from peer.views.web.intervals import COLOURS
-from simulations.reports.figures.style import score_axis, styled_figure
 
 MAX_NAMES = 150
 """Names along an axis or a ring; of more sites every second, third, ... is named."""
@@ -33,16 +26,6 @@ def site_label(plan: Plan, index: int) -> str:
     return name if name == plan.name_of(index) else f"{index}: {name}"
 
 
-def alike_together(similarity: npt.NDArray[Any]) -> list[int]:
-    """Return an order of the rows of a similarity [m, m] in which groups are blocks."""
-    if len(similarity) < 3:
-        return list(range(len(similarity)))
-    pairs = np.nan_to_num(similarity + similarity.T)[np.triu_indices(len(similarity), 1)]
-    if not np.ptp(pairs):
-        return list(range(len(similarity)))
-    return [int(row) for row in leaves_list(linkage(pairs.max() - pairs, "average"))]
-
-
 def side_of(plan: Plan, peers: int) -> float:
     """Return the inches of a matrix of so many peers, with room for their names."""
     side = float(np.clip(0.2 * peers, 4.6, 7))
@@ -56,31 +39,6 @@ def name_axes(axes: Axes, plan: Plan, order: Sequence[int]) -> None:
     axes.tick_params(length=0, labelsize=8 if len(places) <= 50 else 6.5)
     axes.set_xticks(places, names, parse_math=False, rotation=90)
     axes.set_yticks(places, names, parse_math=False)
-
-
-def models_figure(
-    plan: Plan, headline: Headline, sizes: Sequence[int], scores: Mapping[str, Sequence[Any]]
-) -> Figure:
-    """Return the scores [n] of the models alone, federated and pooled, from the site with the
-    fewest training rows (`sizes`) to that with the most. A score may be None."""
-    order = np.argsort(sizes, kind="stable").tolist()
-    with styled_figure(min(5 + 0.15 * plan.n, 11), 4.2) as figure:
-        axes = figure.add_subplot()
-        for (name, own), marker in zip(scores.items(), "soD", strict=False):
-            values = headline.scale * np.array(own, dtype=float)[order]
-            width = 2.2 if name == "federated" else 1
-            axes.plot(values, marker=marker, ms=4, lw=width, color=COLOURS[name], label=name)
-        low, high = axes.dataLim.intervaly
-        if not headline.unitless and 0 < 30 * low < high:  # labels of very different sizes
-            axes.set_yscale("log")
-        places = range(0, plan.n, math.ceil(plan.n / 60))
-        names = [f"{site_label(plan, order[at])} ({sizes[order[at]]:,})" for at in places]
-        axes.set_xticks(places, names, parse_math=False, rotation=40, ha="right", fontsize=8)
-        axes.set_xlabel("site (training rows)")
-        score_axis(axes, headline)
-        axes.grid(axis="y")
-        figure.legend(loc="outside upper center", ncols=3)
-        return figure
 
 
 def ring(order: Sequence[int]) -> dict[int, tuple[float, float]]:

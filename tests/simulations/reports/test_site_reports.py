@@ -6,20 +6,23 @@ import csv
 from dataclasses import replace
 from pathlib import Path
 
-import numpy as np
+import pytest
 from matplotlib.colors import to_hex
 
+from peer.metrics.group_text import MAY_BE_CHANCE
+from peer.metrics.headline import headline_of
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.plan.methods import METHODS
 from peer.storage.run_directory import SUMMARY, RunWriter, write_json
 from simulations.experiments.attack_matrix import misses
 from simulations.reports.collection import read_collection
-from simulations.reports.figures.sites import alike_together
 from simulations.reports.figures.style import method_colour
+from simulations.reports.groups import named_groups
 from simulations.reports.latex import latex, study_sheet
 from simulations.reports.partners import named_partners, partners
 from simulations.reports.ranks import ranks
 from simulations.reports.report import write_report
+from simulations.reports.sizes import scores_by_size
 from simulations.reports.tables import write_csv
 from simulations.running.study import line_of
 from tests.support.site_runs import NAMES, site_plan, site_run
@@ -36,13 +39,6 @@ def test_long_lists_of_partners_are_cut() -> None:
     plan, found = site_plan([*"abcdefghij"]), [(j, 1.0) for j in range(1, 10)]
     assert named_partners(plan, found) == [("all other sites", "100 %")]
     assert named_partners(plan, found[:-1])[-2:] == [("g", "100 %"), ("and 2 more", "")]
-
-
-def test_sites_that_are_alike_stand_together() -> None:
-    groups = np.arange(9) % 3
-    order = alike_together((groups[:, None] == groups).astype(float))
-    assert sorted(order) == [*range(9)]
-    assert np.count_nonzero(np.diff(groups[order])) == 2
 
 
 def test_a_report_has_the_metric_and_names_as_text(tmp_path: Path) -> None:
@@ -92,3 +88,25 @@ def test_a_summary_that_names_no_metric_is_of_accuracy(tmp_path: Path) -> None:
 
 def test_no_two_methods_share_a_colour() -> None:
     assert len({to_hex(method_colour(name, [*METHODS])) for name in METHODS}) == len(METHODS)
+
+
+@pytest.mark.parametrize("method", ["panm-grad", "cfl"])
+def test_partners_that_nothing_has_tested_are_not_shown_as_kin(tmp_path: Path, method: str) -> None:
+    page = write_report(site_run(tmp_path, site_plan(method=method)))[0].read_text("utf-8")
+    assert f"<p>{MAY_BE_CHANCE}</p>\n<details><summary>" in page
+    assert "Groups were not looked for" in page
+    for claim in ("clusters found", 'id="heatmap"', 'id="topology"', 'id="evolution"'):
+        assert claim not in page
+
+
+def test_without_a_search_all_sites_are_one_group() -> None:
+    assert named_groups(site_plan(), None) == {"answer": None, "groups": [[*NAMES]]}
+
+
+@pytest.mark.parametrize("scores", [[1.0] * 5, [0.1, 9e5, None, float("nan"), 3.0], [None] * 5])
+def test_any_scores_are_drawn_by_size(scores: list[float | None]) -> None:
+    plan = site_plan()
+    drawing = scores_by_size(plan, headline_of(plan), [5, 4, 3, 2, 1], {"alone": scores})
+    assert bool(drawing) == any(scores)
+    assert "nan" not in drawing
+    assert "<b>R" not in drawing

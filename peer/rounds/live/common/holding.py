@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -20,9 +22,13 @@ from peer.learning.sums.editions import Edition, Succession
 from peer.learning.sums.paid import Paid
 from peer.learning.sums.private import models_so_far, sums_of
 from peer.learning.sums.rows import Numbers, Site
+from peer.metrics import group_text
+from peer.metrics.found_groups import FoundGroups
 from peer.network.security.member_list import ListedCredentials
 from peer.rounds.live.context import PeerContext
 from peer.storage.sums import HELD, PAID, keep_sums, stored_sums
+
+log = logging.getLogger(__name__)
 
 GONE_FOR_GOOD = 7 * 86_400.0
 """[choice] Without keys nobody can be revoked. A member counts as gone after so many seconds."""
@@ -76,6 +82,7 @@ class Holding:
         self._absent_since: dict[int, float] = {}
         self._folder = context.state.path
         self._plan = context.plan
+        self._logged_place = ""
 
     @property
     def edition(self) -> Edition | None:
@@ -186,21 +193,45 @@ class Holding:
         in_use = finishing.progress.common
         if in_use is None or in_use.digest != self.models.common.digest:
             await self._context.in_worker(finishing.take, self.models.common, self.given.checksum)
+        self._show_place(finishing)
 
     @property
     def _finishing(self) -> Finishing | None:
         return at_finishing(self._learner(), lambda finishing: finishing)
 
     def _show(self, since: float | None) -> None:
-        edition = self.edition
-        fit = (
-            None
-            if edition is None
-            else HeldFit(
-                edition.serial, edition.contributors, since, edition.is_partial, edition.dropped
-            )
+        condition = self._context.state.condition
+        if self.models is None:
+            condition.fit = None
+            return
+        edition = self.models.edition
+        grouping = self.models.common.grouping
+        condition.fit = HeldFit(
+            edition.serial,
+            edition.contributors,
+            since,
+            edition.is_partial,
+            edition.dropped,
+            grouping=None if grouping is None else grouping.model_dump_json(),
         )
-        self._context.state.condition.fit = fit
+
+    def _show_place(self, finishing: Finishing) -> None:
+        """Put the site's place among the groups into its condition, and any news into the log."""
+        context = self._context
+        fit = context.state.condition.fit
+        common = finishing.progress.common
+        if fit is None or common is None or common.grouping is None:
+            return
+        place = finishing.progress.place
+        if place is None or common.serial != fit.serial:  # newer models have come meanwhile
+            return
+        context.state.condition.fit = replace(fit, place=place.model_dump_json())
+        found = FoundGroups(common.grouping, {context.index: place})
+        of_site = group_text.site_lines(context.recorder.plan, found, context.index)
+        text = " ".join([group_text.answer_line(common.grouping), *of_site])
+        if text != self._logged_place:
+            self._logged_place = text
+            log.log(logging.WARNING if place.is_like_nobody else logging.INFO, "%s", text)
 
     def _ids(self) -> Mapping[int, str]:
         """Return the peer ids that the indices have now."""

@@ -1,0 +1,52 @@
+"""The groups of a run, as its report and `groups.json` have them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from peer.metrics.found_groups import FoundGroups
+from peer.observing.run_groups import groups_of_run
+from peer.plan import Plan
+from peer.storage.run_directory import HEALTH, read_plan
+from peer.views.web import groups
+
+
+def groups_among(runs: Iterable[Path]) -> FoundGroups | None:
+    """Return the groups of the first run directory that has any answer, or of peers' states."""
+    states = []
+    for run in runs:
+        plan = read_plan(run)
+        if plan.finds_groups and (run / HEALTH).exists():
+            states.append(run)
+        elif (found := groups_of_run(run, plan)) is not None:
+            return found
+    if not states:
+        return None
+    from peer.observing.directories import Directories
+
+    observer = Directories(states)
+    observer.look()
+    return observer.log.groups()
+
+
+def groups_section(plan: Plan, found: FoundGroups | None) -> str:
+    """Return the HTML about the groups; nothing where the peers are no sites and seek none."""
+    if found is None and not plan.finds_groups and plan.partition.kind != "sites":
+        return ""
+    return groups.STYLE + groups.section(plan, found)
+
+
+def named_groups(plan: Plan, found: FoundGroups | None) -> dict[str, Any]:
+    """Return `FoundGroups.to_json` with the sites' names. Every site is in exactly one list of
+    `groups`, so that without groups there is one list of all."""
+    by_group: dict[int | None, list[str]] = {}
+    for index in range(plan.n):
+        group = None if found is None else found.group_of(index)
+        by_group.setdefault(group, []).append(plan.name_of(index))
+    in_order = sorted(by_group, key=lambda group: (group is None, group))
+    lists = {"groups": [by_group[group] for group in in_order]}
+    if found is None:
+        return {"answer": None} | lists
+    return found.to_json() | lists | {"like_nobody": [*map(plan.name_of, found.like_nobody)]}

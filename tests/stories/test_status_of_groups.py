@@ -1,0 +1,45 @@
+"""The groups of a live federation reach the node, the members, and both reports."""
+
+import pytest
+
+from peer.views.report.page import site_report
+from simulations.reports.groups import groups_among
+from simulations.reports.report import locate
+from tests.support.simulator import tables
+from tests.support.simulator.seams import simulated
+from tests.support.simulator.status import bootstrap_status, member_status, peer_status
+from tests.support.simulator.world import World
+
+OPPOSITE = {"ill": "well", "well": "ill"}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("share", ["models", "sums"])
+@simulated
+async def test_everybody_sees_the_groups(tmp_path, share):
+    async with World(tmp_path, share=share, min_peers=6) as world:
+        sites = []
+        for name in "abcdef":
+            rows = tables.rows_of(name, 150)
+            if name in "def":
+                rows = [row | {tables.LABEL: OPPOSITE[row[tables.LABEL]]} for row in rows]
+            sites += world.join(name, rows=rows)
+        await world.until(lambda: all(site.has_model for site in sites))
+        await world.wait(20)
+        first = sites[0]
+        at_node = await world.node.run(bootstrap_status(world.node.state))
+        at_member = await first.run(member_status(first.state))
+        for said in (at_node, at_member, peer_status(first.state)):
+            found = said.summary["grouping"]
+            assert found["groups"] == [[0, 1, 2], [3, 4, 5]]
+            assert {"age", "pulse"} <= {*found["columns"]}
+            assert "than without groups): d, e, f." in said.text
+            may_know = share == "models" or said is not at_node
+            assert bool(found["effects"]) == may_know
+            assert ("place" in said.summary["peers"][0]["fit"]) == may_know
+        assert any("most like b, c." in line for _, line in world.log)
+    page = site_report(first.state)
+    assert "most like b, c." in page
+    assert "for the class well" in page
+    merged = locate([site.state for site in sites], tmp_path / "merged")
+    assert groups_among([merged]).sites_of(1) == [3, 4, 5]
