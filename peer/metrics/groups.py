@@ -1,6 +1,6 @@
 """What a fit has found out about groups of sites, as people and observers are told it.
 
-`peer.learning.groups` computes it. This module imports neither torch nor numpy.
+`peer.learning.sums.groups` computes it. This module imports neither torch nor numpy.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class ColumnEffects(_Record):
 class Grouping(_Record):
     """What all members of a fit know alike, from its totals.
 
-    `z` is the test's statistic, which is about standard normal if the sites do not differ. The
+    `z` is the test's statistic, which is seldom above 3 if the sites do not differ. The
     `groups` are ordered by their first members, and the `columns` by how much they differ. Both are
     empty unless the `answer` is "groups". Pretrained features have no columns.
     """

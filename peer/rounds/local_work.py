@@ -165,7 +165,8 @@ class LocalWork:
             errors = self._errors()
             return Part(VERDICT_SIZES, None if errors is None else np.array(terms_of(errors)))
         own = summary_of(self.learner)
-        return errors_part(own and (own if of is Of.ERRORS else own.folds))
+        summary = own and (own if of is Of.ERRORS else own.folds)
+        return errors_part(summary, with_groups=self.plan.finds_groups)
 
     def _borrowed(self, errors: Mean | None, folds: Mean | None) -> ErrorSummary | None:
         own = at_finishing(self.learner, attrgetter("progress.summary"))

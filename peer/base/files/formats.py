@@ -53,9 +53,9 @@ class Format:
             self.check({self.key: mark[1]}, source)
 
 
-STATE = Format("state", 11)
+STATE = Format("state", 12)
 AUDIT = Format("audit", 1)
-CARD = Format("model card", 6)
+CARD = Format("model card", 7)
 RUN = Format("run directory", 3)
 TREE = Format("parameter tree", 1, key="version")
 FEDERATION = Format("federation file", 1)

@@ -8,6 +8,7 @@ from inspect import signature
 from typing import NamedTuple, Self
 
 import numpy as np
+from pydantic import BaseModel
 
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.own import WIDEST, OwnEncoding
@@ -19,9 +20,13 @@ from peer.learning.blend.margins import Margins
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
+from peer.metrics.groups import Grouping, Place
 
 PREFIX = f"{FINAL}blend/"
-_SHARE, _OWN = "share", f"{PREFIX}own.encoding"
+_SHARE = "share"
+_OWN = f"{PREFIX}own.encoding"
+_GROUPING = f"{PREFIX}groups.grouping"
+_PLACE = f"{PREFIX}groups.place"
 LEAST = f"{PREFIX}least.score"
 MOST = f"{PREFIX}most.score"
 INTERVAL = f"{PREFIX}interval."
@@ -53,7 +58,8 @@ class Blend:
     """The `parts` by name, and their positive `weights`, which sum to 1.
 
     `own` is the site's encoding, if a part takes its inputs. No score of a regression is below
-    `least` or above `most`, and its `margins` are in the scale of its scores.
+    `least` or above `most`, and its `margins` are in the scale of its scores. `groups` is what the
+    common models had found when it was made.
     """
 
     weights: Mapping[str, float]
@@ -62,6 +68,7 @@ class Blend:
     least: float | None = None
     most: float | None = None
     margins: Margins | None = None
+    groups: tuple[Grouping, Place] | None = None
 
     def scores(
         self, x: Inputs, networks: NetworksOf, exported: Network, *, classifies: bool
@@ -90,6 +97,8 @@ class Blend:
                 found[name] = np.array([bound])
         if self.margins is not None:
             found |= under(INTERVAL, self.margins.tensors())
+        if self.groups is not None:
+            found |= zip((_GROUPING, _PLACE), map(as_tensor, self.groups), strict=True)
         for name, part in self.parts.items():
             tensors: LocalState = {}
             if isinstance(part, Network):
@@ -109,14 +118,16 @@ class Blend:
         stored = within(PREFIX, tensors)
         if not stored:
             return None
-        weights, own = shares_of(tensors), own_encoding_in(tensors)
+        weights = shares_of(tensors)
+        own = own_encoding_in(tensors)
         if min(weights.values(), default=0) <= 0 or not np.isclose(sum(weights.values()), 1):
             raise ValueError("the weights of a blend are positive, and sum to 1")
         if own is not None and not (0 < own.width <= WIDEST and shape == (own.shared_width,)):
             raise ValueError("an own encoding of another shape")
         parts: dict[str, Part] = {}
         for name in weights:
-            arrays, entry = within(f"{name}/", stored), CANDIDATES[name]
+            arrays = within(f"{name}/", stored)
+            entry = CANDIDATES[name]
             apart = encoding_of(name, own)
             if isinstance(entry, NetworkCandidate):
                 manifest = networks(apart).learner.manifest
@@ -130,7 +141,20 @@ class Blend:
             parts[name] = estimator = estimator if link is None else Exponential(estimator, link)
             estimator.check(shape[0] if apart is None else apart.width, k)
         margins = Margins.of(within(INTERVAL, tensors), shape)
-        return cls(weights, parts, own, *bounds_in(tensors), margins)
+        return cls(weights, parts, own, *bounds_in(tensors), margins, groups_in(tensors))
+
+
+def groups_in(tensors: LocalState) -> tuple[Grouping, Place] | None:
+    """Return the groups that the blend among a model's tensors knows, and its site's place; None if
+    nobody has looked for any. Raises ValueError."""
+    if _GROUPING not in tensors or _PLACE not in tensors:
+        return None
+    grouping = Grouping.model_validate_json(tensors[_GROUPING].tobytes())
+    place = Place.model_validate_json(tensors[_PLACE].tobytes())
+    count = len(grouping.groups)
+    if len(place.errors) != count or (place.group is not None and place.group >= count):
+        raise ValueError("a place among other groups")
+    return grouping, place
 
 
 def bounds_in(tensors: LocalState) -> Bounds:
@@ -152,9 +176,9 @@ def own_encoding_in(tensors: LocalState) -> OwnEncoding | None:
     return OwnEncoding.model_validate_json(tensors[_OWN].tobytes()) if _OWN in tensors else None
 
 
-def as_tensor(own: OwnEncoding) -> Array:
-    """Return an own encoding as the bytes of its JSON."""
-    return np.frombuffer(own.model_dump_json(exclude_defaults=True).encode(), np.uint8)
+def as_tensor(record: BaseModel) -> Array:
+    """Return a record, such as an own encoding, as the bytes of its JSON."""
+    return np.frombuffer(record.model_dump_json(exclude_defaults=True).encode(), np.uint8)
 
 
 def under(prefix: str, tensors: LocalState) -> LocalState:

@@ -65,7 +65,13 @@ def _always(_plan: Plan, _is_table: bool) -> bool:
     return True
 
 
-FEDERATED, NETWORK, MEAN = "federated", "network", "mean"
+def _with_groups(plan: Plan, is_table: bool) -> bool:
+    return is_table and plan.finds_groups
+
+
+FEDERATED = "federated"
+NETWORK = "network"
+MEAN = "mean"
 
 CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] = {
     FEDERATED: NetworkCandidate(is_default=True, applies=_always),
@@ -79,6 +85,9 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] =
     "personal-linear": SummedCandidate(model=Linear),
     "common-trees": SummedCandidate(model=Boosted),
     "personal-trees": SummedCandidate(model=Boosted),
+    "group-linear": SummedCandidate(model=Linear, applies=_with_groups),
+    "group-trees": SummedCandidate(model=Boosted, applies=_with_groups),
+    "personal-group-trees": SummedCandidate(model=Boosted, applies=_with_groups),
 }
 """By name, of up to 32 lower-case letters and hyphens. Names are stored and sent, so they never
 change. New entries go at the end, because summaries list the first six by position. The lengths of

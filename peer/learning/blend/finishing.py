@@ -39,6 +39,7 @@ from peer.learning.blend.candidates import (
     summarised,
 )
 from peer.learning.blend.networks import Network, Networks
+from peer.learning.blend.place import is_like_nobody
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
 from peer.learning.blend.summed import SummedModels, private_site_of, site_of
@@ -48,6 +49,7 @@ from peer.learning.sums.rows import Site
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
+from peer.metrics.groups import Grouping, Place
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
 
@@ -88,8 +90,11 @@ class Finishing(Wrapper):
         make: MakeLearner,
         progress: Progress | None = None,
     ) -> None:
-        self.whole, self.progress = whole, progress or Progress()
-        self._plan, self._index, self._data = plan, index, data
+        self.whole = whole
+        self.progress = progress or Progress()
+        self._plan = plan
+        self._index = index
+        self._data = data
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
         self._classifies = task is CLASSIFICATION
         self._is_table = is_table(data.shape, task, text=self._scorer.text) and not (
@@ -128,7 +133,8 @@ class Finishing(Wrapper):
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
         self.alone.train(self._plan.validated_until, *self._tracks)
-        federated, rows = self._networks.current(model), self.alone.validation
+        federated = self._networks.current(model)
+        rows = self.alone.validation
         summed = self._summed
         names = [*self._candidates, *(ON_FOLDS[:2] if summed else ())]
         errors = dict.fromkeys(sorted(names, key=[*CANDIDATES].index), np.empty((0, 1)))
@@ -164,8 +170,11 @@ class Finishing(Wrapper):
     def take(self, common: Common, checksum: int, spent: float = 0.0) -> None:
         """Take over new common models. `checksum` is the secret of the `site` that they go with,
         and `spent` the epsilon that they have cost it in a simulation."""
-        progress, self._spent = self.progress, spent
-        progress.common, progress.checksum = common, checksum
+        self._spent = spent
+        progress = self.progress
+        progress.common = common
+        progress.checksum = checksum
+        progress.place = self._place()
         if progress.summary is not None:
             progress.summary = replace(progress.summary, folds=self._folds())
 
@@ -177,14 +186,33 @@ class Finishing(Wrapper):
             self._last_summed = SummedModels(self._plan, self._index, self._data, common)
         return self._last_summed
 
+    def _place(self) -> Place | None:
+        """Return where this site stands, if the common models have looked for groups."""
+        if (summed := self._summed) is None or summed.place is None:
+            return None
+        is_alone = is_like_nobody(self._errors_on_folds(summed))
+        return summed.place.model_copy(update={"is_like_nobody": is_alone})
+
+    def _groups(self) -> tuple[Grouping, Place] | None:
+        """Return what a blend records of the groups, by the rows that the site has now."""
+        common = self.progress.common
+        self.progress.place = place = self._place()
+        if common is None or common.grouping is None or place is None:
+            return None
+        return common.grouping, place
+
     def _folds(self) -> ErrorSummary | None:
         """Return the summary of the candidates `ON_FOLDS`, if there are common models."""
         if (summed := self._summed) is None:
             return None
+        return summarise(self._errors_on_folds(summed))
+
+    def _errors_on_folds(self, summed: SummedModels) -> dict[str, Array]:
+        """Return the residuals [m, k] of those candidates on the rows that the site scores."""
         alone = self.alone
         errors = {name: alone.held_out(name) for name in ON_FOLDS[:2]}
         units = alone.units(alone.scored)
-        return summarise(errors | {n: e / units for n, e in summed.errors(alone.scored).items()})
+        return errors | {name: found / units for name, found in summed.errors(alone.scored).items()}
 
     def summary(self) -> ErrorSummary | None:
         """Return the summary that other peers may have; None before `weigh`, of few rows, and
@@ -196,7 +224,9 @@ class Finishing(Wrapper):
         """Make the blend and the verdict, as far as the plan asks for them, of the federated
         `model` [e] of round t (T if not given) and the federation's `advice`. Return the vector [e]
         to export."""
-        plan, progress, shares = self._plan, self.progress, dict[str, float]()
+        plan = self._plan
+        progress = self.progress
+        shares = dict[str, float]()
         progress.blend = progress.verdict = None
         t = t or plan.rounds
         if plan.blends and progress.summary is None:
@@ -210,13 +240,15 @@ class Finishing(Wrapper):
             if NETWORK in shares:
                 self.alone.train(t + plan.training.fine_tune)
             blend = self._blend(made, shares)
-            blend = replace(blend, margins=self._margins(blend, shares))
-            model, shares = self._keep(blend, federated), {**blend.weights}
+            blend = replace(blend, margins=self._margins(blend, shares), groups=self._groups())
+            model = self._keep(blend, federated)
+            shares = {**blend.weights}
         if plan.has_verdict:
             progress.verdict = comparison.with_parts(self._verdict(model), shares)
         self._is_rolling = plan.rolls
         if t >= plan.last:
-            progress.networks, progress.rounds = {}, {}
+            progress.networks = {}
+            progress.rounds = {}
             self.alone.forget()
         return model
 
@@ -226,7 +258,8 @@ class Finishing(Wrapper):
         if not (self._classifies and self._is_table) or np.ptp(self._data.train_y):
             return {}
         if self._summed is not None:
-            return {MEAN: 1 - _RANKING_SHARE, self._summed.names[-2]: _RANKING_SHARE}
+            ranking = "common-linear" if self._summed.common.trees is None else "common-trees"
+            return {MEAN: 1 - _RANKING_SHARE, ranking: _RANKING_SHARE}
         if not self._plan.adaptive or advice.own_only or self._plan.final.single_network:
             return {}
         return {MEAN: 1 - _RANKING_SHARE, FEDERATED: _RANKING_SHARE}
@@ -234,11 +267,13 @@ class Finishing(Wrapper):
     def _shares(self, made: Callable[[str], Blend], advice: weights.Advice) -> dict[str, float]:
         """Return the positive weights of the summary's candidates, by name. `made` returns one that
         has learned from all training rows."""
-        own, pooled = self.progress.summary, advice.pooled
+        own = self.progress.summary
+        pooled = advice.pooled
         assert own is not None
         # A checkpoint of another release may have measured other candidates.
         names = [name for name in self._candidates if name in own.names]
-        mean, noisy = {}, bool(self._plan.epsilon)
+        mean = {}
+        noisy = bool(self._plan.epsilon)
         if own.folds is not None:
             mean = weights.fold_weights(own.folds, pooled and pooled.folds, noisy=noisy)
         if not mean.keys() <= {*own.names}:  # the common models have come after the validation
@@ -247,12 +282,14 @@ class Finishing(Wrapper):
             # 4d309dc measured errors in the federation's scale.
             own = ErrorSummary.of(own.names, own.rows, own.products / self.alone.unit**2)
         if mean:
-            names, own = [*names, weights.SUMS], own.with_mean(weights.SUMS, mean)
+            names = [*names, weights.SUMS]
+            own = own.with_mean(weights.SUMS, mean)
         if pooled is not None and self._plan.has_sums:
             if mean and mean.keys() <= {*pooled.names}:
                 pooled = pooled.with_mean(weights.SUMS, mean)
             pooled = pooled.only([name for name in names if name in pooled.names])
-        own, alone = own.only(names), names.index(NETWORK)
+        own = own.only(names)
+        alone = names.index(NETWORK)
         allowed = [*range(len(names))]
         if advice.own_only or self._is_spoiled(made(FEDERATED), own):
             allowed = [at for at in allowed if names[at] in (NETWORK, weights.SUMS)]
@@ -274,7 +311,8 @@ class Finishing(Wrapper):
     def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
         has since been trained on them."""
-        rows, before = self.alone.validation, summary.only([FEDERATED]).products[0, 0]
+        rows = self.alone.validation
+        before = summary.only([FEDERATED]).products[0, 0]
         errors = self.alone.errors(federated, rows)
         return weights.is_far_worse(np.square(errors).sum(), len(rows) * before)
 
@@ -308,7 +346,8 @@ class Finishing(Wrapper):
         """Return the margins of a regression's blend, whose candidates have these `shares`."""
         if self._scorer.task is not REGRESSION or self._plan.final.single_network:
             return None
-        alone, validated = self.alone, self.progress.validated
+        alone = self.alone
+        validated = self.progress.validated
         units = alone.units(alone.scored)
         on_folds = {name: alone.held_out(name) * units for name in alone.estimators}
         if (summed := self._summed) is not None:
@@ -329,17 +368,19 @@ class Finishing(Wrapper):
         parts: dict[str, Part] = {**blend.parts}
         for name in sorted(parts, key=blend.weights.__getitem__, reverse=True):
             if isinstance(part := parts[name], Network) and not encoding_of(name, blend.own):
-                federated, parts[name] = part, None
+                federated = part
+                parts[name] = None
                 restore(self.whole, part.local)
                 break
-        is_bare = (blend.least, blend.most, blend.margins) == (None, None, None)
+        is_bare = (blend.least, blend.most, blend.margins, blend.groups) == (None,) * 4
         if [*parts.values()] != [None] or not is_bare:
             self.progress.blend = replace(blend, parts=parts)
         return federated.vector
 
     def _candidate(self, name: str, federated: Network, track: str) -> Blend:
         """Return a candidate of the summary that has learned from the samples of the `track`."""
-        entry, plan = CANDIDATES[name], self.alone.tracks[track].plan
+        entry = CANDIDATES[name]
+        plan = self.alone.tracks[track].plan
         if name == NETWORK:
             single = self._plan.final.single_network
             return self.alone.blend({NETWORK: 1.0} if single else self.alone.shares, track)
@@ -350,7 +391,8 @@ class Finishing(Wrapper):
             return Blend({name: 1.0}, {name: self._summed.model(name)})
         if not entry.tuning:
             return Blend({name: 1.0}, {name: federated})
-        training, times = plan.training, entry.tuning
+        training = plan.training
+        times = entry.tuning
         tuning = {
             "lr": TUNING_RATE * training.lr,
             "lr_decay": 1.0,
@@ -381,7 +423,8 @@ class Finishing(Wrapper):
         """
         if (blend := self.progress.blend) is None:
             return self.whole.outputs(model, inputs)
-        shape, own = self._data.shape, blend.own
+        shape = self._data.shape
+        own = blend.own
         if own is not None and inputs.shape[1:] == (shape[0] + own.width,):
             return self._outputs(blend, model, Inputs(*np.hsplit(inputs, [shape[0]])))
         if inputs.shape[1:] != shape:
@@ -414,7 +457,8 @@ class Finishing(Wrapper):
 
     def local_state(self) -> LocalState:
         """Return the state of `whole`, and the progress."""
-        own, kept = encoding_of(NETWORK, self.alone.encoding), not self._is_rolling
+        own = encoding_of(NETWORK, self.alone.encoding)
+        kept = not self._is_rolling
         progress = self.progress.tensors(self.alone.networks, own, with_networks=kept)
         return local_state(self.whole) | progress
 

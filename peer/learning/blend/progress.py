@@ -14,11 +14,13 @@ from peer.learning.blend.networks import Network
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import MAKING, LocalState
 from peer.learning.sums.common import Common
+from peer.metrics.groups import Place
 from peer.metrics.verdict import Verdict
 from peer.plan import FinalPlan, Plan, PrivacyPlan
 from peer.plan.methods import ALONE
 
-OWN, TRIAL = "own", "trial"
+OWN = "own"
+TRIAL = "trial"
 """The networks that a peer trains alone beside the rounds. The own one learns from all samples, as
 the method `local` does. So the trial one, which never sees the validation samples, is measured in
 its place."""
@@ -61,7 +63,8 @@ class Progress:
     """The `networks` of the `tracks` and their numbers of `rounds` so far, the `summary` of the
     candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
     sums, and `checksum` is that of the rows which the peer had when it got them. Of a
-    regression, `validated` has the errors [m, 1] that the summary is of; they never leave."""
+    regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
+    is the site's among the groups, if the common models have looked for any."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
@@ -71,6 +74,7 @@ class Progress:
     common: Common | None = None
     checksum: int = 0
     validated: dict[str, Array] = field(default_factory=dict)
+    place: Place | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -103,6 +107,8 @@ class Progress:
         if self.common is not None:
             making |= under("common/", self.common.tensors())
             making["checksum"] = np.array([self.checksum])
+        if self.place is not None:
+            making["place"] = as_tensor(self.place)
         if self.verdict is not None:
             making["verdict"] = np.frombuffer(self.verdict.model_dump_json().encode(), np.uint8)
         return under(MAKING, making) | ({} if self.blend is None else self.blend.tensors(networks))
@@ -125,7 +131,7 @@ class Progress:
             for name in names
         }
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
-        values, text = making.get("summary"), making.get("verdict")
+        values = making.get("summary")
         named = within("summary/", making)
         self.summary = None if values is None else ErrorSummary.joined(values, named)
         if self.summary is not None and "folds" in making:
@@ -134,5 +140,8 @@ class Progress:
         common = within("common/", making)
         self.common = Common.of(common, shape[0], k) if common else None
         self.checksum = int(making["checksum"].item()) if common else 0
+        place = making.get("place")
+        self.place = None if place is None else Place.model_validate_json(place.tobytes())
+        text = making.get("verdict")
         self.verdict = None if text is None else Verdict.model_validate_json(text.tobytes())
         self.blend = Blend.of(state, networks, shape, k)

@@ -24,6 +24,18 @@ UNNAMED = ("federated", "tuned-lightly", "network", "tuned-heavily", "linear", "
 other by its name. This is a format, so it does not follow the table of candidates."""
 ON_FOLDS = ("linear", "trees", "common-linear", "personal-linear", "common-trees", "personal-trees")
 """The candidates of a summary's `folds`, which may lack the last two. This is a format, too."""
+_OF_GROUPS = ("group-linear", "group-trees", "personal-group-trees")
+_FOLDS_BY_SIZE = {
+    1 + len(names) ** 2: names
+    for names in (
+        ON_FOLDS[:4],
+        ON_FOLDS[:4] + _OF_GROUPS[:1],
+        ON_FOLDS,
+        ON_FOLDS + _OF_GROUPS[:1],
+        ON_FOLDS + _OF_GROUPS,
+    )
+}
+"""The models of the site's group follow them, if it has any. So the size tells the candidates."""
 LEAST_SHARED = 3
 """[choice] Validation rows from which on a summary leaves the peer."""
 LARGEST = 1e24
@@ -80,10 +92,11 @@ class ErrorSummary:
 
     def with_folds(self, values: Vector) -> Self:
         """Return it with the `folds` of these values, if there are any. Raises ValueError."""
-        if values.size not in (0, 1 + 4**2, 1 + 6**2):
+        if not values.size:
+            return replace(self, folds=None)
+        if values.size not in _FOLDS_BY_SIZE:
             raise ValueError("the parts of a summary do not fit each other")
-        folds = ErrorSummary(ON_FOLDS[: math.isqrt(values.size)], values)
-        return replace(self, folds=folds if values.size else None)
+        return replace(self, folds=ErrorSummary(_FOLDS_BY_SIZE[values.size], values))
 
     def is_possible(self) -> bool:
         """Tell whether the residuals of at least `LEAST_SHARED` rows could have given it."""
@@ -100,7 +113,8 @@ class ErrorSummary:
     def split(self) -> tuple[Vector, dict[str, Vector]]:
         """Return it as it is stored and sent: the `values` of the unnamed candidates, and by name
         each further candidate's products with those before it and with itself."""
-        g, first = self.products.astype(np.float32), len(self.unnamed)
+        g = self.products.astype(np.float32)
+        first = len(self.unnamed)
         named = {name: g[at, : at + 1] for at, name in enumerate(self.names) if at >= first}
         return self.only(self.unnamed).values, named
 

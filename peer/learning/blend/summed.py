@@ -2,28 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from functools import cached_property, partial
+from collections.abc import Mapping
+from functools import cached_property
 from hashlib import sha256
+from typing import NamedTuple
 
 import numpy as np
 
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, thinned
 from peer.learning.blend.alone import residuals
-from peer.learning.blend.candidates import FROM_SUMS
 from peer.learning.blend.estimators import Boosted, Estimator, Linear, row_weights, scores_of
 from peer.learning.blend.limits import most_rows
 from peer.learning.blend.logarithm import Exponential, LogLabels
+from peer.learning.blend.place import place_among
 from peer.learning.sums.common import Common, common_models
 from peer.learning.sums.paid import Paid
-from peer.learning.sums.personal import linear_forms, tree_forms
+from peer.learning.sums.personal import linear_forms, tree_forms, with_intercept
 from peer.learning.sums.private import private_models
 from peer.learning.sums.rows import FOLDS, Meeting, Program, Rows, Site
 from peer.learning.sums.trees import DEPTH, LEAVES, Trees
 from peer.learning.training.budget import SharedBudget
 from peer.learning.training.folds import fold_of_each
 from peer.learning.training.schedule import Indices
+from peer.metrics.groups import Place
 from peer.plan import Plan
 
 _HEAVIEST = 100.0
@@ -34,12 +36,15 @@ _SMEARED_ROWS = 5000
 
 def site_of(plan: Plan, index: int, data: PeerData) -> Site:
     """Return the training rows that peer `index` gives to the sums."""
-    y, classes = _labels_of(data), _classes_of(data)
+    y = _labels_of(data)
+    classes = _classes_of(data)
     most = most_rows(data.shape[0], classes)
     kept = thinned(np.arange(len(y)), min(1, most / len(y)))
     weight = np.ones(len(y)) if (given := row_weights(plan, data)) is None else given
-    x, y = np.ascontiguousarray(data.train_x[kept], np.float32), y[kept]
-    fold, weight = fold_of_each(plan, index, data, FOLDS)[kept], weight[kept].clip(max=_HEAVIEST)
+    x = np.ascontiguousarray(data.train_x[kept], np.float32)
+    y = y[kept]
+    fold = fold_of_each(plan, index, data, FOLDS)[kept]
+    weight = weight[kept].clip(max=_HEAVIEST)
     # A hash of the rows is unknown to others, and yet the same live and in the laboratory.
     secret = int.from_bytes(sha256(x.tobytes() + y.tobytes()).digest()[:8], signed=True)
     return Site(index, x, y, fold, weight, classes, data.pretrained, secret, data.encoding)
@@ -51,7 +56,8 @@ def private_site_of(index: int, data: PeerData) -> Site:
     No row may decide whether another one counts, or how much. So none is left out, and classes have
     no weights.
     """
-    x, y = np.ascontiguousarray(data.train_x, np.float32), _labels_of(data)
+    x = np.ascontiguousarray(data.train_x, np.float32)
+    y = _labels_of(data)
     unit = np.arange(len(y)) if data.train_unit is None else data.train_unit
     _, subject, rows = np.unique(unit, return_inverse=True, return_counts=True)
     fold = np.zeros(len(y), np.int64)
@@ -71,9 +77,15 @@ def common_program(
     """Fit the plan's common models: see `common_models`, or `private_models` under `epsilon`."""
     if plan.epsilon:
         return private_models(plan, sites, budgets, members, serial, meeting=meeting, paid=paid)
-    counts_inputs = meeting is None or meeting.counts_inputs
+    meeting = meeting or Meeting()
     return common_models(
-        sites, plan.seed, members, serial, counts_inputs=counts_inputs, adaptive=plan.adaptive
+        sites,
+        plan.seed,
+        members,
+        serial,
+        counts_inputs=meeting.counts_inputs,
+        adaptive=plan.adaptive,
+        grouped=meeting if plan.finds_groups else None,
     )
 
 
@@ -98,55 +110,93 @@ def estimator_of(form: Array | Trees, classes: int, folds: slice = slice(None)) 
         return Linear(w[:-1], w[-1])
     feature, threshold, values = (part[:, folds] for part in form[1:])
     values = widened(values.reshape(-1, values.shape[-1]) / values.shape[1])
-    feature, threshold = feature.reshape(-1, LEAVES), threshold.reshape(-1, LEAVES)
+    feature = feature.reshape(-1, LEAVES)
+    threshold = threshold.reshape(-1, LEAVES)
     return Boosted(w[:-1], w[-1], feature, threshold, values, np.arange(DEPTH))
+
+
+class _Form(NamedTuple):
+    """Linear weights or trees for each fold, and the `link` of those of the label's logarithm."""
+
+    folds: Array | Trees
+    link: Array | None
 
 
 class SummedModels:
     """The candidates that peer `index` makes of the `common` models with its `data`."""
 
     def __init__(self, plan: Plan, index: int, data: PeerData, common: Common) -> None:
-        self._plan, self._index, self._data, self.common = plan, index, data, common
+        self.common = common
+        self._plan = plan
+        self._index = index
+        self._data = data
         self._classes = _classes_of(data)
-        self.names = FROM_SUMS[: 2 if common.trees is None else 4]
+        self._fold = fold_of_each(plan, index, data, FOLDS)
+        self._errors: dict[bytes, dict[str, Array]] = {}  # by the rows that they are of
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The candidates that there are, in the order of their table."""
+        return tuple(self._forms)
 
     def model(self, name: str, folds: slice = slice(None)) -> Estimator:
         """Return a candidate: the mean of the outputs of all folds' models, or of some."""
-        model = estimator_of(self._forms[name], self._classes, folds)
-        return Exponential(model, self._links[name]) if self._links else model
+        return self._estimator(self._forms[name], folds)
 
     def errors(self, rows: Indices) -> dict[str, Array]:
         """Return each candidate's `residuals` [m, k] on some training rows [m]. A row is scored by
         the model of the fold that has not seen it."""
-        labels = self._data.train_y[rows]
-        scores = {name: self._unseen(partial(self.model, name), rows) for name in self.names}
-        return {n: residuals(self._plan, self._data, own, labels) for n, own in scores.items()}
+        if (key := rows.tobytes()) not in self._errors:
+            labels = self._data.train_y[rows]
+            self._errors[key] = {
+                name: residuals(self._plan, self._data, self._unseen(form, rows), labels)
+                for name, form in self._forms.items()
+            }
+        return self._errors[key]
 
-    def _unseen(self, model_of: Callable[[slice], Estimator], rows: Indices) -> Array:
+    @cached_property
+    def place(self) -> Place | None:
+        """This site's group, and how well each one's models suit it; None without a search."""
+        if self.common.grouping is None:
+            return None
+        return place_among(self._site_rows(), self.common)
+
+    def _site_rows(self) -> Rows:
+        return Rows([site_of(self._plan, self._index, self._data)], [self._index], 0, 0)
+
+    def _estimator(self, form: _Form, folds: slice) -> Estimator:
+        model = estimator_of(form.folds, self._classes, folds)
+        return model if form.link is None else Exponential(model, form.link)
+
+    def _unseen(self, form: _Form, rows: Indices) -> Array:
         """Return the scores [m, k] of some training rows, each by the model of its own fold."""
-        fold = fold_of_each(self._plan, self._index, self._data, FOLDS)[rows]
+        fold = self._fold[rows]
         scores = np.zeros((len(rows), self._classes))
         for k in np.unique(fold):
             x = self._data.train_x[rows[fold == k]]
-            scores[fold == k] = scores_of(model_of(slice(k, k + 1)), x)
+            scores[fold == k] = scores_of(self._estimator(form, slice(k, k + 1)), x)
         return scores
 
-    @cached_property
-    def _links(self) -> Mapping[str, Array]:
-        """The link of each candidate, if they have learned the label's logarithm."""
+    def _linked(self, folds: Array | Trees) -> _Form:
+        """Return a model with its link, if it has learned the label's logarithm."""
+        form = _Form(folds, None)
         if (logs := LogLabels.of(self._data)) is None:
-            return {}
+            return form
         z = logs.logged(self._data.train_y)
         rows = thinned(np.arange(len(z)), min(1, _SMEARED_ROWS / len(z)))
-        links = {}
-        for name, form in self._forms.items():
-            scores = self._unseen(partial(estimator_of, form, 1), rows)
-            links[name] = logs.link(z, z[rows] - scores[:, 0])
-        return links
+        return _Form(folds, logs.link(z, z[rows] - self._unseen(form, rows)[:, 0]))
 
     @cached_property
-    def _forms(self) -> Mapping[str, Array | Trees]:
-        rows = Rows([site_of(self._plan, self._index, self._data)], [self._index], 0, 0)
-        linear, trees = self.common.linear, self.common.trees
-        forms = (*linear_forms(rows, linear), *(() if trees is None else tree_forms(rows, trees)))
-        return dict(zip(self.names, forms, strict=True))
+    def _forms(self) -> Mapping[str, _Form]:
+        rows = self._site_rows()
+        common = self.common
+        forms: dict[str, Array | Trees] = {}
+        forms["common-linear"], forms["personal-linear"] = linear_forms(rows, common.linear)
+        if common.trees is not None:
+            forms["common-trees"], forms["personal-trees"] = tree_forms(rows, common.trees)
+        if self.place is not None and self.place.group is not None:
+            linear, trees = common.models_of(self.place.group)
+            forms["group-linear"] = with_intercept(rows, linear, rows.outputs(linear))
+            if trees is not None:
+                forms["group-trees"], forms["personal-group-trees"] = tree_forms(rows, trees)
+        return {name: self._linked(form) for name, form in forms.items()}

@@ -28,7 +28,8 @@ COIN = 0.5
 models have this much per row: sites whose labels differ in size then count alike."""
 WORSE = 1.25
 """[choice] On a table, a candidate with so many times the error of the own blend gets no weight."""
-NOISY_WORSE, NOISY_OWN = 1.1, 2.0
+NOISY_WORSE = 1.1
+NOISY_OWN = 2.0
 """[choice] The same under noise, against the best own model: for a common and for an own model."""
 PRIOR_ROWS = 3.0
 """[choice] On a table, weights are pulled towards their usual values by so many rows' errors."""
@@ -36,7 +37,9 @@ LEAST_WEIGHT = 0.1
 """[choice] A part with less is not worth its size."""
 SUMS = "sums"
 """The name under which the mean by `fold_weights` meets the networks and the blend alone."""
-SUMS_SHARE, SUMS_ROWS, LEAST_SUMMED = 0.8, 10.0, 0.05
+SUMS_SHARE = 0.8
+SUMS_ROWS = 10.0
+LEAST_SUMMED = 0.05
 """[choice] Its usual weight, the pull towards that in rows' errors, and the least weight in and
 beside it."""
 BORROWED_FOLDS = 100
@@ -75,14 +78,18 @@ def blend_weights(
     instead, and what is clearly worse gets none. A little of such a model gains next to nothing,
     and its weight is mostly chance. So a site whose data do not fit gets exactly its model alone.
     """
-    g, borrowed = _evidence(own, None), _evidence(own, pooled)
+    g = _evidence(own, None)
+    borrowed = _evidence(own, pooled)
     usual = np.array([n == NETWORK if wary else CANDIDATES[n].is_default for n in own.names], float)
-    pull, least, errors = PRIOR_ROWS * COIN, LEAST_WEIGHT, borrowed.diagonal()
+    pull = PRIOR_ROWS * COIN
+    least = LEAST_WEIGHT
+    errors = borrowed.diagonal()
     if wary and (at := own.names.index(NETWORK)) in allowed:
         near = (c for c in allowed if not is_worse(errors[c], errors[at]))
         allowed = [c for c in near if not is_far_worse(g[c, c], g[at, at])]
     if SUMS in own.names:
-        best, least = min(allowed, key=errors.__getitem__), LEAST_SUMMED
+        best = min(allowed, key=errors.__getitem__)
+        least = LEAST_SUMMED
         # Sums know no clusters. Where these make a network clearly better, the weights lean to it.
         if is_worse(errors[own.names.index(SUMS)], errors[best]):
             usual = np.eye(len(g))[best]
@@ -109,7 +116,8 @@ def fold_weights(
     it is stricter, and keeps these weights even if they are all on its own models: they come of all
     its rows, while the weight of its own network comes of a fifth.
     """
-    g, borrowed = _evidence(own, None), _evidence(own, pooled, BORROWED_FOLDS)
+    g = _evidence(own, None)
+    borrowed = _evidence(own, pooled, BORROWED_FOLDS)
     mine = [at for at, name in enumerate(own.names) if name not in FROM_SUMS]
     best = g.diagonal()[mine].min()
     allowed = [at for at in range(len(g)) if at not in mine and not is_worse(g[at, at], best)]
@@ -141,7 +149,8 @@ def _weights(
     # On the simplex, the squared distance from the usual weights is a' D' D a.
     d = np.eye(len(g)) - (usual / usual.sum())[:, None]
     q = g + pull * np.einsum("ic,id->cd", d, d)
-    weights, kept = np.zeros(len(q)), [*allowed] if q.trace() > 0 else [allowed[0]]
+    weights = np.zeros(len(q))
+    kept = [*allowed] if q.trace() > 0 else [allowed[0]]
     while (found := _on_simplex(q[np.ix_(kept, kept)])).min() < least:
         del kept[int(found.argmin())]
     weights[kept] = found
@@ -161,7 +170,8 @@ def _on_simplex(q: Matrix) -> Matrix:
 
 def best_of(own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[int]) -> int:
     """Return the one of the candidates `allowed` that has the least error, by the same evidence."""
-    errors, borrowed = _evidence(own, None).diagonal(), _evidence(own, pooled).diagonal()
+    errors = _evidence(own, None).diagonal()
+    borrowed = _evidence(own, pooled).diagonal()
     alone, advised = (min(allowed, key=found.__getitem__) for found in (errors, borrowed))
     return alone if is_far_worse(errors[advised], errors[alone]) else advised
 
@@ -183,7 +193,8 @@ def _completed(pooled: ErrorSummary, own: ErrorSummary) -> Matrix:
     known = pooled.only([own.names[at] for at in shared]).products
     if len(shared) == len(own.names):
         return known
-    g, identity = own.products, np.eye(len(own.names))
+    g = own.products
+    identity = np.eye(len(own.names))
     pick = identity[shared]
     guess = pick[:, [at if at in shared else 0 for at in range(len(g))]].T
     slopes = (identity - guess @ pick) @ g @ pick.T @ np.linalg.pinv(pick @ g @ pick.T, 1e-3)

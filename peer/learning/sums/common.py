@@ -10,10 +10,22 @@ from typing import Self
 
 import numpy as np
 
+from peer.learning.sums.groups.fit import Start, found_groups
+from peer.learning.sums.groups.models import GroupModels
 from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rare import Hidden, rare_at_site, rare_inputs
-from peer.learning.sums.rows import FOLDS, Numbers, Program, Regrouped, Rows, Site, outputs_of
-from peer.learning.sums.trees import LEAVES, ROUNDS, TREES, Trees, boosted_trees
+from peer.learning.sums.rows import (
+    FOLDS,
+    Meeting,
+    Numbers,
+    Program,
+    Regrouped,
+    Rows,
+    Site,
+    outputs_of,
+)
+from peer.learning.sums.stored import check_tensors, rounds_in
+from peer.learning.sums.trees import LEAVES, TREES, Trees, boosted_trees, census_of
 from peer.metrics.groups import Grouping
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 
@@ -25,7 +37,9 @@ MOST_CLASSES = 20
 MOST_CLASSES_ADAPTED = 50
 """The same under an adaptive plan without noise. The trees of more would exceed `LARGEST`."""
 LARGEST = 16 * 2**20
-"""Bytes of the largest common models."""
+"""Bytes of the largest common models. Those of their groups can be as large again."""
+_GROUPING = "grouping"
+_GROUPS = "groups/"
 
 
 @dataclass(frozen=True, eq=False)
@@ -33,7 +47,8 @@ class Common:
     """What the `members` have made in the federation's fit number `serial`: the weights
     [FOLDS, q, inputs + 1] of the `linear` model, and the `trees` if there are any. `rows` is how
     many rows the trees drew, or 0 if that is not known, and `first_rows` is the same before any
-    dropout. These two are not among the `tensors`."""
+    dropout. These two are not among the `tensors`. A fit that has looked for groups has their
+    `grouping`, and the models `of_groups` if it has found any."""
 
     serial: int
     members: tuple[int, ...]
@@ -42,43 +57,69 @@ class Common:
     rows: int = 0
     first_rows: int = 0
     grouping: Grouping | None = None
+    of_groups: GroupModels | None = None
 
     @cached_property
     def digest(self) -> str:
         """What members compare. If their processors round differently, one member's bits win."""
         return digest_of(self.tensors())
 
+    def models_of(self, group: int | None) -> tuple[Numbers, Trees | None]:
+        """Return the linear model and the trees of a group; for None, the common ones."""
+        if group is None or self.of_groups is None:
+            return self.linear, self.trees
+        linear = self.linear + self.of_groups.deviation[group]
+        if self.trees is None or self.of_groups.trees is None:
+            return linear, None
+        return linear, self.of_groups.trees_of(group, self.trees)
+
     def tensors(self) -> dict[str, Numbers]:
         """Return all of it as arrays by name."""
         fit = np.array([self.serial, *self.members], np.int32)
         trees = {} if self.trees is None else self.trees._asdict()
-        return {"fit": fit, "linear": self.linear, **trees}
+        tensors = {"fit": fit, "linear": self.linear, **trees}
+        if self.grouping is not None:
+            tensors[_GROUPING] = np.frombuffer(self.grouping.model_dump_json().encode(), np.uint8)
+        if self.of_groups is not None:
+            tensors |= {_GROUPS + name: array for name, array in self.of_groups.tensors().items()}
+        return tensors
 
     @classmethod
     def of(cls, tensors: Mapping[str, Numbers], inputs: int, classes: int) -> Self:
         """Return the models among `tensors`, which may come from another member. Raises ValueError
         unless they are models of so many inputs and classes (1 for numbers)."""
-        q, nothing = outputs_of(classes), np.zeros(0, np.int32)
-        fit, linear = tensors.get("fit", nothing), (FOLDS, q, inputs + 1)
-        expected = {"fit": ("int32", (fit.size,)), "linear": ("float32", linear)}
-        if "feature" in tensors:
-            nodes = (min(ROUNDS, max((1, *tensors["feature"].shape[:1]))), FOLDS, TREES, LEAVES)
-            expected |= {"feature": ("int16", nodes), "threshold": ("float32", nodes)}
-            expected |= {"start": ("float32", linear), "values": ("float32", (*nodes, q))}
-        if {name: (own.dtype.name, own.shape) for name, own in tensors.items()} != expected:
-            raise ValueError("common models of another shape")
-        feature = tensors.get("feature", nothing)
-        is_sound = all(np.isfinite(own).all() for own in tensors.values()) and all(
-            (np.abs(tensors.get(name, nothing)) <= 1e3).all()
-            for name in ("linear", "start", "values")
-        )
-        if not is_sound or ((feature < 0) | (feature >= inputs)).any():
-            raise ValueError("common models with impossible values")
+        tensors = dict(tensors)
+        grouping = None
+        of_groups = {}
+        if _GROUPING in tensors:
+            grouping = Grouping.model_validate_json(tensors.pop(_GROUPING).tobytes())
+            names = [name for name in tensors if grouping.groups and name.startswith(_GROUPS)]
+            of_groups = {name.removeprefix(_GROUPS): tensors.pop(name) for name in names}
+
+        q = outputs_of(classes)
+        fit = tensors.get("fit", np.zeros(0, np.int32))
+        expected = {"fit": ("int32", (fit.size,)), "linear": ("float32", (FOLDS, q, inputs + 1))}
+        has_trees = "feature" in tensors
+        if has_trees:
+            nodes = (rounds_in(tensors), FOLDS, TREES, LEAVES)
+            expected["start"] = expected["linear"]
+            expected["feature"] = ("int16", nodes)
+            expected["threshold"] = ("float32", nodes)
+            expected["values"] = ("float32", (*nodes, q))
+        check_tensors(tensors, expected, inputs)
         is_list = LEAST_MEMBERS < fit.size <= 1 + MOST_MEMBERS
         if not is_list or fit.min() < 0 or fit[1:].max() >= MAX_PEERS:
             raise ValueError("common models of an impossible fit")
-        trees = Trees(*map(tensors.__getitem__, Trees._fields)) if feature.size else None
-        return cls(int(fit[0]), tuple(fit[1:].tolist()), tensors["linear"], trees)
+
+        serial, *members = fit.tolist()
+        linear = tensors["linear"]
+        trees = Trees(*(tensors[name] for name in Trees._fields)) if has_trees else None
+        models = None
+        if grouping is not None and grouping.groups:
+            if not all({*group.members} <= {*members} for group in grouping.groups):
+                raise ValueError("groups of others than the members")
+            models = GroupModels.of(of_groups, len(grouping.groups), linear, trees)
+        return cls(serial, tuple(members), linear, trees, grouping=grouping, of_groups=models)
 
 
 def digest_of(tensors: Mapping[str, Numbers]) -> str:
@@ -100,18 +141,23 @@ def common_models(
     *,
     counts_inputs: bool = True,
     adaptive: bool = False,
+    grouped: Meeting | None = None,
 ) -> Program[Common]:
     """Fit the common models of the `members`, of whose `sites` this program has the rows.
 
     Rare inputs stay out: see `peer.learning.sums.rare`, and `Meeting.counts_inputs`. After a
     dropout they are counted again, and if more have become rare, the fit begins anew.
-    `adaptive` is the plan's key.
+    `adaptive` is the plan's key. Groups are looked for if the members' meeting is given as
+    `grouped`, and then the program may raise ForgedChoiceError.
     """
+
+    def fitted(given: list[Site]) -> Program[Common]:
+        return _fitted(Rows(given, members, seed, serial), adaptive=adaptive, grouped=grouped)
+
     if sites[0].pretrained:  # every row has all features
-        return (yield from _fitted(Rows(sites, members, seed, serial), adaptive=adaptive))
+        return (yield from fitted(sites))
     if not counts_inputs:
-        sites = [rare_at_site(site).applied_to(site) for site in sites]
-        return (yield from _fitted(Rows(sites, members, seed, serial), adaptive=adaptive))
+        return (yield from fitted([rare_at_site(site).applied_to(site) for site in sites]))
     fit: Program[Common] | None = None
     hidden = Hidden()
     while True:
@@ -122,9 +168,7 @@ def common_models(
                 question = fit.send(Regrouped(members))
             else:
                 hidden = rare
-                fit = _fitted(
-                    Rows([*map(hidden.applied_to, sites)], members, seed, serial), adaptive=adaptive
-                )
+                fit = fitted([*map(hidden.applied_to, sites)])
                 question = next(fit)
             while not isinstance(answer := (yield question), Regrouped):
                 question = fit.send(answer)
@@ -134,11 +178,23 @@ def common_models(
         members = answer.members
 
 
-def _fitted(rows: Rows, *, adaptive: bool) -> Program[Common]:
+def _fitted(rows: Rows, *, adaptive: bool, grouped: Meeting | None) -> Program[Common]:
     is_table = not rows.sites[0].pretrained
     linear = yield from linear_model(rows, selects=adaptive and is_table)
-    trees = None
+    census = trees = grouping = of_groups = None
     if is_table and rows.classes <= (MOST_CLASSES_ADAPTED if adaptive else MOST_CLASSES):
-        trees = yield from boosted_trees(rows, linear, favours=adaptive)
-    counts = rows.counts.get(rows.members, 0), max(rows.counts.values(), default=0)
-    return Common(rows.serial, rows.members, linear, trees, *counts)
+        census = yield from census_of(rows)
+    if census is not None:
+        trees = yield from boosted_trees(rows, linear, census, favours=adaptive)
+    if grouped is not None:
+        grouping, of_groups = yield from found_groups(rows, Start(linear, trees, census), grouped)
+    return Common(
+        rows.serial,
+        rows.members,
+        linear,
+        trees,
+        rows=rows.counts.get(rows.members, 0),
+        first_rows=max(rows.counts.values(), default=0),
+        grouping=grouping,
+        of_groups=of_groups,
+    )

@@ -8,7 +8,7 @@ lowered for as long as that lowers the error on the rows that the folds leave ou
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -27,15 +27,25 @@ from peer.learning.sums.rows import (
 )
 
 PENALTIES = (1000.0, 100.0, 10.0, 1.0)
+_DEVIATION_PENALTIES = (200.0, 20.0, 2.0)
 """[choice] In rows."""
 STEPS = 8
 """[choice] Sums for each penalty at most."""
-_LEAST_INPUTS, _MOST_ROWS_AN_INPUT = 15, 20
+_LEAST_INPUTS = 15
+_MOST_ROWS_AN_INPUT = 20
 """[choice] With fewer inputs, or more rows for each, idle ones cost a ridge regression little."""
 _SELECTIONS = 4
 """[choice] Times that a sparse model takes in further inputs, at most."""
 _SPARSE_PENALTY = 1.0
 _UNIT = 2.0**12
+
+
+class _StepTotals(NamedTuple):
+    """A sum of `_Problem.at`: the `negative_gradient` of the `loss`, and the held-out `error`."""
+
+    negative_gradient: Numbers
+    loss: int
+    error: int
 
 
 class _Solution(NamedTuple):
@@ -54,19 +64,8 @@ def linear_model(rows: Rows, *, selects: bool = False) -> Program[Numbers]:
     totals = yield from rows.summed(problem.gram)
     gram = np.zeros((problem.x.shape[1],) * 2)
     gram[np.tril_indices(len(gram))] = totals.large / X_UNIT**2
-    values, vectors = np.linalg.eigh(gram)
-    zeros = np.zeros((FOLDS, rows.q, len(gram)))
-    best = _Solution(zeros, zeros, np.inf)
-    for penalty in PENALTIES:
-        curvatures = (values.clip(0) + penalty) * rows.curvature
-
-        def newton(gradient: Numbers, curvatures: Numbers = curvatures) -> Numbers:
-            return np.asarray((gradient @ vectors / curvatures) @ vectors.T)
-
-        found = yield from _minimised(problem, best.weights, penalty * rows.curvature, newton)
-        if found.error >= best.error:
-            break
-        best = found
+    rows.gram = gram
+    best = yield from _best_ridge(problem, gram, PENALTIES, STEPS)
     # The inputs are standardised, so the diagonal tells about how many rows there are.
     squares = gram.diagonal()[:-1]
     is_wide = np.median(squares) < _MOST_ROWS_AN_INPUT * len(squares)
@@ -74,6 +73,35 @@ def linear_model(rows: Rows, *, selects: bool = False) -> Program[Numbers]:
         sparse = yield from _sparse(problem, gram + np.tril(gram, -1).T)
         best = min(best, sparse, key=lambda solution: solution.error)
     return best.weights.astype(np.float32)
+
+
+def linear_deviation(rows: Rows, offsets: Numbers, gram: Numbers) -> Program[Numbers]:
+    """Return the weights [FOLDS, q, inputs + 1] that some `rows` add to the outputs `offsets`
+    [FOLDS, q, m] of another model. `gram` is a guess of the lower half of their Gram matrix."""
+    best = yield from _best_ridge(_Problem(rows, offsets), gram, _DEVIATION_PENALTIES, STEPS // 2)
+    return best.weights.astype(np.float32)
+
+
+def _best_ridge(
+    problem: _Problem, gram: Numbers, penalties: Sequence[float], steps: int
+) -> Program[_Solution]:
+    """Try falling `penalties`, each for so many `steps`, until the held-out error rises."""
+    rows = problem.rows
+    values, vectors = np.linalg.eigh(gram)
+    zeros = np.zeros((FOLDS, rows.q, len(gram)))
+    best = _Solution(zeros, zeros, np.inf)
+    for penalty in penalties:
+        curvatures = (values.clip(0) + penalty) * rows.curvature
+
+        def newton(gradient: Numbers, curvatures: Numbers = curvatures) -> Numbers:
+            return np.asarray((gradient @ vectors / curvatures) @ vectors.T)
+
+        shrinkage = penalty * rows.curvature
+        found = yield from _minimised(problem, best.weights, shrinkage, newton, steps)
+        if found.error >= best.error:
+            break
+        best = found
+    return best
 
 
 def _sparse(problem: _Problem, gram: Numbers) -> Program[_Solution]:
@@ -118,10 +146,12 @@ def _sparse(problem: _Problem, gram: Numbers) -> Program[_Solution]:
 
 
 class _Problem:
-    """The sums that a member gives of its `rows`."""
+    """The sums that a member gives of its `rows`. The model's outputs are added to `offsets`."""
 
-    def __init__(self, rows: Rows) -> None:
-        self.rows, self.x = rows, rows.whole_x
+    def __init__(self, rows: Rows, offsets: Numbers | None = None) -> None:
+        self.rows = rows
+        self.x = rows.whole_x
+        self._offsets = offsets
         self._intercepts: Numbers | None = None
 
     def gram(self) -> Sum:
@@ -141,15 +171,17 @@ class _Problem:
         rows = self.rows
         weight = ~rows.held * (rows.weight * rows.present * (0.5 + rows.draw(-3)))
         z = rows.outputs(w)
+        if self._offsets is not None:
+            z += self._offsets
         steps = 1 if rows.classes == 1 else 3
         self._intercepts = intercepts = rows.intercepts(z, self._intercepts, weight, steps)
         z += rows.by_row(intercepts)
-        g = rows.gradients(z, weight, _UNIT)[0].astype(np.float64)
+        row_gradients = rows.gradients(z, weight, _UNIT)[0].astype(np.float64)
         shrinkage = SITE_ROWS * rows.curvature / 2 * np.square(intercepts)
         shrinkage = shrinkage * rows.present[rows.starts]
         parts = (self._losses(z) * weight[:, None], shrinkage)
         loss = sum(np.rint(part * _UNIT).sum(dtype=np.float64) for part in parts)
-        gradient = g.reshape(-1, len(self.x)) @ self.x
+        gradient = row_gradients.reshape(-1, len(self.x)) @ self.x
         return Sum(large=np.append(gradient, [loss, rows.error(z)]).astype(np.int64))
 
     def _losses(self, z: Numbers) -> Numbers:
@@ -175,27 +207,38 @@ def _minimised(
 
     When it ends depends on the totals alone, so members with different processors end alike.
     """
-    rows, tried = problem.rows, w
+    rows = problem.rows
     is_slope = np.arange(w.shape[2]) < w.shape[2] - 1
     pairs: list[tuple[Numbers, Numbers]] = []
-    members, least, gradient, error, last = None, np.inf, np.zeros_like(w), 2**62, 0
+    members = None  # whose rows the least loss is of
+    tried = w
+    gradient = np.zeros_like(w)
+    least_loss = np.inf
+    last_total = 0
+    error = 2**62
     for _ in range(steps):
-        totals = (yield from rows.summed(partial(problem.at, tried))).large
-        loss = totals[-2] / _UNIT + penalty / 2 * np.square(tried * is_slope).sum()
-        found = penalty * tried * is_slope - totals[:-2].reshape(w.shape) / (_UNIT * X_UNIT)
+        answer = (yield from rows.summed(partial(problem.at, tried))).large
+        totals = _StepTotals(answer[:-2].reshape(w.shape), int(answer[-2]), int(answer[-1]))
+        loss = totals.loss / _UNIT + penalty / 2 * np.square(tried * is_slope).sum()
+        new_gradient = penalty * tried * is_slope - totals.negative_gradient / (_UNIT * X_UNIT)
         if members != rows.members:  # other rows have another loss
-            members, pairs, least, w = rows.members, [], np.inf, tried
-        if loss > least:
+            members = rows.members
+            pairs = []
+            least_loss = np.inf
+            w = tried
+        if loss > least_loss:  # the step was too long
             tried = (w + tried) / 2
         else:
-            if np.vdot(tried - w, found - gradient) > 1e-12:
-                pairs.append((tried - w, found - gradient))
-            w, least, gradient = tried, loss, found
+            if np.vdot(tried - w, new_gradient - gradient) > 1e-12:
+                pairs.append((tried - w, new_gradient - gradient))
+            w = tried
+            least_loss = loss
+            gradient = new_gradient
             tried = (w - _direction(gradient, pairs, newton)).clip(-LARGEST_W, LARGEST_W)
-        error = min(error, int(totals[-1]))
-        if abs(last - totals[-2]) * 2000 <= totals[-2]:
+        error = min(error, totals.error)
+        if abs(last_total - totals.loss) * 2000 <= totals.loss:
             break
-        last = int(totals[-2])
+        last_total = totals.loss
     return _Solution(w, gradient, error)
 
 

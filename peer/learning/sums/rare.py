@@ -18,6 +18,7 @@ import numpy as np
 from peer.data.encoding.inputs import Layout, as_they_are, width_of
 from peer.learning.sums.rows import Numbers, Program, Regrouped, Site, Sum
 from peer.plan.tables.common import LEAST_MEMBERS
+from peer.plan.tables.data import Encoding
 
 LEAST_ROWS = 10
 """[choice] Training rows of all members that an input must set apart, at `LEAST_MEMBERS` sites."""
@@ -59,14 +60,20 @@ class _Counts(NamedTuple):
         return np.asarray((self.rows < LEAST_ROWS) | (self.sites < LEAST_MEMBERS))
 
 
+def encoding_of(site: Site) -> Encoding:
+    """Return the encoding of a site's inputs. Without one, all are plain numbers."""
+    count = site.x.shape[1]
+    if site.encoding is None or sum(map(width_of, site.encoding.columns)) != count:
+        return as_they_are([str(at) for at in range(count)])
+    return site.encoding
+
+
 class _Inputs:
-    """What the encoding of a site says of its inputs; without one, all are plain numbers."""
+    """What the encoding of a site says of its inputs."""
 
     def __init__(self, site: Site) -> None:
         count = site.x.shape[1]
-        encoding = site.encoding
-        if encoding is None or sum(map(width_of, encoding.columns)) != count:
-            encoding = as_they_are([str(at) for at in range(count)])
+        encoding = encoding_of(site)
         layout = Layout.of(encoding)
         source = layout.sources
         # The values [3, inputs] for a cell of 0, a cell of 1, and an empty cell.
@@ -95,8 +102,7 @@ def rare_inputs(sites: Sequence[Site], members: Sequence[int]) -> Program[Hidden
     """Return what the `members` hide, of whose `sites` this program has the rows; or `Regrouped` if
     a sum is lost. It takes one sum, and a second if a column has categories."""
     inputs = _Inputs(sites[0])
-    present = [site for site in sites if site.member in members]
-    counts = yield from _counted(present, inputs.marks)
+    counts = yield from _counted(sites, members, inputs.marks)
     if isinstance(counts, Regrouped):
         return counts
     few_not_zero, few_not_one, few_unusual = counts.is_rare.reshape(3, -1)
@@ -106,7 +112,7 @@ def rare_inputs(sites: Sequence[Site], members: Sequence[int]) -> Program[Hidden
     columns = _remaining(inputs, is_hidden, counts.rows)
     if not columns:
         return _hidden(is_hidden, [])
-    others = yield from _counted(present, lambda x: _without_category(x, columns))
+    others = yield from _counted(sites, members, lambda x: _without_category(x, columns))
     if isinstance(others, Regrouped):
         return others
     is_merged = others.is_rare & (others.rows > 0)
@@ -129,9 +135,10 @@ def rare_at_site(site: Site) -> Hidden:
 
 
 def _counted(
-    sites: Sequence[Site], marks: Callable[[Numbers], Numbers]
+    sites: Sequence[Site], members: Sequence[int], marks: Callable[[Numbers], Numbers]
 ) -> Program[_Counts | Regrouped]:
     rows = np.array([marks(site.x).sum(axis=0).clip(max=LEAST_ROWS) for site in sites])
+    rows = rows[[site.member in members for site in sites]]
     answer = yield Sum(np.concatenate([rows.sum(axis=0), (rows > 0).sum(axis=0)]))
     return answer if isinstance(answer, Regrouped) else _Counts(*answer.small.reshape(2, -1))
 

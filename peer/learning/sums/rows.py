@@ -30,7 +30,10 @@ LARGEST_GRADIENT = 8.0
 """A row's gradient is clipped to this, so that no sum wraps around."""
 SITE_ROWS = 10.0
 """[choice] A site's intercept is shrunk towards 0 as if by so many rows."""
-X_UNIT, _W_UNIT, _LARGEST_X, LARGEST_W = 2.0**8, 2.0**16, 16.0, 64.0
+X_UNIT = 2.0**8
+_W_UNIT = 2.0**16
+_LARGEST_X = 16.0
+LARGEST_W = 64.0
 """Inputs and weights of a linear model are bounded, and whole multiples of one over their unit. So
 their products add up exactly in float64, in any order."""
 
@@ -74,6 +77,8 @@ class Meeting:
     """Whether all members begin a fit by counting rare inputs. Those of release 0.4.0 do not."""
     trusted: int | None = None
     """How many members of its group the owner's floor lists, itself included; None without one."""
+    listed: frozenset[int] | None = None
+    """Those members themselves."""
 
 
 Program = Generator[Sum, Sum | Regrouped, Result]
@@ -110,19 +115,29 @@ class Rows:
         self.sites = sites
         self.serial = serial
         self.counts: dict[tuple[int, ...], int] = {}  # the drawn rows of a list of members
+        self.gram: Numbers | None = None  # of all members' inputs, once it has been summed
         self._seed = seed
+        self._circle: tuple[int, ...] | None = None  # the members whose rows count, if not all
         self.x = np.concatenate([site.x for site in sites])
         self.sizes = np.array([len(site.y) for site in sites])
         self.starts = self.sizes.cumsum() - self.sizes
         self.weight = np.concatenate([site.weight for site in sites]).astype(np.float32)
         self.held = np.concatenate([site.fold for site in sites]) == np.arange(FOLDS)[:, None]
-        self.classes, y = sites[0].classes, np.concatenate([site.y for site in sites])
+        self.classes = sites[0].classes
+        y = np.concatenate([site.y for site in sites])
         self.q = outputs_of(self.classes)
         self.y = (y == np.arange(self.q)[:, None] if self.q > 1 else y[None]).astype(np.float32)
         self.curvature = 1.0 if self.classes == 1 else 0.25
         """The Hessian of a typical row, by which penalties are stated in rows."""
         self.damping = 1.5 if self.q > 1 else 1
         """[choice] The classes of a softmax pull at each other, so each takes a shorter step."""
+
+    def among(self, circle: Sequence[int], sites: Sequence[Site]) -> Rows:
+        """Return the rows of other `sites` in the same fit, with other draws. Only those of a
+        `circle` of members count."""
+        rows = Rows(sites, self.members, self._seed, self.serial)
+        rows._circle = tuple(circle)
+        return rows
 
     def summed(self, question: Callable[[], Sum]) -> Program[Sum]:
         """Return the totals of a question. After a lost step it is put anew to those who remain."""
@@ -134,25 +149,30 @@ class Rows:
         """Return a generator that all members have alike."""
         return generator(self._seed, Purpose.SUMS, t=self._key(step))
 
+    def secret_draws(self, site: Site, step: int) -> np.random.Generator:
+        """Return a generator that only this site has."""
+        key = self._key(step, self.serial, site.member, site.secret)
+        return generator(self._seed, Purpose.SUMS, t=key)
+
     def draw(self, step: int) -> Numbers:
         """Return a number in [0, 1) for each fold and row, [FOLDS, m], which picks or weighs it.
 
         Another list of members, or another fit, gives other numbers. Otherwise two totals could
         differ by exactly the answer of the one member that has gone, or has new rows.
         """
-        keys = (self._key(step, self.serial, own.member, own.secret) for own in self.sites)
-        draws = [generator(self._seed, Purpose.SUMS, t=key) for key in keys]
+        draws = [self.secret_draws(site, step) for site in self.sites]
         sizes = zip(draws, self.sizes, strict=True)
         return np.hstack([rng.random((FOLDS, size), np.float32) for rng, size in sizes])
 
     def _key(self, *numbers: int) -> int:
-        stated = np.array([*numbers, *self.members], "<i8")
+        stated = np.array([*numbers, *self.members, *(self._circle or ())], "<i8")
         return int.from_bytes(sha256(stated.tobytes()).digest()[:8])
 
     @property
     def present(self) -> Numbers:
         """Whether the site of each row [m] is still among the members."""
-        return np.repeat(np.isin([site.member for site in self.sites], self.members), self.sizes)
+        counted = self._circle or self.members
+        return np.repeat([site.member in counted for site in self.sites], self.sizes)
 
     def outputs(self, w: Numbers) -> Numbers:
         """Return the outputs of linear models with the weights [FOLDS, q, inputs + 1]."""
@@ -181,22 +201,27 @@ class Rows:
     def gradients(self, z: Numbers, weight: Numbers, unit: float) -> tuple[Numbers, Numbers]:
         """Return the negative gradient of each row's loss at `z`, and the diagonal of its Hessian,
         times the `weight` [FOLDS, m], as whole multiples of 1 / `unit`."""
-        p, scale = self.scores(z), weight[:, None] * np.float32(unit)
-        g = (self.y - p).clip(-LARGEST_GRADIENT, LARGEST_GRADIENT)
-        h = np.ones_like(p) if self.classes == 1 else p * (1 - p)
-        return np.rint(g * scale), np.rint(h * scale)
+        scores = self.scores(z)
+        scale = weight[:, None] * np.float32(unit)
+        gradients = (self.y - scores).clip(-LARGEST_GRADIENT, LARGEST_GRADIENT)
+        hessians = np.ones_like(scores) if self.classes == 1 else scores * (1 - scores)
+        return np.rint(gradients * scale), np.rint(hessians * scale)
 
     def error(self, z: Numbers) -> int:
         """Return the summed squared error of outputs `z` on the rows that their folds leave out, in
         millionths."""
         fold = self.held.argmax(axis=0)
-        own = np.take_along_axis(z, fold[None, None], axis=0)
-        squares = np.square(self.y - self.scores(own))[0].clip(max=LARGEST_GRADIENT**2)
+        unseen = np.take_along_axis(z, fold[None, None], axis=0)
+        squares = np.square(self.y - self.scores(unseen))[0].clip(max=LARGEST_GRADIENT**2)
         return int(np.rint(squares * self.weight * self.present * 1e6).astype(np.int64).sum())
 
     def by_row(self, intercepts: Numbers) -> Numbers:
         """Return the sites' `intercepts` [FOLDS, q, sites] for each of their rows."""
         return np.repeat(intercepts, self.sizes, axis=2)
+
+    def shifted(self, z: Numbers) -> Numbers:
+        """Return outputs `z` with the intercept that each site has beside them in each fold."""
+        return np.asarray(z + self.by_row(self.intercepts(z, None, ~self.held * self.weight, 8)))
 
     def intercepts(
         self, z: Numbers, before: Numbers | None, weight: Numbers, steps: int = 1
@@ -204,12 +229,13 @@ class Rows:
         """Return each site's intercept [FOLDS, q, sites] beside outputs `z`, after some Newton
         `steps` from `before`. It never leaves the site."""
         found = np.zeros((FOLDS, self.q, len(self.sizes)), np.float32) if before is None else before
-        unit, penalty = 2.0**14, SITE_ROWS * self.curvature
+        unit = 2.0**14
+        penalty = SITE_ROWS * self.curvature
         for _ in range(steps):
-            g, h = (
+            sum_gradients, sum_hessians = (
                 np.add.reduceat(part, self.starts, axis=2, dtype=np.float64) / unit
                 for part in self.gradients(z + self.by_row(found), weight, unit)
             )
-            step = (g - penalty * found) / (h * self.damping + penalty)
+            step = (sum_gradients - penalty * found) / (sum_hessians * self.damping + penalty)
             found = (found + (step if self.classes == 1 else step.clip(-1, 1))).astype(np.float32)
         return found

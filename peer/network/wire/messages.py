@@ -65,6 +65,8 @@ Round = Annotated[int, Field(ge=0, le=10**9)]
 _Product = Annotated[float, Field(ge=-1e30, le=1e30)]
 SummaryValues = Annotated[tuple[_Product, ...], Field(max_length=37, strict=False)]
 """The part of a blend's summary that every release reads: that of the first six candidates."""
+FoldValues = Annotated[tuple[_Product, ...], Field(max_length=82, strict=False)]
+"""The summary on the folds. It has more than six candidates only in a plan that finds groups."""
 NamedProducts = Annotated[
     dict[PartName, Annotated[tuple[_Product, ...], Field(max_length=6 + 32, strict=False)]],
     Field(max_length=32),
@@ -414,7 +416,7 @@ class Summary(Reply):
     kind: Literal["summary"] = "summary"
     summary: SummaryValues = ()
     named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
-    folds: Annotated[SummaryValues | None, OMITTED_IF_NONE] = None
+    folds: Annotated[FoldValues | None, OMITTED_IF_NONE] = None
 
 
 class Consult(Request[Summary]):
@@ -465,7 +467,7 @@ class _WithSummary(Message):
     # Release 5db6c07 refuses the key, even if it is empty.
     summary: Annotated[SummaryValues, Field(exclude_if=lambda values: not values)] = ()
     named: Annotated[NamedProducts | None, OMITTED_IF_NONE] = None
-    folds: Annotated[SummaryValues | None, OMITTED_IF_NONE] = None
+    folds: Annotated[FoldValues | None, OMITTED_IF_NONE] = None
 
 
 class Assignment(_WithSummary, Reply):

@@ -9,7 +9,6 @@ from typing import NamedTuple
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Manifest
 from peer.learning.sums.rows import Numbers, Program, Regrouped, Sum
@@ -26,7 +25,9 @@ _AT_ONCE = 2**18
 _MOST_ROWS, _LARGEST_ERROR = 300, 10.0
 """[choice] No site's errors count for more rows, or are larger for a row: nobody can see in a sum
 that a site is far off."""
-ERROR_SIZES = tuple(count**2 for count in range(2, len(CANDIDATES) + 1))
+ERROR_SIZES = tuple(count**2 for count in range(2, 12))
+"""Of the summaries of release 0.4.0, whose peers count the same list. This is a format."""
+_ERROR_SIZES_WITH_GROUPS = (*ERROR_SIZES, 12**2, 13**2, 14**2)
 VERDICT_SIZES = (TERMS,)
 
 
@@ -119,15 +120,16 @@ def _warn_of_clipping(place: int, bound: float, manifest: Manifest | None) -> No
     warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; {remedy}")
 
 
-def errors_part(summary: ErrorSummary | None) -> Part:
+def errors_part(summary: ErrorSummary | None, *, with_groups: bool = False) -> Part:
     """Return what a site gives of the summary of its candidates' errors."""
+    sizes = _ERROR_SIZES_WITH_GROUPS if with_groups else ERROR_SIZES
     if summary is None or not summary.is_possible():
-        return Part(ERROR_SIZES)
+        return Part(sizes)
     g = summary.products
     # One factor for each candidate, so that it stays the product of some errors.
     factors = np.sqrt(_LARGEST_ERROR / g.diagonal().clip(_LARGEST_ERROR))
     weight = min(int(summary.rows), _MOST_ROWS)
-    return Part(ERROR_SIZES, (g * np.outer(factors, factors)).ravel(), weight)
+    return Part(sizes, (g * np.outer(factors, factors)).ravel(), weight)
 
 
 def pooled_errors(mean: Mean | None, own: ErrorSummary | None) -> ErrorSummary | None:

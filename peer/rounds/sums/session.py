@@ -63,11 +63,11 @@ Steps = Generator[Post | Read, Any, Item]
 
 
 class _Met(NamedTuple):
-    """The list of a meeting, this member's masks in its group, and `Meeting.trusted`."""
+    """The list of a meeting, this member's masks in its group, and `Meeting.listed`."""
 
     roster: Roster
     masks: Masks
-    trusted: int | None
+    listed: frozenset[int] | None
 
 
 class Company(Protocol):
@@ -136,16 +136,18 @@ class Session:
         question = Sum()
         fruitless = 0  # meetings since the last total
         while fruitless < MEETINGS and (met := (yield from self._meet())) is not None:
-            roster, masks, trusted = met
+            roster, masks, listed = met
             fruitless += 1
             self._spared = set()
             members = tuple(roster.offers)
             ahead = max(roster.offers.values(), key=lambda offer: offer.steps)
             groups = groups_of(members, roster.digest)
             grouping = set(map(frozenset, groups))
-            if asked_of == grouping and (trusted or 0) < (self.meeting.trusted or 0):
-                return None  # a stranger has taken a member's place, and the noise is drawn already
-            self.meeting.trusted = trusted
+            if asked_of == grouping and (self.meeting.listed or set()) - (listed or set()):
+                # A stranger has taken a member's place, and noise and groups are settled already.
+                return None
+            self.meeting.listed = listed
+            self.meeting.trusted = None if listed is None else len(listed)
             agreed = self.meeting.counts_inputs, self.is_wide
             is_other_fit = not ahead.steps and (roster.counts_inputs, roster.is_wide) != agreed
             if program is None or is_other_fit:
@@ -251,13 +253,13 @@ class Session:
         known = {self._member, *self._company.present()}.intersection(group)
         if not is_enough(len(known), len(group)):
             return None
-        trusted = None
+        listed = None
         if self._is_trusted is not None:
-            trusted = sum(self._is_trusted(roster.offers[member]) for member in known)
-            if trusted < LEAST_MEMBERS:
+            listed = frozenset(one for one in known if self._is_trusted(roster.offers[one]))
+            if len(listed) < LEAST_MEMBERS:
                 return None
         keys = {member: bytes.fromhex(roster.offers[member].key) for member in group}
-        return _Met(roster, Masks(secret, keys, roster.digest), trusted)
+        return _Met(roster, Masks(secret, keys, roster.digest), listed)
 
     def _catch_up(self, ahead: Offer, question: Sum) -> Steps[bytes | None]:
         """Return the total that a collector gave only to some before it failed."""

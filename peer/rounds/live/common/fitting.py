@@ -9,6 +9,7 @@ from enum import Enum, auto
 
 from peer.learning.blend.summed import common_program
 from peer.learning.sums.common import Common
+from peer.learning.sums.groups.choices import ForgedChoiceError
 from peer.learning.sums.rows import Program, Site
 from peer.learning.training.budget import SharedBudget
 from peer.metrics.formatting import human_bytes
@@ -71,9 +72,13 @@ class Fitting:
 
         def begin(members: tuple[int, ...], serial: int) -> Program[Common | Outcome]:
             self._founders = members
-            common = yield from common_program(
-                plan, [drawn], budgets, members, serial, meeting=session.meeting, paid=paid
-            )
+            try:
+                common = yield from common_program(
+                    plan, [drawn], budgets, members, serial, meeting=session.meeting, paid=paid
+                )
+            except ForgedChoiceError as error:
+                log.warning("this device leaves the fit: %s", error)
+                return Outcome.LOST
             return common or Outcome.UNPAID
 
         log.info("meeting the other members to fit the common models (trees and a linear model)")

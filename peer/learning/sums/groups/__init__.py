@@ -1,0 +1,5 @@
+"""Groups of sites, found and fitted from nothing but masked sums. `groups.md` explains them.
+
+`search` divides the members by the `bipartition` of their `gradients`, which are taken on a
+`basis`. Members state their `choices` openly, and `fit` gives each group its models.
+"""

@@ -1,0 +1,193 @@
+"""The last part of a fit: find the groups, give them models, and keep these if they gain."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from peer.learning.sums.groups.boosting import GroupGrower
+from peer.learning.sums.groups.choices import Circle
+from peer.learning.sums.groups.circle import DRAWN, Draws, product, total_of, until_dropout
+from peer.learning.sums.groups.effects import differing_columns
+from peer.learning.sums.groups.models import GroupModels
+from peer.learning.sums.groups.search import LEAST_Z, Division
+from peer.learning.sums.linear import linear_deviation
+from peer.learning.sums.rare import Hidden, rare_inputs
+from peer.learning.sums.rows import Meeting, Numbers, Program, Regrouped, Rows, Sum
+from peer.learning.sums.trees import START, Census, Trees, outputs_by
+from peer.metrics.groups import Group, Grouping
+
+MOST_LEAF_VALUES = 50
+"""Groups times outputs. With more, the groups get no trees, which would be too large to fetch."""
+_LEAST_GAIN = 0.005
+"""[choice] The share of the held-out squared error that groups must save to count."""
+
+
+class Start(NamedTuple):
+    """The common `linear` model, and the common `trees` with their `census` if there are any."""
+
+    linear: Numbers
+    trees: Trees | None
+    census: Census | None
+
+
+class Found(NamedTuple):
+    """What members know of their groups, and the `models` of these if there are any."""
+
+    grouping: Grouping
+    models: GroupModels | None = None
+
+
+def found_groups(rows: Rows, start: Start, meeting: Meeting) -> Program[Found]:
+    """Test whether the members differ, and fit the models of their groups.
+
+    After a dropout the groups stay as they were stated, and their fit begins anew with other draws.
+    A group that is left with two members gives nothing more. Raises ForgedChoiceError.
+    """
+    division = Division(rows.members)
+    while True:
+        result = yield from until_dropout(_attempt(division, rows, start, meeting))
+        if not isinstance(result, Regrouped):
+            return result
+        known = rows.counts.get(rows.members, 0) * len(result.members) // len(rows.members)
+        rows.members = result.members
+        # No later sum counts all rows, so the sites that are gone are taken to be of usual size.
+        rows.counts.setdefault(rows.members, known)
+        division.keep_only(rows.members)
+
+
+def _attempt(division: Division, rows: Rows, start: Start, meeting: Meeting) -> Program[Found]:
+    yield from division.search(rows, start.linear, meeting)
+    z = round(float(np.clip(division.z, -1e6, 1e6)), 2)
+    if len(division.groups) < 2:
+        return Found(Grouping(answer=division.answer, z=z))
+
+    fit = _GroupFit(rows, start, division.groups)
+    sizes = yield from fit.sizes()
+    shares = sizes / sizes.sum()
+    models = yield from fit.models(shares)
+    errors = yield from fit.errors(models)
+    if errors.of_group.sum() > (1 - _LEAST_GAIN) * errors.common.sum():
+        return Found(Grouping(answer="no-split" if z >= LEAST_Z else "alike", z=z))
+
+    ratios = np.sqrt(errors.of_group / errors.common).clip(max=1e6).round(4).tolist()
+    groups = tuple(
+        Group(members=members, error=ratio)
+        for members, ratio in zip(division.groups, ratios, strict=True)
+    )
+    grouping = Grouping(answer="groups", z=z, groups=groups)
+    if not rows.sites[0].pretrained:
+        variance = float(errors.of_group.sum() / sizes.sum())
+        noise = variance if rows.classes == 1 else 1 / rows.curvature
+        weights = start.linear + models.deviation
+        columns = differing_columns(weights, fit.gram, shares, noise, rows.sites[0])
+        grouping = grouping.model_copy(update={"columns": columns})
+    return Found(grouping, models)
+
+
+class _Errors(NamedTuple):
+    """Each group's summed held-out squared error [groups]: of the better `common` model, and of the
+    better one of its own."""
+
+    common: Numbers
+    of_group: Numbers
+
+
+class _GroupFit:
+    """The sums for the models of some `groups`, which follow the common ones of a `start`."""
+
+    def __init__(self, rows: Rows, start: Start, groups: Sequence[Circle]) -> None:
+        assert rows.gram is not None
+        self.gram = rows.gram + np.tril(rows.gram, -1).T
+        self._start = start
+        self._groups = groups
+        self._group_of = {member: at for at, group in enumerate(groups) for member in group}
+        self._rows = rows.among(sorted(self._group_of), rows.sites)
+        self._linear_outputs = rows.outputs(start.linear)
+        self._tree_outputs = None if start.trees is None else outputs_by(rows, start.trees)
+        # The rows of a site without a group do not count, wherever they are put.
+        places = [self._group_of.get(site.member, 0) for site in rows.sites]
+        self._group = np.repeat(places, rows.sizes)
+
+    def sizes(self) -> Program[Numbers]:
+        """Return about how many rows [groups] each group has."""
+        draws = Draws(self._rows)
+        slots = np.eye(len(self._groups))
+        parts = (
+            slots[self._group_of[site.member]] * draws.rows_of(site.member, len(site.y)).sum()
+            for site in self._rows.sites
+            if site.member in self._group_of
+        )
+        return (yield from total_of(parts, len(slots))).clip(1) / DRAWN
+
+    def models(self, shares: Numbers) -> Program[GroupModels]:
+        """Fit the models of groups that have these `shares` [groups] of the rows."""
+        rows = self._rows
+        sites = [*rows.sites]
+        is_hidden = np.zeros((len(self._groups), rows.x.shape[1]), bool)
+        deviation = np.zeros((len(self._groups), *self._start.linear.shape), np.float32)
+        for at, group in enumerate(self._groups):
+            # An input that is usual in the federation can mark a single site of a group.
+            hidden = (
+                Hidden() if sites[0].pretrained else (yield from rare_inputs(rows.sites, group))
+            )
+            assert isinstance(hidden, Hidden)
+            sites = [hidden.applied_to(site) if site.member in group else site for site in sites]
+            is_hidden[at, hidden.inputs] = True
+            is_used = np.append(~is_hidden[at], True)
+            gram = shares[at] * self.gram * np.outer(is_used, is_used)
+            found = yield from linear_deviation(
+                rows.among(group, sites), self._linear_outputs, gram
+            )
+            deviation[at] = found * is_used
+        trees = yield from self._trees(rows.among(sorted(self._group_of), sites), deviation)
+        return GroupModels(deviation, is_hidden.astype(np.uint8), trees)
+
+    def _trees(self, rows: Rows, deviation: Numbers) -> Program[Trees | None]:
+        _, common, census = self._start
+        if common is None or census is None or len(deviation) * rows.q > MOST_LEAF_VALUES:
+            return None
+        outputs = self._tree_outputs + self._by_own_group([*(START * deviation)])
+        grower = GroupGrower(rows, outputs, census, self._group, self._correlations(deviation))
+        return (yield from grower.grow(common.start + START * deviation))
+
+    def _correlations(self, deviation: Numbers) -> Numbers:
+        """Return how the outputs of the groups' deviations go together, [groups, groups]."""
+        slopes = deviation.mean(axis=1)[:, :, :-1].astype(np.float64)
+        outputs = product(slopes, self.gram[:-1, :-1])
+        covariances = np.einsum("aqi,bqi->ab", outputs, slopes)
+        spreads = np.sqrt(covariances.diagonal().clip(1e-12))
+        correlations = (covariances / np.outer(spreads, spreads)).clip(-1, 1).round(2)
+        np.fill_diagonal(correlations, 1)
+        # A liar's Gram matrix can give what no correlations are.
+        is_possible = np.linalg.eigvalsh(correlations)[0] > -0.1
+        return np.asarray(correlations if is_possible else np.eye(len(deviation)))
+
+    def _by_own_group(self, models: Sequence[Numbers | Trees]) -> Numbers:
+        """Return the outputs [FOLDS, q, m] of the rows, each by the model of its group."""
+        outputs = np.zeros_like(self._linear_outputs)
+        for at in np.unique(self._group):
+            sites = [site for site in self._rows.sites if self._group_of.get(site.member, 0) == at]
+            rows = self._rows.among(self._groups[at], sites)
+            outputs[:, :, self._group == at] = outputs_by(rows, models[at])
+        return outputs
+
+    def errors(self, models: GroupModels) -> Program[_Errors]:
+        """Compare the groups' `models` with the common ones."""
+        rows = self._rows
+        linear, common_trees, _ = self._start
+        common = [self._linear_outputs]
+        of_group = [self._by_own_group([*(linear + models.deviation)])]
+        if self._tree_outputs is not None:
+            common.append(self._tree_outputs)
+        if common_trees is not None and models.trees is not None:
+            trees = [models.trees_of(at, common_trees) for at in range(len(self._groups))]
+            of_group.append(self._by_own_group(trees))
+        circles = [rows.among(group, rows.sites) for group in self._groups]
+        shifted = map(rows.shifted, (*common, *of_group))
+        parts = [circle.error(outputs) for outputs in shifted for circle in circles]
+        totals = yield from rows.summed(lambda: Sum(large=np.array(parts, np.int64)))
+        errors = totals.large.reshape(-1, len(circles)).clip(1) / 1e6
+        return _Errors(errors[: len(common)].min(axis=0), errors[len(common) :].min(axis=0))
