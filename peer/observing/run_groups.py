@@ -49,9 +49,7 @@ def _records_in(file: Path) -> tuple[Grouping, Place] | None:
     from safetensors import SafetensorError
     from safetensors.numpy import load_file
 
-    from peer.learning.blend import blend
-
-    groups_in = getattr(blend, "groups_in", lambda _: None)
+    from peer.learning.blend.blend import groups_in
 
     try:
         return groups_in(load_file(file))

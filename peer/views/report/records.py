@@ -8,7 +8,7 @@ from typing import Any
 
 from peer.base.audit import FILE, read_audit
 from peer.export.model import LearnedModel
-from peer.learning.blend import blend
+from peer.learning.blend.blend import groups_in
 from peer.metrics.found_groups import FoundGroups
 from peer.network.wire.contents import contents_of
 from peer.observing.federation_log import FederationLog
@@ -43,11 +43,7 @@ def likeness(log: FederationLog, model: LearnedModel | None) -> str:
     the newest fit, which no model may use yet."""
     found = log.groups()
     site = next(iter(log.peers), None)
-    if (
-        model is not None
-        and (records := getattr(blend, "groups_in", lambda _: None)(model.checkpoint.local))
-        is not None
-    ):
+    if model is not None and (records := groups_in(model.checkpoint.local)) is not None:
         grouping, place = records
         site = model.checkpoint.index
         classes = dict(enumerate(model.card.schema.class_names or ()))
