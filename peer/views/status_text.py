@@ -96,7 +96,8 @@ def _partners(log: FederationLog) -> list[RenderableType]:
     """Return the groups, who learns with whom unless a single verdict has said so, and who no
     longer does."""
     partners = overview.partner_lines(log)
-    caution = [] if partners in ([], [group_text.ONLY_CHANCE]) else overview.chance_lines(log)
+    are_named = len(log.verdicts()) == 1 or partners not in ([], [group_text.ONLY_CHANCE])
+    caution = overview.chance_lines(log) if are_named else []
     partners = [] if len(partners) == len(log.verdicts()) == 1 else partners
     paragraphs = overview.group_lines(log), [*caution, *partners, *overview.former_lines(log)]
     return [Text(line) for lines in paragraphs if lines for line in ("", *lines)]

@@ -2,6 +2,8 @@
 
 import pytest
 
+from peer.metrics.group_text import ANSWERS, LIKE_NOBODY
+from peer.storage.run_directory import HEALTH
 from peer.views.report.page import site_report
 from simulations.reports.groups import groups_among
 from simulations.reports.report import locate
@@ -13,17 +15,35 @@ from tests.support.simulator.world import World
 OPPOSITE = {"ill": "well", "well": "ill"}
 
 
+def rows_of(name):
+    """Return the rows of a site. Those from d on have the opposite labels."""
+    rows = tables.rows_of(name, 150)
+    if name < "d":
+        return rows
+    return [row | {tables.LABEL: OPPOSITE[row[tables.LABEL]]} for row in rows]
+
+
+@pytest.mark.system
+@simulated
+async def test_under_sums_only_the_odd_site_hears_that_it_is_like_nobody(tmp_path):
+    async with World(tmp_path, share="sums", min_peers=4) as world:
+        sites = [world.join(name, rows=rows_of(name))[0] for name in "abcd"]
+        await world.until(lambda: all(site.has_model for site in sites))
+        await world.wait(20)
+        told = [site.name for site in sites if LIKE_NOBODY in peer_status(site.state).text]
+        assert told == ["d"]
+        assert sum(LIKE_NOBODY in line for _, line in world.log) == 1
+        at_node = await world.node.run(bootstrap_status(world.node.state))
+        assert ANSWERS["few-sites"] in at_node.text
+        assert at_node.summary["grouping"]["like_nobody"] == []
+
+
 @pytest.mark.system
 @pytest.mark.parametrize("share", ["models", "sums"])
 @simulated
 async def test_everybody_sees_the_groups(tmp_path, share):
     async with World(tmp_path, share=share, min_peers=6) as world:
-        sites = []
-        for name in "abcdef":
-            rows = tables.rows_of(name, 150)
-            if name in "def":
-                rows = [row | {tables.LABEL: OPPOSITE[row[tables.LABEL]]} for row in rows]
-            sites += world.join(name, rows=rows)
+        sites = [world.join(name, rows=rows_of(name))[0] for name in "abcdef"]
         await world.until(lambda: all(site.has_model for site in sites))
         await world.wait(20)
         first = sites[0]
@@ -38,7 +58,9 @@ async def test_everybody_sees_the_groups(tmp_path, share):
             assert bool(found["effects"]) == may_know
             assert ("place" in said.summary["peers"][0]["fit"]) == may_know
         assert any("most like b, c." in line for _, line in world.log)
-    page = site_report(first.state)
+        await first.stop()
+        (first.state / HEALTH).unlink()  # the model in use knows its groups by itself
+        page = site_report(first.state)
     assert "most like b, c." in page
     assert "for the class well" in page
     merged = locate([site.state for site in sites], tmp_path / "merged")
