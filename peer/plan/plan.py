@@ -544,8 +544,13 @@ class Plan(PlanTable):
         return ENDLESS if self.rolls else (self.rounds + 1) // 2
 
     def validation(self, samples: int) -> int:
-        """How many of a peer's training samples validate a blend. [choice] A fifth, up to 2,000."""
-        return min(samples // 5, 2000) if self.blends else 0
+        """How many of a peer's training samples validate a blend. [choice] A fifth, up to 2,000.
+
+        An adaptive plan takes at least three from nine samples on. A site with fewer shares no
+        errors, so sites that are all so small would each have to weigh their models alone.
+        """
+        least = 3 if self.adaptive and samples >= 9 and not self.has_noise else 0
+        return min(max(samples // 5, least), 2000) if self.blends else 0
 
     @property
     def has_verdict(self) -> bool:

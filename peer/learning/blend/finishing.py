@@ -275,7 +275,9 @@ class Finishing(Wrapper):
         mean = {}
         noisy = bool(self._plan.epsilon)
         if own.folds is not None:
-            mean = weights.fold_weights(own.folds, pooled and pooled.folds, noisy=noisy)
+            mean = weights.fold_weights(
+                own.folds, pooled and pooled.folds, noisy=noisy, adaptive=self._plan.adaptive
+            )
         if not mean.keys() <= {*own.names}:  # the common models have come after the validation
             return mean
         if own.names[:6] == UNNAMED and not self._plan.has_sums:

@@ -162,7 +162,9 @@ class SummedModels:
         return place_among(self._site_rows(), self.common)
 
     def _site_rows(self) -> Rows:
-        return Rows([site_of(self._plan, self._index, self._data)], [self._index], 0, 0)
+        rows = Rows([site_of(self._plan, self._index, self._data)], [self._index], 0, 0)
+        rows.site_rows = self.common.site_rows
+        return rows
 
     def _estimator(self, form: _Form, folds: slice) -> Estimator:
         model = estimator_of(form.folds, self._classes, folds)

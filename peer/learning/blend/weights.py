@@ -42,6 +42,8 @@ SUMS_ROWS = 10.0
 LEAST_SUMMED = 0.05
 """[choice] Its usual weight, the pull towards that in rows' errors, and the least weight in and
 beside it."""
+_SLACK_ROWS = 5
+"""[choice] Rows' errors by which chance may set a model from sums further behind the own ones."""
 BORROWED_FOLDS = 100
 """[choice] As `BORROWED`, on the folds. A site has five times as many rows of its own there."""
 
@@ -90,7 +92,7 @@ def blend_weights(
     if SUMS in own.names:
         best = min(allowed, key=errors.__getitem__)
         least = LEAST_SUMMED
-        # Sums know no clusters. Where these make a network clearly better, the weights lean to it.
+        # A network can be clearly better, as that of a cluster which the sums have not found.
         if is_worse(errors[own.names.index(SUMS)], errors[best]):
             usual = np.eye(len(g))[best]
         else:
@@ -104,9 +106,9 @@ def blend_weights(
 
 
 def fold_weights(
-    own: ErrorSummary, pooled: ErrorSummary | None, *, noisy: bool = False
+    own: ErrorSummary, pooled: ErrorSummary | None, *, noisy: bool = False, adaptive: bool = False
 ) -> dict[str, float]:
-    """Return the positive weights of the candidates `ON_FOLDS`; none if the site is to do without
+    """Return the positive weights of the candidates on the folds; none if the site is to do without
     the models from sums.
 
     Those that are clearly worse on the site's own rows than its own models get no weight, whatever
@@ -115,22 +117,33 @@ def fold_weights(
     Where the sums are `noisy`, no errors are borrowed, and a site decides by its few rows alone. So
     it is stricter, and keeps these weights even if they are all on its own models: they come of all
     its rows, while the weight of its own network comes of a fifth.
+
+    Under an `adaptive` plan a small site mixes both kinds, since its few rows would choose between
+    them by chance.
     """
-    g = _evidence(own, None)
-    borrowed = _evidence(own, pooled, BORROWED_FOLDS)
-    mine = [at for at, name in enumerate(own.names) if name not in FROM_SUMS]
-    best = g.diagonal()[mine].min()
-    allowed = [at for at in range(len(g)) if at not in mine and not is_worse(g[at, at], best)]
-    if noisy and own.rows >= 5 * LEAST_SHARED:
-        mine = [at for at in mine if g[at, at] <= NOISY_OWN * best]
-        allowed = [at for at in allowed if g[at, at] <= NOISY_WORSE * best]
-    elif not allowed:
+    errors = _evidence(own, None).diagonal()
+    alone = [at for at, name in enumerate(own.names) if name not in FROM_SUMS]
+    summed = [at for at, name in enumerate(own.names) if name in FROM_SUMS]
+    best_alone = errors[alone].min()
+    mixes = adaptive and not noisy
+    slack = _SLACK_ROWS * COIN if mixes else 0.0
+    summed = [at for at in summed if not is_worse(errors[at] - slack, best_alone)]
+    is_small = own.rows < 5 * LEAST_SHARED
+    if noisy and not is_small:
+        alone = [at for at in alone if errors[at] <= NOISY_OWN * best_alone]
+        summed = [at for at in summed if errors[at] <= NOISY_WORSE * best_alone]
+    elif not summed:
         return {}
-    # The others' own models have had more rows than these few, and tell nothing about them.
-    allowed += mine if own.rows >= 5 * LEAST_SHARED else []
-    found = _weights(borrowed, allowed, np.ones(len(g)), PRIOR_ROWS * COIN, LEAST_SUMMED)
+    # The others' own models may have had far more rows than these few, and then flatter them.
+    if is_small and not (mixes and own.rows and not is_far_worse(best_alone, errors[summed].min())):
+        alone = []
+
+    evidence = _evidence(own, pooled, BORROWED_FOLDS)
+    found = _weights(
+        evidence, summed + alone, np.ones(len(errors)), PRIOR_ROWS * COIN, LEAST_SUMMED
+    )
     shares = {name: share for name, share in zip(own.names, found.tolist(), strict=True) if share}
-    return shares if noisy or found[mine].sum() < 1 - LEAST_WEIGHT else {}
+    return shares if noisy or found[alone].sum() < 1 - LEAST_WEIGHT else {}
 
 
 def own_weights(errors: ErrorSummary, usual: Mapping[str, float], pull: float) -> dict[str, float]:

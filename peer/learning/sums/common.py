@@ -12,10 +12,12 @@ import numpy as np
 
 from peer.learning.sums.groups.fit import Start, found_groups
 from peer.learning.sums.groups.models import GroupModels
+from peer.learning.sums.levels import FEWEST_SITE_ROWS, site_rows_of
 from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rare import Hidden, rare_at_site, rare_inputs
 from peer.learning.sums.rows import (
     FOLDS,
+    SITE_ROWS,
     Meeting,
     Numbers,
     Program,
@@ -48,7 +50,8 @@ class Common:
     [FOLDS, q, inputs + 1] of the `linear` model, and the `trees` if there are any. `rows` is how
     many rows the trees drew, or 0 if that is not known, and `first_rows` is the same before any
     dropout. These two are not among the `tensors`. A fit that has looked for groups has their
-    `grouping`, and the models `of_groups` if it has found any."""
+    `grouping`, and the models `of_groups` if it has found any. A site's intercept is shrunk as if
+    by `site_rows` rows."""
 
     serial: int
     members: tuple[int, ...]
@@ -58,6 +61,7 @@ class Common:
     first_rows: int = 0
     grouping: Grouping | None = None
     of_groups: GroupModels | None = None
+    site_rows: float = SITE_ROWS
 
     @cached_property
     def digest(self) -> str:
@@ -78,6 +82,8 @@ class Common:
         fit = np.array([self.serial, *self.members], np.int32)
         trees = {} if self.trees is None else self.trees._asdict()
         tensors = {"fit": fit, "linear": self.linear, **trees}
+        if self.site_rows != SITE_ROWS:
+            tensors["site_rows"] = np.array([self.site_rows])
         if self.grouping is not None:
             tensors[_GROUPING] = np.frombuffer(self.grouping.model_dump_json().encode(), np.uint8)
         if self.of_groups is not None:
@@ -96,6 +102,9 @@ class Common:
             names = [name for name in tensors if grouping.groups and name.startswith(_GROUPS)]
             of_groups = {name.removeprefix(_GROUPS): tensors.pop(name) for name in names}
 
+        site_rows = float(tensors.pop("site_rows", np.array(SITE_ROWS)).item())
+        if not FEWEST_SITE_ROWS <= site_rows <= SITE_ROWS:
+            raise ValueError("common models with impossible values")
         q = outputs_of(classes)
         fit = tensors.get("fit", np.zeros(0, np.int32))
         expected = {"fit": ("int32", (fit.size,)), "linear": ("float32", (FOLDS, q, inputs + 1))}
@@ -119,7 +128,15 @@ class Common:
             if not all({*group.members} <= {*members} for group in grouping.groups):
                 raise ValueError("groups of others than the members")
             models = GroupModels.of(of_groups, len(grouping.groups), linear, trees)
-        return cls(serial, tuple(members), linear, trees, grouping=grouping, of_groups=models)
+        return cls(
+            serial,
+            tuple(members),
+            linear,
+            trees,
+            grouping=grouping,
+            of_groups=models,
+            site_rows=site_rows,
+        )
 
 
 def digest_of(tensors: Mapping[str, Numbers]) -> str:
@@ -180,6 +197,8 @@ def common_models(
 
 def _fitted(rows: Rows, *, adaptive: bool, grouped: Meeting | None) -> Program[Common]:
     is_table = not rows.sites[0].pretrained
+    if adaptive and is_table and rows.classes == 1:
+        rows.site_rows = yield from site_rows_of(rows)
     linear = yield from linear_model(rows, selects=adaptive and is_table)
     census = trees = grouping = of_groups = None
     if is_table and rows.classes <= (MOST_CLASSES_ADAPTED if adaptive else MOST_CLASSES):
@@ -197,4 +216,5 @@ def _fitted(rows: Rows, *, adaptive: bool, grouped: Meeting | None) -> Program[C
         first_rows=max(rows.counts.values(), default=0),
         grouping=grouping,
         of_groups=of_groups,
+        site_rows=rows.site_rows,
     )

@@ -18,7 +18,6 @@ from peer.learning.sums.rows import (
     FOLDS,
     LARGEST_GRADIENT,
     LARGEST_W,
-    SITE_ROWS,
     X_UNIT,
     Numbers,
     Program,
@@ -163,7 +162,7 @@ class _Problem:
         for start, size in zip(rows.starts, rows.sizes, strict=True):
             x = self.x[start : start + size][drawn[start : start + size]]
             total = x.sum(axis=0)
-            gram += x.T @ x - np.rint(np.outer(total, total) / (len(x) + SITE_ROWS))
+            gram += x.T @ x - np.rint(np.outer(total, total) / (len(x) + rows.site_rows))
         return Sum(large=gram[np.tril_indices(len(gram))].astype(np.int64))
 
     def at(self, w: Numbers) -> Sum:
@@ -177,7 +176,7 @@ class _Problem:
         self._intercepts = intercepts = rows.intercepts(z, self._intercepts, weight, steps)
         z += rows.by_row(intercepts)
         row_gradients = rows.gradients(z, weight, _UNIT)[0].astype(np.float64)
-        shrinkage = SITE_ROWS * rows.curvature / 2 * np.square(intercepts)
+        shrinkage = rows.site_rows * rows.curvature / 2 * np.square(intercepts)
         shrinkage = shrinkage * rows.present[rows.starts]
         parts = (self._losses(z) * weight[:, None], shrinkage)
         loss = sum(np.rint(part * _UNIT).sum(dtype=np.float64) for part in parts)

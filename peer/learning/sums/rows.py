@@ -115,6 +115,7 @@ class Rows:
         self.sites = sites
         self.serial = serial
         self.counts: dict[tuple[int, ...], int] = {}  # the drawn rows of a list of members
+        self.site_rows = SITE_ROWS  # or fewer: see `peer.learning.sums.levels`
         self.gram: Numbers | None = None  # of all members' inputs, once it has been summed
         self._seed = seed
         self._circle: tuple[int, ...] | None = None  # the members whose rows count, if not all
@@ -136,6 +137,7 @@ class Rows:
         """Return the rows of other `sites` in the same fit, with other draws. Only those of a
         `circle` of members count."""
         rows = Rows(sites, self.members, self._seed, self.serial)
+        rows.site_rows = self.site_rows
         rows._circle = tuple(circle)
         return rows
 
@@ -230,7 +232,7 @@ class Rows:
         `steps` from `before`. It never leaves the site."""
         found = np.zeros((FOLDS, self.q, len(self.sizes)), np.float32) if before is None else before
         unit = 2.0**14
-        penalty = SITE_ROWS * self.curvature
+        penalty = self.site_rows * self.curvature
         for _ in range(steps):
             sum_gradients, sum_hessians = (
                 np.add.reduceat(part, self.starts, axis=2, dtype=np.float64) / unit

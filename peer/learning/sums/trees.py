@@ -78,11 +78,11 @@ class Cuts(NamedTuple):
 
 
 class Census(NamedTuple):
-    """The `cuts` that trees may try, by a draw of `count` rows. `prior` [q] is the output that
+    """The `cuts` that trees may try, by a draw of so many `rows`. `prior` [q] is the output that
     stands for the mean of their labels."""
 
     cuts: Cuts
-    count: int
+    rows: int
     prior: Numbers
 
     def start_of(self, linear: Numbers) -> Numbers:
@@ -197,7 +197,7 @@ class Grower:
         self._columns = np.ascontiguousarray(rows.x.T)
         self._intercepts: Numbers | None = None
         # Each row's chance to help choose a round's cuts.
-        shares = np.maximum(CUT_ROWS / census.count, SITE_CUT_ROWS / rows.sizes).clip(max=1)
+        shares = np.maximum(CUT_ROWS / census.rows, SITE_CUT_ROWS / rows.sizes).clip(max=1)
         self._chance = DRAWN * np.repeat(shares, rows.sizes)
         # By level: where each row is in the tree of that level, and that tree's nodes.
         self._node = np.ones((FOLDS, TREES, DEPTH + 1, len(rows.x)), np.uint8)
@@ -231,7 +231,7 @@ class Grower:
 
     def _note_rows(self, totals: RoundTotals) -> None:
         """After a dropout, estimate the rows that remain from those that reach the first root."""
-        count = self._census.count
+        count = self._census.rows
         sums_of_node = (self._rows.q + 1) * self._tried.feature.shape[-1]
         at_root = int(totals.histograms[sums_of_node - 1])
         estimate = at_root / (1 - 1 / FOLDS) * max(1, count / CUT_ROWS)

@@ -51,6 +51,8 @@ def kind_of(message: Message, request: Request[Any] | None = None) -> str:
         return "columns"
     if isinstance(message, TellCondition) and '"names":' in message.condition:
         return "columns"  # it names classes or columns that are left out
+    if isinstance(message, TellCondition) and '"grouping":' in message.condition:
+        return "progress"
     return _KINDS.get(message.kind, message.kind)
 
 
@@ -112,6 +114,7 @@ def _progress(plan: Plan) -> str:
     rounds = "its rounds, partners and traffic"
     if plan.finds_groups:
         rounds += ", who is in which group and how the groups differ"
+        rounds += ", how well each group's models suit this site" * (not plan.hides_scores)
     if not plan.hides_scores:
         return f"{rounds}, its scores on its test rows, and its verdict"
     return (

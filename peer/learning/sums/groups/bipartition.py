@@ -108,7 +108,7 @@ def _positions(
     """Return each site's standardised position along the leading direction of the profiles."""
     sites = gradients.sites
     total = yield from total_of((_drawn(site, profile, draws) for site in sites), size)
-    mean = total / gradients.count
+    mean = total / gradients.members
     # Each site has its deviation from the mean, and the difference between two halves of its rows.
     deviations = np.zeros((len(sites), size))
     halves = np.zeros((len(sites), size))
@@ -122,7 +122,7 @@ def _positions(
         places = (deviations * directions).sum(axis=1)
         errors = (halves * directions).sum(axis=1)
         totals = yield from total_of(np.column_stack([places, places**2]), 2)
-        centre, mean_square = totals / gradients.count
+        centre, mean_square = totals / gradients.members
         spread = math.sqrt(max(mean_square - centre**2, 1e-6))
         return [*map(_Position, ((places - centre) / spread).tolist(), (errors / spread).tolist())]
 
@@ -139,7 +139,7 @@ def _positions(
 
 def _cut(gradients: Gradients, positions: list[_Position], draws: Draws) -> Program[Cut | None]:
     """Cut where the two sides' mean positions explain most, and ask the gradients about it."""
-    count = gradients.count
+    count = gradients.members
     bins = np.searchsorted(_EDGES, [position.place for position in positions])
     histogram = yield from total_of(np.eye(len(_EDGES) + 1)[bins], len(_EDGES) + 1)
     below = histogram.cumsum()

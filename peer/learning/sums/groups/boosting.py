@@ -1,7 +1,7 @@
-"""Further trees after the common ones, with a value in each leaf for each group.
+"""Trees with a value in each leaf for each group.
 
 All groups share a tree's cuts, so a round sends no histogram for each group. A tree's cuts serve
-one group, or also all groups whose deviations from the common model go with that group's or against
+one group, or also all groups whose linear models go with that group's or against
 it. A leaf's values are shrunk along the same correlations, so what groups share is learned from the
 rows of all.
 """
@@ -33,11 +33,11 @@ _LEAST_PROGRESS = 0.003
 _RELATED = 0.4
 """[choice] From this size of their correlation on, groups choose cuts together."""
 _TRUST = 0.8
-"""[choice] The share of the linear deviations' correlation that is expected of the leaves."""
+"""[choice] The share of the linear models' correlation that is expected of the leaves."""
 
 
 class GroupGrower(Grower):
-    """A `Grower` for rows that each have a `group` [m]. The groups' deviations have these
+    """A `Grower` for rows that each have a `group` [m]. The groups' linear models have these
     `correlations` [groups, groups]. Leaf j of group k has the number k `LEAVES` + j."""
 
     _LEAST_TO_SPLIT = 16
@@ -56,7 +56,7 @@ class GroupGrower(Grower):
         precision = np.linalg.inv(_TRUST * correlations + (1 - _TRUST) * alone)
         self._penalty = _LEAF_ROWS * rows.curvature * precision
         # To save bytes, a histogram's count shares its 32 bits with the first gradient.
-        most_rows = min(census.count, CUT_ROWS + CUT_ROWS // 3)
+        most_rows = min(census.rows, CUT_ROWS + CUT_ROWS // 3)
         self._count_bits = (most_rows + 100).bit_length()
         self._coarsening = np.float32(min(1, 2.0 ** (31 - 2 * self._count_bits) / UNIT))
 
@@ -107,7 +107,7 @@ class GroupGrower(Grower):
         return np.asarray(signed)
 
     def _leaf_of_rows(self, fold: int, tree: int) -> Numbers:
-        return super()._leaf_of_rows(fold, tree) + LEAVES * self._group
+        return np.asarray(super()._leaf_of_rows(fold, tree) + LEAVES * self._group)
 
     def _leaf_steps(self, sum_gradients: Numbers, sum_hessians: Numbers, trees: int) -> Numbers:
         by_group = (-1, self._groups, LEAVES)

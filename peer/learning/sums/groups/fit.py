@@ -21,6 +21,9 @@ from peer.metrics.groups import Group, Grouping
 
 MOST_LEAF_VALUES = 50
 """Groups times outputs. With more, the groups get no trees, which would be too large to fetch."""
+_OPPOSED = -0.4
+"""[choice] Below this correlation of two groups' linear models, the common trees have learned more
+of single sites than of the label, and the groups' trees begin without them."""
 _LEAST_GAIN = 0.005
 """[choice] The share of the held-out squared error that groups must save to count."""
 
@@ -120,7 +123,8 @@ class _GroupFit:
             for site in self._rows.sites
             if site.member in self._group_of
         )
-        return (yield from total_of(parts, len(slots))).clip(1) / DRAWN
+        drawn = yield from total_of(parts, len(slots))
+        return np.asarray(drawn.clip(1) / DRAWN)
 
     def models(self, shares: Numbers) -> Program[GroupModels]:
         """Fit the models of groups that have these `shares` [groups] of the rows."""
@@ -142,20 +146,29 @@ class _GroupFit:
                 rows.among(group, sites), self._linear_outputs, gram
             )
             deviation[at] = found * is_used
-        trees = yield from self._trees(rows.among(sorted(self._group_of), sites), deviation)
-        return GroupModels(deviation, is_hidden.astype(np.uint8), trees)
+        models = GroupModels(deviation, is_hidden.astype(np.uint8))
+        return (yield from self._with_trees(models, rows.among(sorted(self._group_of), sites)))
 
-    def _trees(self, rows: Rows, deviation: Numbers) -> Program[Trees | None]:
-        _, common, census = self._start
+    def _with_trees(self, models: GroupModels, rows: Rows) -> Program[GroupModels]:
+        linear, common, census = self._start
+        deviation = models.deviation
         if common is None or census is None or len(deviation) * rows.q > MOST_LEAF_VALUES:
-            return None
-        outputs = self._tree_outputs + self._by_own_group([*(START * deviation)])
-        grower = GroupGrower(rows, outputs, census, self._group, self._correlations(deviation))
-        return (yield from grower.grow(common.start + START * deviation))
+            return models
+        correlations = self._correlations(linear + deviation)
+        follow = bool(correlations.min() > _OPPOSED)
+        if follow:
+            start = common.start + START * deviation
+            outputs = self._tree_outputs + self._by_own_group([*(START * deviation)])
+            correlations = self._correlations(deviation)
+        else:
+            start = census.start_of(linear + deviation)
+            outputs = self._by_own_group([*start])
+        trees = yield from GroupGrower(rows, outputs, census, self._group, correlations).grow(start)
+        return models._replace(trees=trees, follow=follow)
 
-    def _correlations(self, deviation: Numbers) -> Numbers:
-        """Return how the outputs of the groups' deviations go together, [groups, groups]."""
-        slopes = deviation.mean(axis=1)[:, :, :-1].astype(np.float64)
+    def _correlations(self, weights: Numbers) -> Numbers:
+        """Return how the outputs of the groups' linear `weights` go together, [groups, groups]."""
+        slopes = weights.mean(axis=1)[:, :, :-1].astype(np.float64)
         outputs = product(slopes, self.gram[:-1, :-1])
         covariances = np.einsum("aqi,bqi->ab", outputs, slopes)
         spreads = np.sqrt(covariances.diagonal().clip(1e-12))
@@ -163,7 +176,7 @@ class _GroupFit:
         np.fill_diagonal(correlations, 1)
         # A liar's Gram matrix can give what no correlations are.
         is_possible = np.linalg.eigvalsh(correlations)[0] > -0.1
-        return np.asarray(correlations if is_possible else np.eye(len(deviation)))
+        return np.asarray(correlations if is_possible else np.eye(len(weights)))
 
     def _by_own_group(self, models: Sequence[Numbers | Trees]) -> Numbers:
         """Return the outputs [FOLDS, q, m] of the rows, each by the model of its group."""

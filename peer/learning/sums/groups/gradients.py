@@ -45,11 +45,11 @@ class SiteGradients(NamedTuple):
 
 
 class Gradients(NamedTuple):
-    """The gradients of those `sites` of a circle that one program has. The circle has `count`
-    members, a gradient has `size` values, and so many inputs are `graded`."""
+    """The gradients of those `sites` of a circle that one program has. The circle has so many
+    `members`, a gradient has `size` values, and so many inputs are `graded`."""
 
     sites: list[SiteGradients]
-    count: int
+    members: int
     size: int
     graded: int
 
@@ -99,7 +99,7 @@ def z_value(gradients: Gradients) -> Program[float]:
     adds up the products of all such pairs, and divides by their deviation.
     """
     (total,) = yield from total_of(([_site_z(site)] for site in gradients.sites), 1)
-    return float(total / np.sqrt(gradients.count))
+    return float(total / np.sqrt(gradients.members))
 
 
 def _site_z(site: SiteGradients) -> float:

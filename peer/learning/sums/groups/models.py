@@ -14,31 +14,35 @@ from peer.learning.sums.trees import LEAVES, NEVER, Trees
 
 class GroupModels(NamedTuple):
     """Each group's `deviation` [groups, FOLDS, q, inputs + 1] from the common linear model, and the
-    inputs [groups, inputs] that were `hidden` as rare in it. The `trees`, if any, follow the common
-    ones. They have a start for each group, and the leaves of a `GroupGrower`."""
+    inputs [groups, inputs] that were `hidden` as rare in it. The `trees`, if any, have a start for
+    each group and the leaves of a `GroupGrower`. They `follow` the common ones, or replace them."""
 
     deviation: Numbers
     hidden: Numbers
-    trees: Trees | None
+    trees: Trees | None = None
+    follow: bool = False
 
     def trees_of(self, group: int, common: Trees) -> Trees:
-        """Return the `common` trees and those of one group as a single model."""
+        """Return the trees of one group, with the `common` ones if they follow these."""
         assert self.trees is not None
         start, feature, threshold, values = self.trees
+        values = values[:, :, :, group * LEAVES : (group + 1) * LEAVES]
         # In the fit, a hidden input was 0 in all rows of this group. New rows must go the same way.
         as_if_zero = np.where(threshold < 0, -NEVER, NEVER)
         threshold = np.where(self.hidden[group][feature], as_if_zero, threshold)
+        kept = slice(None if self.follow else 0)
         return Trees(
             start[group],
-            np.concatenate([common.feature, feature]),
-            np.concatenate([common.threshold, threshold]),
-            np.concatenate([common.values, values[:, :, :, group * LEAVES : (group + 1) * LEAVES]]),
+            np.concatenate([common.feature[kept], feature]),
+            np.concatenate([common.threshold[kept], threshold]),
+            np.concatenate([common.values[kept], values]),
         )
 
     def tensors(self) -> dict[str, Numbers]:
         """Return all of it as arrays by name."""
         trees = {} if self.trees is None else self.trees._asdict()
-        return {"deviation": self.deviation, "hidden": self.hidden, **trees}
+        follow = np.array([self.follow], np.uint8)
+        return {"deviation": self.deviation, "hidden": self.hidden, "follow": follow, **trees}
 
     @classmethod
     def of(
@@ -50,6 +54,7 @@ class GroupModels(NamedTuple):
         expected = {
             "deviation": ("float32", (groups, *linear.shape)),
             "hidden": ("uint8", (groups, weights - 1)),
+            "follow": ("uint8", (1,)),
         }
         has_trees = "feature" in tensors
         if has_trees and common is not None:
@@ -60,4 +65,4 @@ class GroupModels(NamedTuple):
             expected["values"] = ("float32", (*nodes[:-1], groups * LEAVES, q))
         check_tensors(tensors, expected, weights - 1)
         trees = Trees(*(tensors[name] for name in Trees._fields)) if has_trees else None
-        return cls(tensors["deviation"], tensors["hidden"], trees)
+        return cls(tensors["deviation"], tensors["hidden"], trees, bool(tensors["follow"][0]))

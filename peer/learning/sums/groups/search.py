@@ -84,10 +84,10 @@ class Division:
         of_gradients = (yield from cut_by_gradients(gradients, draws)) if z >= LEAST_Z else None
         if of_gradients is not None:
             self._strongest = max(self._strongest, of_gradients.strength)
-            if not self._counts(of_gradients, gradients.count):
+            if not self._counts(of_gradients, gradients.members):
                 of_gradients = None
         of_inputs = yield from cut_by_inputs(gradients, draws)
-        if of_inputs is None or not self._inputs_count(of_inputs, gradients.count, z):
+        if of_inputs is None or not self._inputs_count(of_inputs, gradients.members, z):
             return of_gradients
         if of_gradients is None or of_gradients.evidence < _LATER_EVIDENCE:
             return of_inputs
