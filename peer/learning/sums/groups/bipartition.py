@@ -26,6 +26,8 @@ _OWN_SHARE = 0.7
 position. If it took out all, a few sites would swap their sides in every step."""
 _EDGES = np.linspace(-2.5, 2.5, 31)
 """Between the bins of the histogram, in deviations of the positions."""
+_GAP_BONUS = 0.03
+"""[choice] Each empty bin at a cut counts as so much separation."""
 
 _Selection = Numbers | slice
 _Profile = Callable[[SiteGradients, _Selection], Numbers]
@@ -137,18 +139,32 @@ def _positions(
     return positions
 
 
+def _threshold(histogram: Numbers, count: int) -> tuple[int, float] | None:
+    """Return the last bin below the best cut of so many sites, and `Cut.separation`; None if the
+    best one leaves under three on a side."""
+    bins = np.flatnonzero(histogram > 0)
+    if len(bins) < 2 or histogram[bins].sum() != count:
+        return None
+    sites = histogram[bins]
+    centres = bins - (sites * bins).sum() / count
+    below = sites.cumsum()[:-1]
+    between = np.square((sites * centres).cumsum()[:-1]) * count / (below * (count - below))
+    separations = between / (sites * centres**2).sum()
+    # Of three groups in a row, the variance alone would as soon halve the middle one.
+    best = int((separations + _GAP_BONUS * np.diff(bins)).argmax())
+    if not LEAST_MEMBERS <= below[best] <= count - LEAST_MEMBERS:
+        return None
+    return int(bins[best]), float(separations[best])
+
+
 def _cut(gradients: Gradients, positions: list[_Position], draws: Draws) -> Program[Cut | None]:
-    """Cut where the two sides' mean positions explain most, and ask the gradients about it."""
+    """Cut the sites by their positions, and ask the gradients about it."""
     count = gradients.members
     bins = np.searchsorted(_EDGES, [position.place for position in positions])
     histogram = yield from total_of(np.eye(len(_EDGES) + 1)[bins], len(_EDGES) + 1)
-    below = histogram.cumsum()
-    centres = np.arange(len(histogram), dtype=np.float64)
-    centres -= (histogram * centres).sum() / count
-    between = np.square((histogram * centres).cumsum()) * count / (below * (count - below)).clip(1)
-    last = int(between.argmax())
-    if not LEAST_MEMBERS <= below[last] <= count - LEAST_MEMBERS:
+    if (found := _threshold(histogram, count)) is None:
         return None
+    last, separation = found
 
     placed = list(zip(gradients.sites, positions, strict=True))
     sides = {site.member: int(at > last) for site, at in zip(gradients.sites, bins, strict=True)}
@@ -162,7 +178,7 @@ def _cut(gradients: Gradients, positions: list[_Position], draws: Draws) -> Prog
     scatter = totals.squared_evidence - totals.evidence**2 / count
     return Cut(
         sides,
-        separation=float(between[last] / max((histogram * centres**2).sum(), 1)),
+        separation=separation,
         noise=totals.noise / count,
         evidence=totals.evidence / count,
         # Each pair of sites enters the evidence twice, which doubles its variance.
