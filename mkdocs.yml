@@ -94,6 +94,7 @@ nav:
       - Methods:
           - auto: reference/methods/auto.md
           - Models from masked sums: reference/methods/sums.md
+          - Groups of sites: reference/methods/groups.md
           - Algorithms: reference/methods/algorithms.md
           - kith: reference/methods/kith.md
           - Plans: reference/methods/plans.md
