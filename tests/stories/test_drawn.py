@@ -26,6 +26,7 @@ def test_the_seeds_have_every_kind_of_story():
     kinds = {name for name in vars(Events) if not name.startswith("_")} - {"run"}
     assert {event.kind for story in stories for event in story.events} == kinds
     assert {2, 12} < {len(story.arrivals) for story in stories}
+    assert any(arrival.is_opposed for story in stories for arrival in story.arrivals)
     assert {story.tickets for story in stories} == {False, True}
     assert {story.keys["method"] for story in stories} == {"auto", "cfl", "panm-grad", "panm-loss"}
     assert {wish for story in stories for wish in story.wishes} == {"share", "epsilon", "task"}

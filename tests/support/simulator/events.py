@@ -31,6 +31,7 @@ class Events:
         self.least_rows = {}  # the fewest of all such tables
         self.most_rows = {}
         self.unfit = set()  # names of the sites whose table is a stump or broken
+        self.opposed = set()  # the sites with the opposite labels
         self.widened = set()  # of those whose table has a class more
         self.ended = set()  # of those that were revoked or have left
         self.revoked = set()  # of those among them that the node has taken off its list
@@ -52,7 +53,9 @@ class Events:
             link = {key: getattr(arrival, key) for key in ("latency", "work", "is_hidden")}
             self.rows[arrival.name] = self.least_rows[arrival.name] = arrival.rows
             self.most_rows[arrival.name] = arrival.rows
-            self.world.invite(arrival.name, arrival.rows, **link).start()
+            if arrival.is_opposed:
+                self.opposed.add(arrival.name)
+            self.world.invite(arrival.name, self._rows_of(arrival.name), **link).start()
 
     async def _happen(self, event):
         async with self._busy[event.who]:
@@ -124,8 +127,11 @@ class Events:
         await asyncio.sleep(event.seconds)
         self.world.network.rules.remove(rule)
 
+    def _rows_of(self, name):
+        return tables.rows_of(name, self.rows[name], is_opposed=name in self.opposed)
+
     def _write(self, site):
-        rows = tables.rows_of(site.name, self.rows[site.name])
+        rows = self._rows_of(site.name)
         if site.name in self.widened:
             rows[::6] = [row | {tables.LABEL: NEW_CLASS} for row in rows[::6]]
         self.world.note(f"the table of {site} has {len(rows)} rows")
@@ -150,7 +156,7 @@ class Events:
         stump = self.least_rows[site.name] * 3 // 8
         self.world.note(f"the table of {site} is cut to {stump} rows")
         self.unfit.add(site.name)
-        site.write(stump)
+        site.write(tables.rows_of(site.name, stump, is_opposed=site.name in self.opposed))
         if event.seconds is FOR_GOOD:
             return
         await asyncio.sleep(event.seconds)
@@ -170,7 +176,7 @@ class Events:
         if event.detail % 2:
             site.table.unlink(missing_ok=True)
         else:
-            site.write(tables.text_of(tables.rows_of(site.name, self.rows[site.name]))[:-12])
+            site.write(tables.text_of(self._rows_of(site.name))[:-12])
         if event.seconds is not FOR_GOOD:
             await asyncio.sleep(event.seconds)
             self._write(site)

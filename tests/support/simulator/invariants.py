@@ -10,6 +10,7 @@ from peer.rounds.live.common.holding import Holding
 from peer.rounds.sums.masks import Masks
 from peer.storage.checkpoint import usable_checkpoint
 from peer.storage.generations import model_directory
+from tests.support.grouped import GroupSums
 from tests.support.simulator.loop import PROCESS
 
 
@@ -30,6 +31,7 @@ class Invariants:
         self._spent = defaultdict(float)
         self._indices = {}
         self._have_models = set()
+        GroupSums(self._world.patch, too_few=self.broken)
         self._before(Masks, "masked", self._sum_has_three)
         self._before(Holding, "take", self._no_worse_models)
         self._before(Finishing, "fit", self._no_stump)

@@ -20,6 +20,8 @@ _OF_MACHINES = {
 }
 _OF_SITES = {"split": 1, "slow": 1, "delay": 2, "grow": 3, "shrink": 2, "spoil": 1, "widen": 1}
 _WITH_TICKETS = {"leave": 1, "revoke": 3, "change": 2}
+_WITHOUT_GROUPS = (855481, 6010731)
+"""These seeds have shown faults before there were groups, and keep their tables."""
 _CAN_LAST = ("stop", "kill", "shrink", "spoil", "slow")
 _STEPS = ("meet", "share", "list", "offer", "part", "total", "edition", "announce")
 """Kinds and topics of messages, which mark the steps of the protocols."""
@@ -32,6 +34,7 @@ class Arrival(NamedTuple):
     latency: float
     work: float
     is_hidden: bool
+    is_opposed: bool = False
 
 
 class Event(NamedTuple):
@@ -87,6 +90,10 @@ def draw(seed):
     ]
     kinds = _OF_MACHINES | _OF_SITES | (_WITH_TICKETS if tickets else {})
     events = [_event(rng, _weighted(rng, kinds), names) for _ in range(rng.randint(2, 7))]
+    # Groups are drawn last, so that a seed keeps its events.
+    if len(names) >= 6 and seed not in _WITHOUT_GROUPS and rng.random() < 0.7:
+        opposed = rng.sample(names, len(names) // 2)
+        arrivals = [own._replace(is_opposed=own.name in opposed) for own in arrivals]
     return Story(seed, tickets, wishes, keys, arrivals, events)
 
 

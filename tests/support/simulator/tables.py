@@ -7,15 +7,16 @@ COLUMNS = ("age", "pulse", "weight")
 LABEL = "state"
 
 
-def rows_of(name, count):
-    """Return the first `count` rows of a site, as dictionaries."""
+def rows_of(name, count, *, is_opposed=False):
+    """Return the first `count` rows of a site, as dictionaries. One that `is_opposed` has the
+    opposite labels."""
     rng = random.Random(f"table {name}")
     rows = []
     for _ in range(count):
         age, pulse, weight = (rng.gauss(0, 1) for _ in COLUMNS)
         risk = age - pulse + age * weight + rng.gauss(0, 0.6)
         values = [round(70 + 10 * value, 1) for value in (age, pulse, weight)]
-        label = "ill" if risk > 0 else "well"
+        label = "ill" if (risk > 0) != is_opposed else "well"
         rows.append(dict(zip(COLUMNS, values, strict=True)) | {LABEL: label})
     return rows
 
