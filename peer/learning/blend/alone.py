@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -18,15 +18,16 @@ from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
 from peer.learning.blend import weights
-from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of
+from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of, estimator_in
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
 from peer.learning.blend.estimators import MOST_ROWS, fit_linear, scores_of
 from peer.learning.blend.logarithm import LogLabels
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
+from peer.learning.blend.reuse import STORE
 from peer.learning.blend.summary import summarise
-from peer.learning.learner import local_state, restore
+from peer.learning.learner import LocalState, local_state, restore
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import class_weights
@@ -42,7 +43,8 @@ log = logging.getLogger(__name__)
 FOLDS = 3
 _ENOUGH = 500
 """[choice] Validation rows from which on they replace the folds."""
-_NETWORK_SHARE, _NETWORK_ROWS = 0.2, 20.0
+_NETWORK_SHARE = 0.2
+_NETWORK_ROWS = 20.0
 """[choice] The own network's usual weight, and the pull towards it in rows' errors. The pull is
 strong, because a few dozen validation rows favour a network by chance."""
 
@@ -80,13 +82,19 @@ class OwnModels:
         is_table: bool,
         classifies: bool,
     ) -> None:
-        self._plan, self._index, self._data, self._make = plan, index, data, make
-        self._shared, self._progress, self._classifies = shared, progress, classifies
+        self._plan = plan
+        self._index = index
+        self._data = data
+        self._make = make
+        self._shared = shared
+        self._progress = progress
+        self._classifies = classifies
         self._apart: dict[OwnEncoding, Networks] = {}
         self.estimators = own_estimators(plan) if is_table else {}
         self._fitted: dict[str, Part] = {}
         self.tracks = tracks(plan, is_table=is_table)
         self.encoding = data.own if is_table else None
+        self._store = STORE.get()
 
     def networks(self, encoding: OwnEncoding | None) -> Networks:
         """Return the networks of an own encoding, also of a stored one; see `NetworksOf`."""
@@ -95,7 +103,8 @@ class OwnModels:
         if encoding not in self._apart:
             data = self._view
             if encoding != self.encoding:  # such a network is only applied
-                x, y = blank_inputs(2, (encoding.width,), text=False), data.train_y[[0, 0]]
+                x = blank_inputs(2, (encoding.width,), text=False)
+                y = data.train_y[[0, 0]]
                 data = PeerData(x, y, x, y, data.classes, x.shape[1:], data.class_names)
             self._apart[encoding] = Networks(self._make(self.tracks[OWN].plan, data))
             restore(self._apart[encoding].learner, local_state(self._shared.learner))  # the prior
@@ -104,12 +113,31 @@ class OwnModels:
     def train(self, t: int, *names: str) -> None:
         """Bring the networks of all tracks, or of some, up to round t. A peer that was absent has
         several rounds to train."""
-        progress, networks = self._progress, self._own_networks
+        progress = self._progress
         for name in names or self.tracks:
-            plan, until = self.tracks[name]
-            if rounds := range(progress.rounds.get(name, 0) + 1, min(t, until) + 1):
-                progress.networks[name] = networks.trained(self.network(name), plan, rounds)
+            last = min(t, self.tracks[name].until)
+            if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
+                progress.networks[name] = self._trained(name, rounds)
                 progress.rounds[name] = rounds[-1]
+
+    def keep_up(self, t: int, *names: str) -> None:
+        """Train beside round t, unless another learner may do that before it is needed."""
+        if self._store is None:
+            self.train(t, *names)
+
+    def _trained(self, track: str, rounds: range) -> Network:
+        """Return the network of a track after some more rounds."""
+        networks = self._own_networks
+        train = partial(networks.trained, self.network(track), self.tracks[track].plan, rounds)
+        if self._store is None:
+            return train()
+        manifest = networks.learner.manifest
+        tensors = self._reused(f"{track}-{rounds[-1]}", lambda: train().tensors(manifest))
+        return Network.of(tensors, manifest)
+
+    def _reused(self, name: str, make: Callable[[], LocalState]) -> LocalState:
+        """Return what `make` does; see `peer.learning.blend.reuse`."""
+        return make() if self._store is None else self._store(f"{self._index}-{name}", make)
 
     def blend(self, shares: Mapping[str, float], track: str = OWN) -> Blend:
         """Return a blend of own models. Those of the track `TRIAL` lack the validation rows."""
@@ -240,7 +268,13 @@ class OwnModels:
     @cached_property
     def _held_out(self) -> dict[str, Array]:
         """The `residuals` [m, k] of each estimator on the folds."""
-        plan, index, data = self._plan, self._index, self._view
+        found = self._reused("folds", self._cross_validate)
+        return {name: found[name] for name in self.estimators}
+
+    def _cross_validate(self) -> dict[str, Array]:
+        plan = self._plan
+        index = self._index
+        data = self._view
         found = {}
         for name, entry in self.estimators.items():
             parts = []
@@ -263,7 +297,9 @@ class OwnModels:
             data = self._view if entry.is_own else self._data
             data = _part_of(data, self._unvalidated) if track == TRIAL else data
             fit = (entry.trial or entry.fit) if track == TRIAL else entry.fit
-            self._fitted[key] = fit(self._plan, self._index, data)
+            make = partial(fit, self._plan, self._index, data)
+            tensors = self._reused(f"{track}-{name}", lambda: make()._asdict())
+            self._fitted[key] = estimator_in(name, tensors)
         return self._fitted[key]
 
     def forget(self) -> None:
@@ -290,7 +326,8 @@ class OwnModels:
     def _view(self) -> PeerData:
         """The data by the site's own encoding, or as they are without one. The test labels, which
         no own model needs, keep the federation's scale."""
-        data, encoding = self._data, self.encoding
+        data = self._data
+        encoding = self.encoding
         if encoding is None or data.train_cells is None or data.test_cells is None:
             return data
         x, test_x = map(encoding.inputs, (data.train_cells, data.test_cells))
@@ -306,7 +343,8 @@ class OwnModels:
 
 def _part_of(data: PeerData, rows: Indices) -> PeerData:
     """Return only these training `rows` of the data, for an estimator."""
-    x, y = data.train_x[rows], data.train_y[rows]
+    x = data.train_x[rows]
+    y = data.train_y[rows]
     return PeerData(
         x,
         y,
@@ -317,4 +355,5 @@ def _part_of(data: PeerData, rows: Indices) -> PeerData:
         data.class_names,
         data.target,
         encoding=data.encoding,
+        in_time=data.in_time,
     )

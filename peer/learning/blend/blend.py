@@ -133,15 +133,25 @@ class Blend:
                 manifest = networks(apart).learner.manifest
                 parts[name] = Network.of(arrays, manifest) if arrays or apart else None
                 continue
-            link = arrays.pop(LINK, None)
-            kind = Bent if entry.model is Linear and "knot" in arrays else entry.model
-            if arrays.keys() != signature(kind).parameters.keys() or len(shape) != 1:
+            if len(shape) != 1:
                 raise ValueError(f"the tensors of the part {name} are not those of one")
-            estimator: Estimator = kind(**arrays)
-            parts[name] = estimator = estimator if link is None else Exponential(estimator, link)
+            parts[name] = estimator = estimator_in(name, arrays)
             estimator.check(shape[0] if apart is None else apart.width, k)
         margins = Margins.of(within(INTERVAL, tensors), shape)
         return cls(weights, parts, own, *bounds_in(tensors), margins, groups_in(tensors))
+
+
+def estimator_in(name: str, tensors: LocalState) -> Estimator:
+    """Return the estimator of a candidate, of its stored tensors. Raises ValueError."""
+    entry = CANDIDATES[name]
+    assert not isinstance(entry, NetworkCandidate)
+    arrays = dict(tensors)
+    link = arrays.pop(LINK, None)
+    kind = Bent if entry.model is Linear and "knot" in arrays else entry.model
+    if arrays.keys() != signature(kind).parameters.keys():
+        raise ValueError(f"the tensors of the part {name} are not those of one")
+    estimator: Estimator = kind(**arrays)
+    return estimator if link is None else Exponential(estimator, link)
 
 
 def groups_in(tensors: LocalState) -> tuple[Grouping, Place] | None:

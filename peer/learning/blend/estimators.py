@@ -16,6 +16,7 @@ from peer.base.rng import Purpose, integer_seed
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.extra_trees import grow_trees
+from peer.learning.blend.forward_ridge import FEWEST_ROWS, Ridge, forward_ridge
 from peer.learning.blend.logarithm import Exponential, LogLabels
 from peer.learning.blend.selection import chosen_bends, chosen_inputs
 from peer.learning.training.scoring import class_weights
@@ -25,7 +26,8 @@ MOST_ROWS = 20_000
 """Rows of one tree at most."""
 _MOST_CELLS = 200_000
 """The same of rows times classes: scikit-learn keeps all class shares at every node."""
-_WHOLE_ROWS, _MOST_BYTES = 1800, 6_000_000
+_WHOLE_ROWS = 1800
+_MOST_BYTES = 6_000_000
 """Trees of up to so many rows grow until their leaves are pure, which takes less than 9 MB. Those
 of more rows get leaves of several rows, so many that they stay within the bytes."""
 _ABSENT = -1e4
@@ -83,7 +85,8 @@ class Bent(NamedTuple):
     def check(self, inputs: int, k: int) -> None:
         """Raise ValueError unless it is a model of so many inputs and of one number."""
         Linear(self.weight, self.bias).check(inputs, k)
-        feature, bends = self.feature, self.feature.size
+        feature = self.feature
+        bends = self.feature.size
         shapes = feature.shape, self.knot.shape, self.slope.shape, k
         if not bends or shapes != ((bends,), (bends,), (bends, 1), 1):
             raise ValueError("bends of another shape")
@@ -148,8 +151,10 @@ class Boosted(NamedTuple):
     def scores(self, x: Any, xp: Any) -> Any:
         """Return the scores [m, k] of inputs [m, inputs]; `xp` is numpy or torch."""
         trees, n = self.feature.shape
-        rows, heaps = xp.arange(x.shape[0])[:, None], xp.arange(trees) * n
-        feature, threshold = self.feature.reshape(-1), self.threshold.reshape(-1)
+        rows = xp.arange(x.shape[0])[:, None]
+        heaps = xp.arange(trees) * n
+        feature = self.feature.reshape(-1)
+        threshold = self.threshold.reshape(-1)
         node = 1 + 0 * (heaps + rows)
         for _ in range(self.levels.shape[0]):
             at = heaps + node
@@ -159,7 +164,8 @@ class Boosted(NamedTuple):
     def check(self, inputs: int, k: int) -> None:
         """Raise ValueError unless it is a model of so many inputs and outputs."""
         Linear(self.weight, self.bias).check(inputs, k)
-        feature, n = self.feature, 2 ** min(self.levels.size, 32)
+        feature = self.feature
+        n = 2 ** min(self.levels.size, 32)
         shapes = feature.shape[1:], self.threshold.shape, self.values.shape, self.levels.ndim
         if shapes != ((n,), feature.shape, (feature.size, k), 1) or not feature.size:
             raise ValueError("trees of another shape")
@@ -217,9 +223,9 @@ def fit_linear(plan: Plan, _index: int, data: PeerData) -> Estimator:
     if data.train_y.dtype.kind != "f":
         return _logistic(plan, data)
     if (logs := LogLabels.of(data)) is None:
-        return _ridge(plan, data.train_x, data.train_y)
+        return _ridge(plan, data.train_x, data.train_y, in_time=data.in_time)
     z = logs.logged(data.train_y)
-    model = _ridge(plan, data.train_x, z)
+    model = _ridge(plan, data.train_x, z, in_time=data.in_time)
     return Exponential(model, logs.link(z, z - scores_of(model, data.train_x)[:, 0]))
 
 
@@ -228,8 +234,9 @@ def _inputs_in_use(plan: Plan, x: Array, y: Array) -> Array:
     return np.arange(x.shape[1]) if chosen is None else chosen
 
 
-def _ridge(plan: Plan, x: Array, y: Array) -> Linear | Bent:
-    """Return the ridge regression whose penalty is chosen by leaving one row out."""
+def _ridge(plan: Plan, x: Array, y: Array, *, in_time: bool) -> Linear | Bent:
+    """Return the ridge regression whose penalty is chosen by leaving one row out; under an
+    adaptive plan, that of rows `in_time` by predicting forward."""
     from sklearn.linear_model import RidgeCV
 
     weight = np.zeros((x.shape[1], 1))
@@ -242,18 +249,24 @@ def _ridge(plan: Plan, x: Array, y: Array) -> Linear | Bent:
     else:
         used = np.union1d(used, bends.feature)
         terms = np.hstack([x[:, used], bends.terms(x)])
-    ridge = RidgeCV(np.logspace(-2, 4, 13)).fit(terms.astype(np.float64), y)
-    weight[used, 0] = ridge.coef_[: len(used)]
-    bias = np.full(1, ridge.intercept_, dtype=np.float64)
+    penalties = np.logspace(-2, 4, 13)
+    if in_time and plan.adaptive and len(y) >= FEWEST_ROWS:
+        ridge = forward_ridge(terms.astype(np.float64), y, penalties)
+    else:
+        fitted = RidgeCV(penalties).fit(terms.astype(np.float64), y)
+        ridge = Ridge(fitted.coef_, fitted.intercept_)
+    weight[used, 0] = ridge.slopes[: len(used)]
+    bias = np.full(1, ridge.intercept, dtype=np.float64)
     if bends is None:
         return Linear(weight, bias)
-    return Bent(weight, bias, *bends, ridge.coef_[len(used) :, None].copy())
+    return Bent(weight, bias, *bends, ridge.slopes[len(used) :, None].copy())
 
 
 def _logistic(plan: Plan, data: PeerData) -> Linear:
     from sklearn.linear_model import LogisticRegression
 
-    x, y = data.train_x, data.train_y
+    x = data.train_x
+    y = data.train_y
     weight = np.zeros((x.shape[1], data.classes))
     bias = np.full(data.classes, _ABSENT)
     bias[y] = 0.0
@@ -273,7 +286,8 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
     """Return `count` extra trees of the training rows of peer `index`."""
     classifies = data.train_y.dtype.kind != "f"
     most = min(MOST_ROWS, _MOST_CELLS // len(np.unique(data.train_y)) if classifies else MOST_ROWS)
-    rows, k = len(data.train_y), data.classes if classifies else 1
+    rows = len(data.train_y)
+    k = data.classes if classifies else 1
     options: dict[str, Any] = {"bootstrap": True, "max_samples": most} if rows > most else {}
     if rows > _WHOLE_ROWS:  # a leaf brings two nodes of 20 bytes, and k values
         options["min_samples_leaf"] = -(-min(rows, most) * 100 * (40 + 8 * k) // _MOST_BYTES)
@@ -281,14 +295,21 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
         options["max_features"] = 0.5
     seed = integer_seed(plan.seed, Purpose.ESTIMATOR, index=index)
     weights = row_weights(plan, data)
-    trees = grow_trees(count, data.train_x, data.train_y, weights, seed=seed, **options)
+    labels = data.train_y
+    # Of two classes, Gini's impurity is the variance of one's indicator. scikit-learn's regressor
+    # spares the checks of the labels, which take longer than growing a small tree.
+    by_indicator = plan.adaptive and plan.final.sums and classifies and len(np.unique(labels)) == 2
+    if by_indicator:
+        labels = (labels == labels.max()).astype(np.float64)
+    trees = grow_trees(count, data.train_x, labels, weights, seed=seed, **options)
     sizes = [tree.node_count for tree in trees]
     roots = np.cumsum([0, *sizes[:-1]])
 
     def joined(name: str) -> Array:
         return np.concatenate([getattr(tree, name) for tree in trees])
 
-    is_leaf, first = joined("children_left") < 0, np.repeat(roots, sizes)
+    is_leaf = joined("children_left") < 0
+    first = np.repeat(roots, sizes)
     left, right = (
         np.where(is_leaf, np.arange(len(first)), first + joined(name))
         for name in ("children_left", "children_right")
@@ -300,7 +321,8 @@ def fit_forest(plan: Plan, index: int, data: PeerData, count: int = 100) -> Fore
     _, distinct, leaf[is_leaf] = np.unique(keys, return_index=True, return_inverse=True)
     values = at_leaves[distinct]
     if classifies:
-        shares, values = values, np.zeros((len(values), data.classes))
+        shares = np.hstack([1 - values, values]).clip(0) if by_indicator else values
+        values = np.zeros((len(values), data.classes))
         values[:, np.unique(data.train_y)] = shares / shares.sum(axis=1, keepdims=True)
     # Inputs are float32: a threshold that is rounded down parts them as before.
     exact = joined("threshold")

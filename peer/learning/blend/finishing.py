@@ -127,7 +127,7 @@ class Finishing(Wrapper):
             self.weigh(model)
         self._is_rolling = self._plan.rolls and t > self._plan.rounds
         if not self._is_rolling:
-            self.alone.train(t, *self._tracks)
+            self.alone.keep_up(t, *self._tracks)
         return self.whole.fit(model, t)
 
     def weigh(self, model: Vector) -> None:
@@ -237,7 +237,7 @@ class Finishing(Wrapper):
             federated = self._networks.current(model.copy())
             made = cache(partial(self._candidate, federated=federated, track=OWN))
             shares = self._shares_of_one_class(advice) or self._shares(made, advice)
-            if NETWORK in shares:
+            if NETWORK in shares and (plan.final.single_network or NETWORK in self.alone.shares):
                 self.alone.train(t + plan.training.fine_tune)
             blend = self._blend(made, shares)
             blend = replace(blend, margins=self._margins(blend, shares), groups=self._groups())

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Self
 
 import numpy as np
@@ -81,6 +82,8 @@ class ErrorSummary:
 
     def only(self, names: Sequence[str]) -> Self:
         """Return the summary of some of its candidates, in the order of `names`."""
+        if tuple(names) == self.names and self.folds is None:
+            return self
         places = [*map(self.names.index, names)]
         return self.of(names, self.rows, self.products[np.ix_(places, places)])
 
@@ -100,6 +103,10 @@ class ErrorSummary:
 
     def is_possible(self) -> bool:
         """Tell whether the residuals of at least `LEAST_SHARED` rows could have given it."""
+        return self._is_possible
+
+    @cached_property
+    def _is_possible(self) -> bool:
         first = self.names if self.names[:4] == ON_FOLDS[:4] else self.unnamed
         has_shape = len(first) > 1 and self.values.size == 1 + len(self.names) ** 2
         if not has_shape or not (np.abs(self.values) <= LARGEST).all() or self.rows < LEAST_SHARED:

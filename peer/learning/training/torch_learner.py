@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any, Self
 
 import numpy as np
@@ -198,15 +198,12 @@ class TorchLearner:
             add: Callable[[torch.Tensor, torch.Tensor], None] = self._add_gradient
             if self._written_out:
                 add = MlpGradient(self._module, self._loss, self._prior)
-            x, y = self._train
-            for draw, batch in enumerate(self._batches(t), t * _STEPS):
-                rows = torch.from_numpy(batch).to(self._device)
-                optimiser.prepare()
-                add(
-                    x.read(rows, draw) if isinstance(x, Streamed) else _rows(x, rows),
-                    _rows(y, rows),
-                )
-                optimiser.step(anchor)
+            # A gradient that is written out needs none of autograd's bookkeeping.
+            with torch.inference_mode() if self._written_out else nullcontext():
+                for x, y in self._samples(t):
+                    optimiser.prepare()
+                    add(x, y)
+                    optimiser.step(anchor)
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
@@ -231,6 +228,13 @@ class TorchLearner:
         if self._began is not None and self._began[0] == t:
             self._flat.restore(self._began[1])
         self._began = t, self._flat.local_state()
+
+    def _samples(self, t: int) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield the inputs and labels of each batch of round t."""
+        x, y = self._train
+        for draw, batch in enumerate(self._batches(t), t * _STEPS):
+            rows = torch.from_numpy(batch).to(self._device)
+            yield x.read(rows, draw) if isinstance(x, Streamed) else _rows(x, rows), _rows(y, rows)
 
     def _batches(self, t: int) -> Iterator[npt.NDArray[np.int64]]:
         if self._private is not None:
@@ -349,7 +353,8 @@ class TorchLearner:
 
     def _outputs(self, x: Inputs) -> Iterator[torch.Tensor]:
         """Yield the outputs of parts of inputs, which are left as they are; so is local state."""
-        self._module.eval()
+        if self._module.training or not self._written_out:
+            self._module.eval()
         before = self._flat.local_state() if self._alters_state else None
         for start in range(0, len(x), self._chunk):
             part = x[start : start + self._chunk]

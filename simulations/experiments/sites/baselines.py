@@ -39,7 +39,8 @@ def alone(
     finishing = finishing_in(learner)
     assert finishing is not None
     own, found = finishing.alone, {}
-    own.train(plan.last + plan.training.fine_tune)
+    if NETWORK in own.shares:
+        own.train(plan.last + plan.training.fine_tune)
     kinds = {kind: {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}
     for name, shares in (kinds | {BEST: own.shares}).items():
         blend = own.blend(shares)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import numpy as np
@@ -17,6 +18,7 @@ from peer.data.loading.loading import data_key
 from peer.data.tables.table import Dialect
 from peer.export.model import model_of_tensors
 from peer.learning.blend.progress import plan_alone
+from peer.learning.blend.reuse import Store, reusing
 from peer.learning.build import prepare, provide
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
@@ -25,6 +27,7 @@ from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.planning import with_sums
+from simulations.experiments.sites.store import stored_in
 from simulations.experiments.sites.workers import Workers
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
@@ -97,17 +100,28 @@ def run_trial(
     A custom task has no baselines from scikit-learn. Raises UserError.
     """
     n = trial.plan.n
-    jobs: dict[str, Callable[[], Any]] = {name: partial(_method, trial, name) for name in methods}
     parts = {}
     if trial.compute.task is None:
         shares = np.array_split(np.arange(n), min(n, _PARTS))
         parts = {f"own models, part {at}": own.tolist() for at, own in enumerate(shares, 1)}
-        jobs |= {name: partial(_alone, trial, indices) for name, indices in parts.items()}
-        jobs[trial.pooled] = partial(baselines.pooled, trial.plan, trial.dataset)
     found = {}
-    for name, result in workers.run(jobs):
-        found[name] = result
-        done(name, len(jobs))
+    with TemporaryDirectory(prefix="panmesh-", ignore_cleanup_errors=True) as folder:
+        # The blend of the plan's own method has the very models that the baselines are.
+        first = trial.plan.method
+        store = partial(stored_in, Path(folder)) if parts and trial.plan_of(first).blends else None
+        jobs: dict[str, Callable[[], Any]] = {
+            name: partial(_method, trial, name, store if name == first else None)
+            for name in methods
+        }
+        # That method begins with the first site, so these jobs come to meet it from the last.
+        jobs |= {name: partial(_alone, trial, parts[name], store) for name in reversed(parts)}
+        if ALONE in jobs:  # no other job gains from it
+            jobs[ALONE] = jobs.pop(ALONE)
+        if parts:
+            jobs[trial.pooled] = partial(baselines.pooled, trial.plan, trial.dataset)
+        for name, result in workers.run(jobs):
+            found[name] = result
+            done(name, len(jobs))
     by_peer = {name: found[name] for name in methods}
     if own := [site for name in parts for site in found[name]]:
         for kind in own[0][0]:
@@ -118,12 +132,12 @@ def run_trial(
         trial.scores[trial.pooled] = found[trial.pooled]
 
 
-def _method(trial: Trial, method: str) -> list[Array]:
+def _method(trial: Trial, method: str, store: Store | None) -> list[Array]:
     """Run a method as live peers would, bit by bit; return each peer's scores."""
     plan, dataset, compute = trial.plan_of(method), trial.dataset, trial.compute
     task, folder = task_for(plan, compute.task), trial.folder(method)
     provide(data_key(str(compute.data), plan, task.targets, compute.model), dataset)
-    with PopulationMaker(compute) as maker:
+    with PopulationMaker(compute) as maker, reusing(store):
         every = max(1, plan.rounds // _EVALUATIONS)
         run_population(plan, folder, maker=maker, evaluate_every=every, models=True)
     card = prepare(plan, 0, dealt=True, dataset=dataset, model=compute.model, task=compute.task)[1]
@@ -151,7 +165,14 @@ def _file_names(plan: Plan) -> list[str]:
     return [f"{index}-{name}" for index, name in enumerate(names)]
 
 
-def _alone(trial: Trial, indices: Sequence[int]) -> list[tuple[dict[str, Array], str]]:
+def _alone(
+    trial: Trial, indices: Sequence[int], store: Store | None
+) -> list[tuple[dict[str, Array], str]]:
     plan, data = changed(trial.plan, {"final.verdict": True}), trial.dataset
     others = data.test_x[trial.tests_of(None)]
-    return [baselines.alone(plan, data, i, others, trial.compute.model) for i in indices]
+    with reusing(store):
+        found = {
+            i: baselines.alone(plan, data, i, others, trial.compute.model)
+            for i in reversed(indices)
+        }
+    return [found[i] for i in indices]

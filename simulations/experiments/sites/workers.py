@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import importlib
 import logging
 import multiprocessing
@@ -20,6 +21,8 @@ from simulations.engine.machine import cores
 
 MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
+_KEEP_FREED_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2**25), "MALLOC_TRIM_THRESHOLD_": str(2**27)}
+"""For glibc. New pages for each temporary array cost more than the arithmetic on it."""
 
 
 class Workers:
@@ -71,13 +74,14 @@ class Workers:
 @contextmanager
 def _starting_workers() -> Iterator[None]:
     """Give new workers one thread each, and a mask by which Ctrl-C reaches the command alone."""
-    before = {name: os.environ[name] for name in ONE_THREAD if name in os.environ}
-    os.environ.update(ONE_THREAD)
+    variables = ONE_THREAD | _KEEP_FREED_MEMORY
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
     try:
         with deaf_to_ctrl_c():
             yield
     finally:
-        for name in ONE_THREAD:
+        for name in variables:
             del os.environ[name]
         os.environ.update(before)
 
@@ -85,11 +89,14 @@ def _starting_workers() -> Iterator[None]:
 def _start(modules: Sequence[str]) -> None:
     logging.disable(logging.WARNING)  # the command has warned of plan and data already
     threading.Thread(target=_follow_parent, daemon=True).start()
+    gc.disable()  # the libraries make millions of objects, none of which is garbage
     for module in modules:
         import_module(module, "--import")
     # A worker takes no job before it is ready, so the first and longest goes to the first worker.
     for module in ("simulations.experiments.sites.jobs", "peer.learning.training.torch_learner"):
         importlib.import_module(module)
+    gc.freeze()
+    gc.enable()
 
 
 def _follow_parent() -> None:

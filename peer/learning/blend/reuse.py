@@ -1,0 +1,27 @@
+"""Lets learners of one plan and the same data use each other's models alone.
+
+A simulation needs these twice: as its baseline, and as candidates of each site's blend.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+from peer.learning.learner import LocalState
+
+Store = Callable[[str, Callable[[], LocalState]], LocalState]
+"""Returns the arrays under a name, or else makes them by the given function, and keeps them."""
+
+STORE: ContextVar[Store | None] = ContextVar("store", default=None)
+
+
+@contextmanager
+def reusing(store: Store | None) -> Iterator[None]:
+    """Let the learners that are built meanwhile keep their models alone in a `store`."""
+    token = STORE.set(store)
+    try:
+        yield
+    finally:
+        STORE.reset(token)
