@@ -25,7 +25,7 @@ Answer = Literal["alike", "few-sites", "many-sites", "no-split", "dissolved", "d
 - alike: the test finds no difference.
 - few-sites, many-sites: with so many members there is only the test.
 - no-split: no division into groups of three or more explains the differences.
-- dissolved: groups were found, but members dropped out until fewer than two groups were left.
+- dissolved: groups were found, but members dropped out until one had fewer than three.
 - declined: a member's group had too few of the members that its floor lists.
 - groups: there are two or more groups, and each has its models.
 """

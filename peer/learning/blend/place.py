@@ -11,7 +11,7 @@ from peer.data.dataset.dataset import Array
 from peer.learning.blend.candidates import CANDIDATES
 from peer.learning.sums.common import Common
 from peer.learning.sums.rows import Rows
-from peer.learning.sums.trees import outputs_by
+from peer.learning.sums.trees import unseen_outputs
 from peer.metrics.groups import Place
 
 _OF_OTHERS = ("common-linear", "common-trees", "group-linear", "group-trees")
@@ -39,7 +39,7 @@ def place_among(rows: Rows, common: Common) -> Place:
 
 def _least_error(rows: Rows, common: Common, group: int | None) -> int:
     models = [model for model in common.models_of(group) if model is not None]
-    return max(1, min(rows.error(rows.shifted(outputs_by(rows, model))) for model in models))
+    return max(1, min(rows.error(unseen_outputs(rows, model)) for model in models))
 
 
 def is_like_nobody(residuals: Mapping[str, Array]) -> bool:

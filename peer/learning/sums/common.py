@@ -12,6 +12,7 @@ import numpy as np
 
 from peer.learning.sums.groups.fit import Start, found_groups
 from peer.learning.sums.groups.models import GroupModels
+from peer.learning.sums.groups.search import Division
 from peer.learning.sums.levels import FEWEST_SITE_ROWS, site_rows_of
 from peer.learning.sums.linear import linear_model
 from peer.learning.sums.rare import Hidden, rare_at_site, rare_inputs
@@ -167,9 +168,10 @@ def common_models(
     `adaptive` is the plan's key. Groups are looked for if the members' meeting is given as
     `grouped`, and then the program may raise ForgedChoiceError.
     """
+    division = None if grouped is None else Division(members, grouped)
 
     def fitted(given: list[Site]) -> Program[Common]:
-        return _fitted(Rows(given, members, seed, serial), adaptive=adaptive, grouped=grouped)
+        return _fitted(Rows(given, members, seed, serial), adaptive=adaptive, division=division)
 
     if sites[0].pretrained:  # every row has all features
         return (yield from fitted(sites))
@@ -195,7 +197,7 @@ def common_models(
         members = answer.members
 
 
-def _fitted(rows: Rows, *, adaptive: bool, grouped: Meeting | None) -> Program[Common]:
+def _fitted(rows: Rows, *, adaptive: bool, division: Division | None) -> Program[Common]:
     is_table = not rows.sites[0].pretrained
     if adaptive and is_table and rows.classes == 1:
         rows.site_rows = yield from site_rows_of(rows)
@@ -205,8 +207,8 @@ def _fitted(rows: Rows, *, adaptive: bool, grouped: Meeting | None) -> Program[C
         census = yield from census_of(rows)
     if census is not None:
         trees = yield from boosted_trees(rows, linear, census, favours=adaptive)
-    if grouped is not None:
-        grouping, of_groups = yield from found_groups(rows, Start(linear, trees, census), grouped)
+    if division is not None:
+        grouping, of_groups = yield from found_groups(rows, Start(linear, trees, census), division)
     return Common(
         rows.serial,
         rows.members,

@@ -130,9 +130,9 @@ def boosted_trees(
 def leaves_of(x: Numbers, feature: Numbers, threshold: Numbers) -> Numbers:
     """Return the leaf [FOLDS, TREES, m] of each row of x [m, inputs] in the trees of one round.
     The leaves of all these trees are numbered together."""
-    heaps = LEAVES * np.arange(FOLDS * TREES).reshape(FOLDS, TREES, 1)
+    heaps = np.arange(0, feature.size, LEAVES).reshape(*feature.shape[:2], 1)
     row_starts = np.arange(len(x)) * x.shape[1]
-    node = np.ones((FOLDS, TREES, len(x)), np.intp)
+    node = np.ones((*feature.shape[:2], len(x)), np.intp)
     for _ in range(DEPTH):
         at = heaps + node
         node += node + (x.take(row_starts + feature.take(at)) > threshold.take(at))
@@ -155,6 +155,21 @@ def outputs_by(rows: Rows, model: Numbers | Trees) -> Numbers:
     ):
         outputs += added_by(values, leaves_of(rows.x, feature, threshold))
     return outputs
+
+
+def unseen_outputs(rows: Rows, model: Numbers | Trees) -> Numbers:
+    """Return outputs [FOLDS, q, m] with the sites' intercepts that do only for `Rows.error`: trees
+    give each row the output of the fold that has not seen it, which saves four fifths."""
+    if not isinstance(model, Trees):
+        return rows.shifted(rows.outputs(model))
+    outputs = rows.outputs(model.start)
+    for fold, is_held in enumerate(rows.held):
+        feature, threshold, values = (np.ascontiguousarray(part[:, fold]) for part in model[1:])
+        for held in np.array_split(np.flatnonzero(is_held), 1 + is_held.sum() // 256):
+            # The rounds stand where the folds do otherwise.
+            by_round = added_by(values, leaves_of(rows.x[held], feature, threshold))
+            outputs[:, :, held] = sum(by_round, outputs[fold][:, held])
+    return rows.shifted(outputs)
 
 
 def _counts(rows: Rows) -> Sum:
@@ -389,16 +404,19 @@ def _sums_by_node(nodes: Numbers, parts: Numbers, is_left: Numbers) -> Numbers:
     is in some `nodes` [m, levels], and `is_left` [m, c] of each cut."""
     from scipy.sparse import csc_array
 
-    sums = np.zeros((LEAVES, parts.shape[1] * is_left.shape[1]), np.int64)
+    sums = np.zeros((LEAVES, parts.shape[1], is_left.shape[1]), np.int64)
+    levels = nodes.shape[1]
     for start in range(0, len(nodes), _BLOCK):
         block = slice(start, start + _BLOCK)
         block_parts = parts[block]
         if np.abs(block_parts).sum(axis=0, dtype=np.float64).max() > 2**24:  # float32 would round
             block_parts = block_parts.astype(np.float64)
         at = nodes[block].astype(np.int32, order="C")
-        ends = np.arange(0, at.size + 1, at.shape[1], dtype=np.int32)
-        is_in = csc_array((np.ones(at.size, np.float32), at.ravel(), ends), (LEAVES, len(at)))
-        sides = is_left[block].astype(np.float32, order="C")
-        terms = np.einsum("mp,mc->mpc", block_parts, sides)
-        sums += (is_in @ terms.reshape(len(at), -1)).astype(np.int64)
-    return sums
+        ends = np.arange(0, at.size + 1, levels, dtype=np.int32)
+        by_node = csc_array((np.ones(at.size, np.float32), at.ravel(), ends), (LEAVES, len(at)))
+        # Transposing bytes, and then converting them, is three times as fast as both at once.
+        sides = np.ascontiguousarray(is_left[block]).view(np.uint8).astype(block_parts.dtype)
+        for place, part in enumerate(block_parts.T):
+            by_node.data = np.repeat(part, levels)
+            sums[:, place] += (by_node @ sides).astype(np.int64)
+    return sums.reshape(LEAVES, -1)

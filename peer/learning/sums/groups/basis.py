@@ -12,16 +12,17 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.sums.groups.circle import product
-from peer.learning.sums.rare import LEAST_ROWS
-from peer.learning.sums.rows import Numbers, Program, Site, Sum
-from peer.plan.tables.common import LEAST_MEMBERS
+from peer.learning.sums.groups.circle import Draws, product, total_of
+from peer.learning.sums.groups.rare_classes import are_usual
+from peer.learning.sums.rows import Numbers, Program, Site
 
 _THRESHOLDS = np.array([-1.4, -0.8, -0.35, 0.02, 0.4, 0.85, 1.4], np.float32)
 """[choice] Where a standardised input may have a step."""
 _MOST_TERMS = 224
 _MOST_PRETRAINED_TERMS = 96
 """[choice] More terms are projected at random on so many, since their Gram matrix is summed."""
+_ROWS_A_TERM = 3
+"""[choice] At least. The Gram matrix of fewer rows than terms tells which records they are."""
 _MOST_CORRELATED = 32
 """[choice] Inputs whose correlations the sites compare."""
 
@@ -64,28 +65,20 @@ class Basis(NamedTuple):
         return terms if self.projection is None else product(terms, self.projection)
 
 
-def agreed_basis(
-    sites: Sequence[Site], like: Site, q: int, shared: np.random.Generator
-) -> Program[Basis]:
+def agreed_basis(sites: Sequence[Site], like: Site, q: int, draws: Draws) -> Program[Basis]:
     """Return the basis of a circle, of whose `sites` this program has the rows. All sites have
     inputs `like` this one, and models of q outputs."""
     inputs = like.x.shape[1]
+    drawn = [site.x[draws.rows_of(site.member, len(site.y))] for site in sites]
+    (rows,) = yield from total_of(([len(x)] for x in drawn), 1)
     features: list[int] = []
     thresholds: list[float] = []
     if like.pretrained:
         count = inputs
     else:
-        counts = np.zeros((2, inputs, len(_THRESHOLDS) + 1), np.int64)
-        for site in sites:
-            cells = np.searchsorted(_THRESHOLDS, site.x)
-            rows = (cells[:, :, None] == np.arange(counts.shape[2])).sum(axis=0)
-            counts += [rows.clip(max=LEAST_ROWS), rows > 0]
-        answer = yield Sum(counts.ravel())
-        assert isinstance(answer, Sum)
-        row_counts, site_counts = answer.small.reshape(counts.shape)
-        for feature, is_full in enumerate(
-            (row_counts >= LEAST_ROWS) & (site_counts >= LEAST_MEMBERS)
-        ):
+        every_cell = np.arange(len(_THRESHOLDS) + 1)
+        counts = [(np.searchsorted(_THRESHOLDS, x)[..., None] == every_cell).sum(0) for x in drawn]
+        for feature, is_full in enumerate((yield from are_usual(counts, inputs, len(every_cell)))):
             # A step follows each full cell but the last, so the other cells join a full one.
             cells = np.flatnonzero(is_full)[:-1]
             features += [feature] * len(cells)
@@ -93,8 +86,10 @@ def agreed_basis(
         count = len(features) + len(set(features)) * (2 if q == 1 else 1)
 
     width = min(count, _MOST_PRETRAINED_TERMS if like.pretrained else _MOST_TERMS)
+    width = max(0, min(width, int(rows) // _ROWS_A_TERM))
     projection = None
-    if width < count:
+    if 0 < width < count:
+        shared = draws.shared()
         projection = np.zeros((count, width))
         projection[np.arange(count), shared.permutation(count) % width] = shared.choice(
             [-1, 1], count

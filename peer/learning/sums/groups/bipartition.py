@@ -143,7 +143,8 @@ def _threshold(histogram: Numbers, count: int) -> tuple[int, float] | None:
     """Return the last bin below the best cut of so many sites, and `Cut.separation`; None if the
     best one leaves under three on a side."""
     bins = np.flatnonzero(histogram > 0)
-    if len(bins) < 2 or histogram[bins].sum() != count:
+    is_possible = histogram.min() >= 0 and histogram.sum() == count and not (histogram % 1).any()
+    if len(bins) < 2 or not is_possible:
         return None
     sites = histogram[bins]
     centres = bins - (sites * bins).sum() / count

@@ -1,4 +1,4 @@
-"""Choices that members state openly, so that nobody can forge a group around one site.
+"""Choices that members state openly, so that a group of three has three real members.
 
 Each member has a slot of its own in a sum, and goes on only if the total has its choice there. The
 masks of every later sum depend on this total and on the members' signed keys. So such a sum opens

@@ -12,11 +12,12 @@ from peer.learning.sums.groups.choices import Circle
 from peer.learning.sums.groups.circle import DRAWN, Draws, product, total_of, until_dropout
 from peer.learning.sums.groups.effects import differing_columns
 from peer.learning.sums.groups.models import GroupModels
+from peer.learning.sums.groups.rare_classes import weighted_rows, without_rare_classes
 from peer.learning.sums.groups.search import LEAST_Z, Division
 from peer.learning.sums.linear import linear_deviation
 from peer.learning.sums.rare import Hidden, rare_inputs
-from peer.learning.sums.rows import Meeting, Numbers, Program, Regrouped, Rows, Sum
-from peer.learning.sums.trees import START, Census, Trees, outputs_by
+from peer.learning.sums.rows import Numbers, Program, Regrouped, Rows, Sum
+from peer.learning.sums.trees import START, Census, Trees, outputs_by, unseen_outputs
 from peer.metrics.groups import Group, Grouping
 
 MOST_LEAF_VALUES = 50
@@ -43,26 +44,25 @@ class Found(NamedTuple):
     models: GroupModels | None = None
 
 
-def found_groups(rows: Rows, start: Start, meeting: Meeting) -> Program[Found]:
+def found_groups(rows: Rows, start: Start, division: Division) -> Program[Found]:
     """Test whether the members differ, and fit the models of their groups.
 
     After a dropout the groups stay as they were stated, and their fit begins anew with other draws.
-    A group that is left with two members gives nothing more. Raises ForgedChoiceError.
+    If a group is left with one or two members, there are no groups. Raises ForgedChoiceError.
     """
-    division = Division(rows.members)
     while True:
-        result = yield from until_dropout(_attempt(division, rows, start, meeting))
+        division.keep_only(rows.members)
+        result = yield from until_dropout(_attempt(division, rows, start))
         if not isinstance(result, Regrouped):
             return result
         known = rows.counts.get(rows.members, 0) * len(result.members) // len(rows.members)
         rows.members = result.members
         # No later sum counts all rows, so the sites that are gone are taken to be of usual size.
         rows.counts.setdefault(rows.members, known)
-        division.keep_only(rows.members)
 
 
-def _attempt(division: Division, rows: Rows, start: Start, meeting: Meeting) -> Program[Found]:
-    yield from division.search(rows, start.linear, meeting)
+def _attempt(division: Division, rows: Rows, start: Start) -> Program[Found]:
+    yield from division.search(rows, start.linear)
     z = round(float(np.clip(division.z, -1e6, 1e6)), 2)
     if len(division.groups) < 2:
         return Found(Grouping(answer=division.answer, z=z))
@@ -109,10 +109,7 @@ class _GroupFit:
         self._group_of = {member: at for at, group in enumerate(groups) for member in group}
         self._rows = rows.among(sorted(self._group_of), rows.sites)
         self._linear_outputs = rows.outputs(start.linear)
-        self._tree_outputs = None if start.trees is None else outputs_by(rows, start.trees)
-        # The rows of a site without a group do not count, wherever they are put.
-        places = [self._group_of.get(site.member, 0) for site in rows.sites]
-        self._group = np.repeat(places, rows.sizes)
+        self._group = np.repeat([self._group_of.get(s.member, 0) for s in rows.sites], rows.sizes)
 
     def sizes(self) -> Program[Numbers]:
         """Return about how many rows [groups] each group has."""
@@ -133,10 +130,10 @@ class _GroupFit:
         is_hidden = np.zeros((len(self._groups), rows.x.shape[1]), bool)
         deviation = np.zeros((len(self._groups), *self._start.linear.shape), np.float32)
         for at, group in enumerate(self._groups):
-            # An input that is usual in the federation can mark a single site of a group.
-            hidden = (
-                Hidden() if sites[0].pretrained else (yield from rare_inputs(rows.sites, group))
-            )
+            # What is usual in the federation can mark a single row or site of a group.
+            sites = yield from without_rare_classes(sites, group)
+            counted = [*map(weighted_rows, sites)]
+            hidden = Hidden() if sites[0].pretrained else (yield from rare_inputs(counted, group))
             assert isinstance(hidden, Hidden)
             sites = [hidden.applied_to(site) if site.member in group else site for site in sites]
             is_hidden[at, hidden.inputs] = True
@@ -158,11 +155,11 @@ class _GroupFit:
         follow = bool(correlations.min() > _OPPOSED)
         if follow:
             start = common.start + START * deviation
-            outputs = self._tree_outputs + self._by_own_group([*(START * deviation)])
+            outputs = outputs_by(self._rows, common) + self._by_own_group(START * deviation)
             correlations = self._correlations(deviation)
         else:
             start = census.start_of(linear + deviation)
-            outputs = self._by_own_group([*start])
+            outputs = self._by_own_group(start)
         trees = yield from GroupGrower(rows, outputs, census, self._group, correlations).grow(start)
         return models._replace(trees=trees, follow=follow)
 
@@ -178,29 +175,24 @@ class _GroupFit:
         is_possible = np.linalg.eigvalsh(correlations)[0] > -0.1
         return np.asarray(correlations if is_possible else np.eye(len(weights)))
 
-    def _by_own_group(self, models: Sequence[Numbers | Trees]) -> Numbers:
-        """Return the outputs [FOLDS, q, m] of the rows, each by the model of its group."""
-        outputs = np.zeros_like(self._linear_outputs)
-        for at in np.unique(self._group):
-            sites = [site for site in self._rows.sites if self._group_of.get(site.member, 0) == at]
-            rows = self._rows.among(self._groups[at], sites)
-            outputs[:, :, self._group == at] = outputs_by(rows, models[at])
-        return outputs
+    def _by_own_group(self, weights: Numbers) -> Numbers:
+        """Return the outputs [FOLDS, q, m] of the rows, each by the linear weights of its group."""
+        return np.asarray(np.choose(self._group, [*map(self._rows.outputs, weights)]))
 
     def errors(self, models: GroupModels) -> Program[_Errors]:
         """Compare the groups' `models` with the common ones."""
-        rows = self._rows
         linear, common_trees, _ = self._start
-        common = [self._linear_outputs]
-        of_group = [self._by_own_group([*(linear + models.deviation)])]
-        if self._tree_outputs is not None:
-            common.append(self._tree_outputs)
-        if common_trees is not None and models.trees is not None:
-            trees = [models.trees_of(at, common_trees) for at in range(len(self._groups))]
-            of_group.append(self._by_own_group(trees))
-        circles = [rows.among(group, rows.sites) for group in self._groups]
-        shifted = map(rows.shifted, (*common, *of_group))
-        parts = [circle.error(outputs) for outputs in shifted for circle in circles]
-        totals = yield from rows.summed(lambda: Sum(large=np.array(parts, np.int64)))
-        errors = totals.large.reshape(-1, len(circles)).clip(1) / 1e6
+        common: list[Numbers | Trees] = [linear] if common_trees is None else [linear, common_trees]
+        parts = []
+        for at, group in enumerate(self._groups):
+            compared = [*common, linear + models.deviation[at]]
+            if common_trees is not None and models.trees is not None:
+                compared.append(models.trees_of(at, common_trees))
+            if sites := [site for site in self._rows.sites if site.member in group]:
+                rows = self._rows.among(group, sites)
+                parts += [rows.error(unseen_outputs(rows, model)) for model in compared]
+            else:
+                parts += [0] * len(compared)
+        totals = yield from self._rows.summed(lambda: Sum(large=np.array(parts, np.int64)))
+        errors = totals.large.reshape(len(self._groups), -1).T.clip(1) / 1e6
         return _Errors(errors[: len(common)].min(axis=0), errors[len(common) :].min(axis=0))

@@ -15,6 +15,7 @@ import numpy as np
 
 from peer.learning.sums.groups.basis import Basis, agreed_basis
 from peer.learning.sums.groups.circle import DRAWN, Draws, product, total_of
+from peer.learning.sums.groups.rare_classes import only_rows, weighted_rows, without_rare_classes
 from peer.learning.sums.rare import Hidden, rare_inputs
 from peer.learning.sums.rows import Numbers, Program, Rows, Site
 
@@ -60,13 +61,14 @@ def gradients_in(
     """Move the common `linear` model [FOLDS, q, inputs + 1] to the optimum of a `circle` of
     members, on a basis of their own, and return the gradients there."""
     like = rows.sites[0]
-    sites = [_thinned(site) for site in rows.sites]
+    sites = yield from without_rare_classes([*map(_thinned, rows.sites)], circle)
+    sites = [*map(weighted_rows, sites)]
     if not like.pretrained:
         hidden = yield from rare_inputs(sites, circle)
         assert isinstance(hidden, Hidden)
         sites = [hidden.applied_to(site) for site in sites]
     sites = [site for site in sites if site.member in circle]
-    basis = yield from agreed_basis(sites, like, rows.q, draws.shared())
+    basis = yield from agreed_basis(sites, like, rows.q, draws)
     if not basis.width:
         return Gradients([], len(circle), 0, 0)
     models = [_SiteModel(site, linear, basis) for site in sites]
@@ -117,9 +119,7 @@ def _site_z(site: SiteGradients) -> float:
 
 def _thinned(site: Site) -> Site:
     kept = np.linspace(0, len(site.y) - 1, min(len(site.y), MOST_ROWS)).round().astype(np.intp)
-    return site._replace(
-        x=site.x[kept], y=site.y[kept], fold=site.fold[kept], weight=site.weight[kept]
-    )
+    return only_rows(site, kept)
 
 
 class _SiteModel:

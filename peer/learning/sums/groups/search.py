@@ -29,7 +29,7 @@ _MOST_NOISE = 0.1
 
 
 class Division:
-    """The state of a search, which outlasts a dropout: what is stated is never stated anew.
+    """The state of a search, which outlasts a dropout: groups that are made stay as they are.
 
     Attributes:
         groups: the circles that the members have been parted into so far.
@@ -37,7 +37,8 @@ class Division:
         answer: why there is only one circle, as long as that is so.
     """
 
-    def __init__(self, members: Circle) -> None:
+    def __init__(self, members: Circle, meeting: Meeting) -> None:
+        self._meeting = meeting
         self.groups = [members]
         self.z = 0.0
         self.answer: Answer = "alike"
@@ -46,25 +47,31 @@ class Division:
         self._is_parted = False
 
     def keep_only(self, members: Circle) -> None:
-        """Go on with fewer members. A group that has shrunk to two is one no more."""
+        """Go on with these members. If a group is left with one or two, all groups end: the other
+        groups' counts would give theirs away."""
 
         def remaining(circles: list[Circle]) -> list[Circle]:
             shrunk = (tuple(one for one in circle if one in members) for circle in circles)
-            return [circle for circle in shrunk if len(circle) >= LEAST_MEMBERS]
+            return [circle for circle in shrunk if circle]
 
         self.groups = remaining(self.groups)
         self._untried = remaining(self._untried)
-        if self._is_parted:
-            self.answer = "dissolved"
+        smallest = min(map(len, self.groups), default=0)
+        if self._is_parted and (len(self.groups) < 2 or smallest < LEAST_MEMBERS):
+            self._end("dissolved")
 
-    def search(self, rows: Rows, linear: Numbers, meeting: Meeting) -> Program[None]:
+    def _end(self, answer: Answer) -> None:
+        self.answer = answer
+        self.groups = []
+        self._untried = []
+        self._is_parted = False
+
+    def search(self, rows: Rows, linear: Numbers) -> Program[None]:
         """Part the circles for as long as a cut counts. `linear` is the common linear model. The
         program must run `until_dropout`, and can then run again. Raises ForgedChoiceError."""
         draws = Draws(rows)
-        if self._is_parted and not (yield from all_consent(self.groups, rows, meeting)):
-            self.groups = []
-            self.answer = "declined"
-            return
+        if self._is_parted and not (yield from all_consent(self.groups, rows, self._meeting)):
+            self._end("declined")
         while self._untried and len(self.groups) < MOST_GROUPS:
             circle = self._untried[0]
             gradients = yield from gradients_in(circle, rows, linear, draws)
@@ -76,7 +83,7 @@ class Division:
             if FEWEST_SITES <= len(circle) <= MOST_SITES:
                 cut = yield from self._best_cut(gradients, z, draws)
             if cut is not None:
-                yield from self._part(circle, cut, rows, meeting)
+                yield from self._part(circle, cut, rows)
             del self._untried[0]
 
     def _best_cut(self, gradients: Gradients, z: float, draws: Draws) -> Program[Cut | None]:
@@ -109,13 +116,13 @@ class Division:
         share = _LATER_STRENGTH_AT_GAP if _has_gap(cut, count) else _LATER_STRENGTH
         return cut.evidence >= _LATER_EVIDENCE and cut.strength >= share * self._strongest
 
-    def _part(self, circle: Circle, cut: Cut, rows: Rows, meeting: Meeting) -> Program[None]:
+    def _part(self, circle: Circle, cut: Cut, rows: Rows) -> Program[None]:
         """Let the members of a circle state their sides, and make these two groups if they may."""
         above = yield from who_chooses(circle, cut.sides)
         sides = [tuple(member for member in circle if member not in above), above]
         if min(map(len, sides)) < LEAST_MEMBERS:  # the histogram was false
             return
-        if not (yield from all_consent(sides, rows, meeting)):
+        if not (yield from all_consent(sides, rows, self._meeting)):
             self.answer = "declined" if self.z >= LEAST_Z else self.answer
             return
         self._is_parted = True

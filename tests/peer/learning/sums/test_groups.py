@@ -8,6 +8,9 @@ from peer.learning.blend.place import is_like_nobody, place_among
 from peer.learning.blend.summed import estimator_of
 from peer.learning.sums import trees
 from peer.learning.sums.common import Common, common_models
+from peer.learning.sums.groups.circle import Draws
+from peer.learning.sums.groups.fit import Start, found_groups
+from peer.learning.sums.groups.gradients import gradients_in
 from peer.learning.sums.groups.search import Division
 from peer.learning.sums.levels import site_rows_of
 from peer.learning.sums.linear import linear_model
@@ -42,8 +45,8 @@ def circles_of(groups):
 
 def searched(sites, seed=0):
     rows = Rows(sites, range(len(sites)), seed, 1)
-    division = Division(rows.members)
-    in_one_place(division.search(rows, in_one_place(linear_model(rows)), Meeting()))
+    division = Division(rows.members, Meeting())
+    in_one_place(division.search(rows, in_one_place(linear_model(rows))))
     return division
 
 
@@ -165,6 +168,33 @@ def test_sites_with_next_to_nothing_are_alike(kind, classes):
     if kind == "constant label":
         sites = [own._replace(y=0 * own.y) for own in sites]
     assert in_one_place(program_of(sites)).grouping.answer == "alike"
+
+
+def test_the_only_row_of_a_class_in_its_group_is_in_none_of_that_groups_models():
+    sites = sites_of([0, 1] * 3, classes=3)
+    sites[::2] = [own._replace(y=np.where(own.y == 1, 2, own.y)) for own in sites[::2]]
+    sites[0].y[0] = 1
+    division = searched(sites)
+    rows = Rows(sites, range(6), 0, 1)
+    start = Start(in_one_place(linear_model(rows)), None, None)
+    before = in_one_place(found_groups(rows, start, division)).models.deviation
+    sites[0].x[0] += 2
+    assert np.array_equal(
+        in_one_place(found_groups(rows, start, division)).models.deviation, before
+    )
+
+
+def test_a_small_federation_sums_far_fewer_terms_than_it_has_rows():
+    rows = Rows(sites_of([0] * 6, rows=14), range(6), 0, 1)
+    linear = in_one_place(linear_model(rows))
+    assert 0 < in_one_place(gradients_in(range(6), rows, linear, Draws(rows))).size <= 84 / 3
+
+
+def test_all_groups_end_if_one_is_left_with_two_members():
+    division = searched(sites_of([0, 1, 2] * 3))
+    assert len(division.groups) == 3
+    division.keep_only(tuple(range(8)))
+    assert (division.answer, division.groups) == ("dissolved", [])
 
 
 def test_stored_groups_come_back_whole(opposed):
