@@ -142,7 +142,9 @@ def leaves_of(x: Numbers, feature: Numbers, threshold: Numbers) -> Numbers:
 def added_by(values: Numbers, leaf: Numbers) -> Numbers:
     """Return what a round's `values` [FOLDS, TREES, LEAVES, q] add to the outputs [FOLDS, q, m] of
     rows with these `leaves_of`."""
-    return np.asarray(values.reshape(-1, values.shape[3])[leaf].sum(axis=1).swapaxes(1, 2))
+    return np.asarray(
+        values.reshape(-1, values.shape[3]).take(leaf, axis=0).sum(axis=1).swapaxes(1, 2)
+    )
 
 
 def outputs_by(rows: Rows, model: Numbers | Trees) -> Numbers:

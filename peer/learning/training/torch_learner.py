@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import math
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Any, Self
 
 import numpy as np
@@ -49,6 +49,7 @@ from peer.learning.training.schedule import (
     loss_sample,
 )
 from peer.learning.training.scoring import Scorer, class_weights
+from peer.learning.training.small_mlp import SmallMlp
 from peer.learning.training.streamed import Inputs, Streamed, on_device
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.plan import Plan
@@ -190,20 +191,31 @@ class TorchLearner:
         if self._private is not None and not self._private.begin(t, self._budget):
             return model.copy()
         self._begin(t)
+        lr = learning_rate(self._plan, t) * self._damping
+        x, y = self._train
+        is_plain = self._written_out and anchor is None
+        if (
+            is_plain
+            and isinstance(x, torch.Tensor)
+            and SmallMlp.applies(self._plan, x, self._width)
+        ):
+            small = SmallMlp(self._module, model, self._plan, self._loss, self._prior)
+            return small.trained(x.numpy(), y.numpy(), self._batches(t), lr)
         self._flat.load(model)
         self._module.train()
-        lr = learning_rate(self._plan, t) * self._damping
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         with self._seeded(t), self._flat.momentum():
             add: Callable[[torch.Tensor, torch.Tensor], None] = self._add_gradient
             if self._written_out:
                 add = MlpGradient(self._module, self._loss, self._prior)
-            # A gradient that is written out needs none of autograd's bookkeeping.
-            with torch.inference_mode() if self._written_out else nullcontext():
-                for x, y in self._samples(t):
-                    optimiser.prepare()
-                    add(x, y)
-                    optimiser.step(anchor)
+            for draw, batch in enumerate(self._batches(t), t * _STEPS):
+                rows = torch.from_numpy(batch).to(self._device)
+                optimiser.prepare()
+                add(
+                    x.read(rows, draw) if isinstance(x, Streamed) else _rows(x, rows),
+                    _rows(y, rows),
+                )
+                optimiser.step(anchor)
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
@@ -228,13 +240,6 @@ class TorchLearner:
         if self._began is not None and self._began[0] == t:
             self._flat.restore(self._began[1])
         self._began = t, self._flat.local_state()
-
-    def _samples(self, t: int) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-        """Yield the inputs and labels of each batch of round t."""
-        x, y = self._train
-        for draw, batch in enumerate(self._batches(t), t * _STEPS):
-            rows = torch.from_numpy(batch).to(self._device)
-            yield x.read(rows, draw) if isinstance(x, Streamed) else _rows(x, rows), _rows(y, rows)
 
     def _batches(self, t: int) -> Iterator[npt.NDArray[np.int64]]:
         if self._private is not None:

@@ -7,11 +7,13 @@ import importlib
 import logging
 import multiprocessing
 import os
+import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import BrokenExecutor, ProcessPoolExecutor, as_completed
 from contextlib import contextmanager
+from multiprocessing import forkserver
 from typing import Any, Self
 
 from peer.base.user_code import import_module
@@ -23,23 +25,36 @@ MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
 _KEEP_FREED_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2**25), "MALLOC_TRIM_THRESHOLD_": str(2**27)}
 """For glibc. New pages for each temporary array cost more than the arithmetic on it."""
+_LIBRARIES = ["simulations.experiments.sites.jobs", "peer.learning.training.torch_learner"]
+_SERVER: Any = forkserver._forkserver
+"""multiprocessing has no public way to end its fork server."""
 
 
 class Workers:
     """A process for each core, or this process on a single core. Use it in a `with`.
 
-    Every worker imports `modules`, which register the user's methods. The first one starts at once
-    and loads the libraries, which takes seconds, while the command reads the data.
+    Every worker imports `modules`, which register the user's methods. The libraries take seconds to
+    load, which begins at once, while the command reads the data. On Linux one process loads them,
+    and the workers are its forks.
     """
 
     def __init__(self, modules: Sequence[str]) -> None:
         count = min(cores(), MOST_WORKERS)
-        self._pool, self._others = None, set(multiprocessing.active_children())
-        if count > 1:
-            sys.path[:] = search_path()  # workers get a copy
-            context = multiprocessing.get_context("spawn")
-            self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
-            with _starting_workers():
+        self._pool = None
+        self._others = set(multiprocessing.active_children())
+        # A fork server that this program has already is not ours to prepare, or to end.
+        self._forks = sys.platform == "linux" and _SERVER._forkserver_pid is None
+        if count == 1:
+            return
+        sys.path[:] = search_path()  # workers get a copy
+        context = multiprocessing.get_context("forkserver" if self._forks else "spawn")
+        self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
+        with _starting_workers():
+            if self._forks:
+                context.set_forkserver_preload(_LIBRARIES)
+                forkserver.ensure_running()
+                context.set_forkserver_preload(["__main__"])  # as it is by default
+            else:
                 self._pool.submit(int)  # a pool starts a process only for a job
 
     def __enter__(self) -> Self:
@@ -51,8 +66,11 @@ class Workers:
         if kind is not None:  # a job may take minutes
             for worker in set(multiprocessing.active_children()) - self._others:
                 worker.kill()
-        # Idle workers need a second to end, in which the command can go on.
-        self._pool.shutdown(wait=kind is not None)
+        # Idle workers that are no forks need a second to end, in which the command can go on.
+        self._pool.shutdown(wait=kind is not None or self._forks)
+        if self._forks and _SERVER._forkserver_pid is not None:
+            os.kill(_SERVER._forkserver_pid, signal.SIGKILL)  # it may still be loading
+            _SERVER._stop()
 
     def run(self, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
         """Yield each job's name and result as it finishes.
@@ -75,6 +93,8 @@ class Workers:
 def _starting_workers() -> Iterator[None]:
     """Give new workers one thread each, and a mask by which Ctrl-C reaches the command alone."""
     variables = ONE_THREAD | _KEEP_FREED_MEMORY
+    # A fork server would search the working directory first, where a user may have a peer.py.
+    variables |= {"PYTHONPATH": os.pathsep.join(search_path()), "PYTHONSAFEPATH": "1"}
     before = {name: os.environ[name] for name in variables if name in os.environ}
     os.environ.update(variables)
     try:
@@ -93,7 +113,7 @@ def _start(modules: Sequence[str]) -> None:
     for module in modules:
         import_module(module, "--import")
     # A worker takes no job before it is ready, so the first and longest goes to the first worker.
-    for module in ("simulations.experiments.sites.jobs", "peer.learning.training.torch_learner"):
+    for module in _LIBRARIES:
         importlib.import_module(module)
     gc.freeze()
     gc.enable()

@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+from contextlib import nullcontext
 
 import numpy as np
 import pandas as pd
@@ -25,6 +26,7 @@ from simulations.experiments.sites import experiment, jobs, workers
 from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.launcher import FederationProcesses
 from tests.support.live_federation import rows
+from tests.support.simulator.light import lighten
 from tests.support.tables import clinic, clinics
 
 NAMES = {"ill": "=1+1", "well": "well,\nso far"}
@@ -346,3 +348,25 @@ def test_a_site_keeps_its_leading_zeros(tmp_path):
     earlier = plan.partition.model_copy(update={"names": ("3", "7", "10")})
     sites = read_sites(str(file), plan.model_copy(update={"partition": earlier}), task).sites
     assert [(site.name, len(site.train) + len(site.test)) for site in sites][1] == ("7", 40)
+
+
+@pytest.mark.parametrize(
+    "flags",
+    [
+        ("--label", "cost"),
+        ("--label", "state", "--share", "sums"),
+        ("--label", "state", "--set", "final.sums=false"),
+    ],
+)
+def test_passing_on_the_own_models_changes_no_prediction(flags, tmp_path, monkeypatch):
+    lighten(monkeypatch)
+    clinic(0, 180).assign(site=[*"abc"] * 60).to_csv(tmp_path / "all.csv", index=False)
+
+    def predictions(name):
+        given = "--site", "site", "--methods", "auto", "--rounds", 4, "--out", tmp_path / name
+        call(simulate, "sites", tmp_path / "all.csv", *flags, *given)
+        return (tmp_path / name / "predictions.csv").read_text()
+
+    passed_on = predictions("once")
+    monkeypatch.setattr(jobs, "reusing", nullcontext)
+    assert predictions("twice") == passed_on

@@ -28,7 +28,7 @@ _SHARE_OF_CUTS = 0.4
 _FEWEST_CUTS = 6
 """[choice] These trees take longer steps than the common ones and try fewer cuts, to save bytes."""
 _PATIENCE = 4
-_LEAST_PROGRESS = 0.003
+_LEAST_PROGRESS = 0.006
 """[choice] The fit ends when so many rounds have lowered the held-out error by a smaller share."""
 _RELATED = 0.4
 """[choice] From this size of their correlation on, groups choose cuts together."""
