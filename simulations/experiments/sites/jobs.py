@@ -132,7 +132,7 @@ def run_trial(
         trial.scores[trial.pooled] = found[trial.pooled]
 
 
-def _method(trial: Trial, method: str, store: Store | None) -> list[Array]:
+def _method(trial: Trial, method: str, store: Store | None = None) -> list[Array]:
     """Run a method as live peers would, bit by bit; return each peer's scores."""
     plan, dataset, compute = trial.plan_of(method), trial.dataset, trial.compute
     task, folder = task_for(plan, compute.task), trial.folder(method)
