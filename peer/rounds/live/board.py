@@ -35,6 +35,7 @@ class Board:
         self._swarm, self._lookup = swarm, lookup
         self._patience = plan.network.request_timeout
         self._longest = plan.network.round_timeout
+        self._last_size = 0
         self.laggards: list[int] = []
         self._posts: dict[str, bytes] = {}
         self._lists: dict[str, bytes] = {}
@@ -89,7 +90,9 @@ class Board:
         taken: dict[int, float] = {}
         patience = self._patience
         if not any(topic.startswith((OFFER, LIST)) for topic in read.topics.values()):
-            patience += min(self._longest, read.size / _SLOWEST)
+            # A slow member may still be fetching the last total, however small this sum is.
+            patience += min(self._longest, max(read.size, self._last_size) / _SLOWEST)
+            self._last_size = read.size
 
         async def ask(member: int) -> None:
             content = await self._ask(member, read.topics[member], read.size, patience)
