@@ -285,12 +285,14 @@ class Broker:
             self._wake.clear()
             for topic in self._filters[followed:]:
                 await client.subscribe(topic, qos=1)
+                _heed_cancellation()
                 followed += 1
             while self._due:
                 topic = self._due.pop()
                 kind = "progress" if topic.split("/")[2:3] == ["metrics"] else "presence"
                 audit.record(f"broker {self._login.place}", kind, len(self._held[topic]))
                 await client.publish(topic, self._held[topic], qos=1, retain=True)
+                _heed_cancellation()
                 self._said.set()
             if not self._wake.is_set():
                 self._settled.set()

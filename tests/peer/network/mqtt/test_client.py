@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+import aiomqtt
 import numpy as np
 import pytest
 from pydantic import SecretStr
@@ -202,3 +203,23 @@ async def test_a_client_waits_for_a_broker_that_is_not_there_yet(
         server.kill()
     assert caplog.text.count("does not answer") == 1
     assert PASSWORD not in caplog.text
+
+
+@needs_mosquitto
+@pytest.mark.parametrize("call", ["subscribe", "publish"])
+async def test_a_client_ends_when_it_is_cancelled_as_the_broker_answers(server, monkeypatch, call):
+    answered = getattr(aiomqtt.Client, call)
+
+    async def hide_a_cancellation(*arguments, **options):
+        """This is what asyncio.wait_for does up to Python 3.11."""
+        await answered(*arguments, **options)
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(aiomqtt.Client, call, hide_a_cancellation)
+    broker = Client(server.login, "a").broker
+    broker.hold("panmesh/town/x", b"1")
+    task = asyncio.create_task(broker.run())
+    await until(task.done, 20)
+    assert task.cancelled()
