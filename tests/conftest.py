@@ -109,6 +109,14 @@ def _no_state_in_the_home(tmp_path_factory) -> Iterator[None]:
         yield
 
 
+@pytest.fixture(autouse=True, scope="session")
+def _no_pool_in_this_process():
+    """multiprocessing would leave its resource tracker to later tests, which count processes."""
+    from simulations.experiments.sites import workers
+
+    workers.MOST_WORKERS = 1
+
+
 @pytest.fixture(autouse=True)
 def _no_warning_was_given():
     warn_once.cache_clear()

@@ -17,7 +17,6 @@ from peer.cli import table_options
 from peer.errors import UserError
 from peer.storage.checkpoint import newest_checkpoint
 from simulations.cli.main import app
-from simulations.experiments.sites import workers
 from simulations.running.launcher import free_port
 from tests.releases.archives import TOLERANCE, assert_same_weights, files_in, forget_ports, unpack
 from tests.releases.write import simulate
@@ -212,7 +211,6 @@ def test_a_folder_of_sites_is_reported_and_not_run_again():
 def test_the_command_of_the_sites_gives_the_same_runs_on_the_same_split(monkeypatch):
     old, spec = shutil.copytree("sites", Path("old")), table_options.table_spec
     monkeypatch.setattr(table_options, "table_spec", lambda *given: f"{spec(*given)}#version=3")
-    monkeypatch.setattr(workers, "MOST_WORKERS", 1)  # a pool would leave its helper process behind
     words = [*SITES, "sites", "--overwrite", "--set", "final.sums=false"]
     words += ["--set", "adaptive=false"]
     result = CliRunner().invoke(app, words, catch_exceptions=False)

@@ -6,13 +6,12 @@ from typing import Any
 
 import numpy as np
 import pytest
-from typer.testing import CliRunner
 
 from peer.metrics import group_text
 from peer.observing.directories import Directories
 from peer.plan.tables.data import TablePlan
-from simulations.cli.main import app
 from simulations.experiments.sites.planning import plan_sites, wants_groups
+from tests.support.invited import Terminal
 
 
 @pytest.mark.parametrize(
@@ -50,8 +49,8 @@ def test_opposed_sites_have_groups_and_dealt_ones_no_kin(
     table.write_text("\n".join(lines))
     out = tmp_path / "out"
     flags = f"--label y --site site --methods auto --seeds 0 --set rounds=3 --share {share}"
-    result = CliRunner().invoke(app, ["sites", str(table), "--out", str(out), *flags.split()])
-    assert result.exit_code == 0, result.output
+    with Terminal(tmp_path) as terminal:
+        result = terminal.run("simulations", "sites", str(table), "--out", str(out), *flags.split())
     found = json.loads((out / "groups.json").read_text())
     page = (out / "report.html").read_text()
     if sign == 1:
@@ -62,7 +61,7 @@ def test_opposed_sites_have_groups_and_dealt_ones_no_kin(
         assert found["columns"][0] == "dose"
     answer = "No groups were found" if sign == 1 else "2 groups were found"
     assert answer in page
-    assert answer in result.output
+    assert answer in result.stdout
     assert "averaged with" not in page
     observer = Directories([*out.glob("cells/auto-*")])
     observer.look()

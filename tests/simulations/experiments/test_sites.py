@@ -22,7 +22,7 @@ from peer.errors import UserError
 from peer.metrics.headline import headline_of
 from peer.plan.tables.data import TablePlan
 from simulations.cli.main import app as simulate
-from simulations.experiments.sites import experiment, jobs, workers
+from simulations.experiments.sites import experiment, jobs
 from simulations.experiments.sites.planning import plan_sites, read_sites
 from simulations.running.launcher import FederationProcesses
 from tests.support.live_federation import rows
@@ -33,9 +33,7 @@ NAMES = {"ill": "=1+1", "well": "well,\nso far"}
 
 
 def call(app, *words):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(workers, "MOST_WORKERS", 1)
-        done = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
+    done = CliRunner().invoke(app, list(map(str, words)), catch_exceptions=False)
     assert done.exit_code == 0, done.output
     return done.stdout
 
@@ -156,7 +154,6 @@ def test_one_count_for_all_seeds_and_ctrl_c_says_what_stays(tmp_path, monkeypatc
         jobs.run_trial(trial, *rest)
 
     monkeypatch.setattr(experiment, "run_trial", until_the_second_seed)
-    monkeypatch.setattr(workers, "MOST_WORKERS", 1)
     monkeypatch.setattr("simulations.running.jobs.LINE_EVERY", 0, raising=False)
     clinic(0, 60).assign(site=["a", "b"] * 30).to_csv(tmp_path / "all.csv", index=False)
     out = tmp_path / "out"
