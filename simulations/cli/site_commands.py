@@ -69,57 +69,64 @@ def sites(
     dialect: table.DialectFlags,
 ) -> None:
     """Run one peer per site of your data, and compare with training alone and with pooling."""
-    from peer.data.tables.table import Dialect
-    from simulations.experiments.grid import parse_seeds, parse_single
-    from simulations.experiments.sites.planning import check_out, kept_in, plan_sites, wants_groups
     from simulations.experiments.sites.workers import Workers
-    from simulations.running.jobs import on_ctrl_c
-    from simulations.running.study import check_methods
 
     import_methods(modules)
-    names = [name.strip() for name in methods.split(",") if name.strip()]
-    check_methods(names)
-    numbers = list(dict.fromkeys(parse_seeds(seeds)))
-    changes: dict[str, Any] = {"seed": numbers[0], "rounds": rounds, "task.metric": metric}
-    changes["model"] = model_option(model)
-    if model is not None and changes["model"] is None:
-        raise UserError(f"--model {model} is no pretrained model", "write hf:NAME or hf:FOLDER")
-    changes |= {"share": share and share.value, "epsilon": epsilon}
-    changes |= dict(map(parse_single, overrides or []))
-    if methods == _METHODS and (changes["share"] == "sums" or changes["epsilon"]):
-        names = names[:1]  # the others need single models
-    check_out(out, overwrite=overwrite)
-    roles = table.roles_of(
-        label, task, group=site, positive=positive, text=text, **columns, **split
-    )
-    spec = table.table_spec(files, Dialect(**dialect), roles)
+    # The workers come first, so that they load their libraries while this process loads its own.
+    with Workers(modules or ()) as workers:
+        from peer.data.tables.table import Dialect
+        from simulations.experiments.grid import parse_seeds, parse_single
+        from simulations.experiments.sites import planning
+        from simulations.running.jobs import on_ctrl_c
+        from simulations.running.study import check_methods
+
+        names = [name.strip() for name in methods.split(",") if name.strip()]
+        check_methods(names)
+        numbers = list(dict.fromkeys(parse_seeds(seeds)))
+        changes: dict[str, Any] = {"seed": numbers[0], "rounds": rounds, "task.metric": metric}
+        changes["model"] = model_option(model)
+        if model is not None and changes["model"] is None:
+            raise UserError(f"--model {model} is no pretrained model", "write hf:NAME or hf:FOLDER")
+        changes |= {"share": share and share.value, "epsilon": epsilon}
+        changes |= dict(map(parse_single, overrides or []))
+        if methods == _METHODS and (changes["share"] == "sums" or changes["epsilon"]):
+            names = names[:1]  # the others need single models
+        planning.check_out(out, overwrite=overwrite)
+        roles = table.roles_of(
+            label, task, group=site, positive=positive, text=text, **columns, **split
+        )
+        spec = table.table_spec(files, Dialect(**dialect), roles)
+        if label is None:
+            spec = _images_spec(files, model)
+        with on_ctrl_c(lambda: planning.kept_in(out)), table.in_terms_of_flags() as notes:
+            from simulations.experiments.sites.experiment import run_sites
+
+            planned = planning.plan_sites(spec, roles, task, names, changes, model=model)
+            run_sites(
+                spec,
+                planned,
+                names,
+                numbers,
+                out,
+                workers=workers,
+                notes=notes,
+                model=model,
+                device=device.resolved,
+                sums=planned.plan.final.sums if "final.sums" in changes else None,
+                groups=planning.wants_groups(planned.plan, changes),
+            )
+
+
+def _images_spec(files: list[Path], model: str | None) -> str:
+    """Return the data of a command without a label. Raises UserError unless they are images."""
     folders = [file for file in files if user_path(file).is_dir()]
-    if model is not None and label is None and folders:
-        for file in (file for file in files if file not in folders):
-            if not user_path(file).exists():
-                raise UserError(f"there is no folder {file}")
-            typer.echo(harmless(f"note: skipped {file}, which is no folder of images"), err=True)
-        spec = table.images_spec(folders)
-    elif label is None:
+    if model is None or not folders:
         raise UserError(
             "which column is the label?",
             "give --label COLUMN; folders of images need no label, but they need --model hf:NAME",
         )
-    stopping = on_ctrl_c(lambda: kept_in(out))
-    with stopping, table.in_terms_of_flags() as notes, Workers(modules or ()) as workers:
-        from simulations.experiments.sites.experiment import run_sites
-
-        planned = plan_sites(spec, roles, task, names, changes, model=model)
-        run_sites(
-            spec,
-            planned,
-            names,
-            numbers,
-            out,
-            workers=workers,
-            notes=notes,
-            model=model,
-            device=device.resolved,
-            sums=planned.plan.final.sums if "final.sums" in changes else None,
-            groups=wants_groups(planned.plan, changes),
-        )
+    for file in (file for file in files if file not in folders):
+        if not user_path(file).exists():
+            raise UserError(f"there is no folder {file}")
+        typer.echo(harmless(f"note: skipped {file}, which is no folder of images"), err=True)
+    return table.images_spec(folders)

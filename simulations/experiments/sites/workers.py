@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import importlib
 import logging
 import multiprocessing
@@ -25,7 +24,7 @@ MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
 _KEEP_FREED_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2**25), "MALLOC_TRIM_THRESHOLD_": str(2**27)}
 """For glibc. New pages for each temporary array cost more than the arithmetic on it."""
-_LIBRARIES = ["simulations.experiments.sites.jobs", "peer.learning.training.torch_learner"]
+_LIBRARIES = "simulations.experiments.sites.libraries"
 _SERVER: Any = forkserver._forkserver
 """multiprocessing has no public way to end its fork server."""
 
@@ -51,7 +50,7 @@ class Workers:
         self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
         with _starting_workers():
             if self._forks:
-                context.set_forkserver_preload(_LIBRARIES)
+                context.set_forkserver_preload([_LIBRARIES])
                 forkserver.ensure_running()
                 context.set_forkserver_preload(["__main__"])  # as it is by default
             else:
@@ -66,6 +65,7 @@ class Workers:
         if kind is not None:  # a job may take minutes
             for worker in set(multiprocessing.active_children()) - self._others:
                 worker.kill()
+            _close_ends_of_workers(self._pool)
         # Idle workers that are no forks need a second to end, in which the command can go on.
         self._pool.shutdown(wait=kind is not None or self._forks)
         if self._forks and _SERVER._forkserver_pid is not None:
@@ -89,6 +89,16 @@ class Workers:
             raise FederationError("a worker process died, most likely for lack of memory") from None
 
 
+def _close_ends_of_workers(pool: Any) -> None:
+    """Close this process's copies of the dead workers' pipes. While they are open, a pool's threads
+    wait for ever in the middle of a large job or result."""
+    if pool._call_queue is None:  # the pool has been shut down
+        return
+    pool._result_queue._writer.close()
+    if sys.version_info < (3, 11, 5):  # later ones do it themselves: CPython issue 94777
+        pool._call_queue._reader.close()
+
+
 @contextmanager
 def _starting_workers() -> Iterator[None]:
     """Give new workers one thread each, and a mask by which Ctrl-C reaches the command alone."""
@@ -109,14 +119,10 @@ def _starting_workers() -> Iterator[None]:
 def _start(modules: Sequence[str]) -> None:
     logging.disable(logging.WARNING)  # the command has warned of plan and data already
     threading.Thread(target=_follow_parent, daemon=True).start()
-    gc.disable()  # the libraries make millions of objects, none of which is garbage
     for module in modules:
         import_module(module, "--import")
     # A worker takes no job before it is ready, so the first and longest goes to the first worker.
-    for module in _LIBRARIES:
-        importlib.import_module(module)
-    gc.freeze()
-    gc.enable()
+    importlib.import_module(_LIBRARIES)
 
 
 def _follow_parent() -> None:
