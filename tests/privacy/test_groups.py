@@ -113,9 +113,9 @@ def test_a_usual_category_that_marks_one_site_of_a_group_is_hidden_there(level, 
     seen = []
 
     def noting(function):
-        def noted(rows, *rest):
+        def noted(rows, *rest, **options):
             seen.append(rows.whole_x.reshape(6, 100, -1))
-            return function(rows, *rest)
+            return function(rows, *rest, **options)
 
         return noted
 

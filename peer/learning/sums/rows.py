@@ -117,6 +117,7 @@ class Rows:
         self.counts: dict[tuple[int, ...], int] = {}  # the drawn rows of a list of members
         self.site_rows = SITE_ROWS  # or fewer: see `peer.learning.sums.levels`
         self.gram: Numbers | None = None  # of all members' inputs, once it has been summed
+        self.words = 0  # of 32 bits, in all totals that have been `summed`
         self._seed = seed
         self._circle: tuple[int, ...] | None = None  # the members whose rows count, if not all
         self.x = np.concatenate([site.x for site in sites])
@@ -145,6 +146,7 @@ class Rows:
         """Return the totals of a question. After a lost step it is put anew to those who remain."""
         while isinstance(answer := (yield question()), Regrouped):
             self.members = answer.members
+        self.words += answer.small.size + 2 * answer.large.size
         return answer
 
     def shared_draws(self, step: int) -> np.random.Generator:
@@ -212,10 +214,18 @@ class Rows:
     def error(self, z: Numbers) -> int:
         """Return the summed squared error of outputs `z` on the rows that their folds leave out, in
         millionths."""
+        return int(self._row_errors(z).sum())
+
+    def site_errors(self, z: Numbers) -> Numbers:
+        """Return each site's part [sites] of the `error`."""
+        return np.asarray(np.add.reduceat(self._row_errors(z), self.starts))
+
+    def _row_errors(self, z: Numbers) -> Numbers:
         fold = self.held.argmax(axis=0)
         unseen = np.take_along_axis(z, fold[None, None], axis=0)
         squares = np.square(self.y - self.scores(unseen))[0].clip(max=LARGEST_GRADIENT**2)
-        return int(np.rint(squares * self.weight * self.present * 1e6).astype(np.int64).sum())
+        millionths = np.rint(squares * self.weight * self.present * 1e6).astype(np.int64)
+        return np.asarray(millionths.sum(axis=0))
 
     def by_row(self, intercepts: Numbers) -> Numbers:
         """Return the sites' `intercepts` [FOLDS, q, sites] for each of their rows."""

@@ -23,10 +23,12 @@ from peer.learning.sums.trees import (
 )
 
 _RATE = 0.7
-_LEAF_ROWS = 8.0
+_LEAF_ROWS = 4.0
 _SHARE_OF_CUTS = 0.4
+_FOLLOWING_SHARE_OF_CUTS = 0.8
 _FEWEST_CUTS = 6
-"""[choice] These trees take longer steps than the common ones and try fewer cuts, to save bytes."""
+"""[choice] These trees take longer steps than the common ones and try fewer cuts, to save bytes.
+Those that follow the common trees need few rounds, and can afford more cuts."""
 _PATIENCE = 4
 _LEAST_PROGRESS = 0.006
 """[choice] The fit ends when so many rounds have lowered the held-out error by a smaller share."""
@@ -38,14 +40,27 @@ _TRUST = 0.8
 
 class GroupGrower(Grower):
     """A `Grower` for rows that each have a `group` [m]. The groups' linear models have these
-    `correlations` [groups, groups]. Leaf j of group k has the number k `LEAVES` + j."""
+    `correlations` [groups, groups]. Leaf j of group k has the number k `LEAVES` + j.
+
+    The trees `follow` the common ones or replace them, and end once they have summed `most_words`.
+    """
 
     _LEAST_TO_SPLIT = 16
 
     def __init__(
-        self, rows: Rows, outputs: Numbers, census: Census, group: Numbers, correlations: Numbers
+        self,
+        rows: Rows,
+        outputs: Numbers,
+        census: Census,
+        group: Numbers,
+        correlations: Numbers,
+        *,
+        follow: bool,
+        most_words: int,
     ) -> None:
         super().__init__(rows, outputs, census, favours=True)
+        self._share_of_cuts = _FOLLOWING_SHARE_OF_CUTS if follow else _SHARE_OF_CUTS
+        self._most_words = most_words
         self._group = group
         self._groups = len(correlations)
         self._leaf_count = self._groups * LEAVES
@@ -93,12 +108,14 @@ class GroupGrower(Grower):
         return np.tile(is_reached[:, :, LEAVES:], 2 * self._rows.q * self._groups).ravel()
 
     def _should_stop(self, errors: list[int]) -> bool:
+        if self._finished and self._rows.words >= self._most_words:
+            return True
         earlier = min(errors[:-_PATIENCE], default=np.inf)
         return min(errors[-_PATIENCE:]) >= (1 - _LEAST_PROGRESS) * earlier
 
     def _cuts_a_level(self, inputs: int) -> int:
         usual = super()._cuts_a_level(inputs)
-        return max(int(_SHARE_OF_CUTS * usual), min(usual, _FEWEST_CUTS))
+        return max(int(self._share_of_cuts * usual), min(usual, _FEWEST_CUTS))
 
     def _split_parts(self, parts: Numbers, chosen: Numbers, turn: int) -> Numbers:
         sign = self._contrasts[turn % len(self._contrasts), self._group[chosen]]

@@ -12,6 +12,7 @@ from peer.learning.sums.groups.choices import Circle
 from peer.learning.sums.groups.circle import DRAWN, Draws, product, total_of, until_dropout
 from peer.learning.sums.groups.effects import differing_columns
 from peer.learning.sums.groups.models import GroupModels
+from peer.learning.sums.groups.moves import after_moves, wished_group
 from peer.learning.sums.groups.rare_classes import weighted_rows, without_rare_classes
 from peer.learning.sums.groups.search import LEAST_Z, Division
 from peer.learning.sums.linear import linear_deviation
@@ -25,6 +26,8 @@ MOST_LEAF_VALUES = 50
 _OPPOSED = -0.4
 """[choice] Below this correlation of two groups' linear models, the common trees have learned more
 of single sites than of the label, and the groups' trees begin without them."""
+_TREES_SHARE = 0.95
+"""[choice] The groups' trees may sum this share of the bytes that the common models have taken."""
 _LEAST_GAIN = 0.005
 """[choice] The share of the held-out squared error that groups must save to count."""
 
@@ -71,14 +74,15 @@ def _attempt(division: Division, rows: Rows, start: Start) -> Program[Found]:
     sizes = yield from fit.sizes()
     shares = sizes / sizes.sum()
     models = yield from fit.models(shares)
-    errors = yield from fit.errors(models)
+    at_sites = fit.site_errors(models)
+    errors = yield from fit.summed_errors(at_sites)
     if errors.of_group.sum() > (1 - _LEAST_GAIN) * errors.common.sum():
         return Found(Grouping(answer="no-split" if z >= LEAST_Z else "alike", z=z))
 
     ratios = np.sqrt(errors.of_group / errors.common).clip(max=1e6).round(4).tolist()
+    circles = yield from after_moves(division.groups, fit.wishes(at_sites))
     groups = tuple(
-        Group(members=members, error=ratio)
-        for members, ratio in zip(division.groups, ratios, strict=True)
+        Group(members=members, error=ratio) for members, ratio in zip(circles, ratios, strict=True)
     )
     grouping = Grouping(answer="groups", z=z, groups=groups)
     if not rows.sites[0].pretrained:
@@ -98,6 +102,14 @@ class _Errors(NamedTuple):
     of_group: Numbers
 
 
+class _SiteErrors(NamedTuple):
+    """The `Rows.site_errors` of the `common` models [kinds, sites], and of those `of_groups`
+    [groups, kinds, sites]. The kinds are the linear model, and the trees if there are any."""
+
+    common: Numbers
+    of_groups: Numbers
+
+
 class _GroupFit:
     """The sums for the models of some `groups`, which follow the common ones of a `start`."""
 
@@ -105,6 +117,7 @@ class _GroupFit:
         assert rows.gram is not None
         self.gram = rows.gram + np.tril(rows.gram, -1).T
         self._start = start
+        self._most_words = int(_TREES_SHARE * rows.words)
         self._groups = groups
         self._group_of = {member: at for at, group in enumerate(groups) for member in group}
         self._rows = rows.among(sorted(self._group_of), rows.sites)
@@ -160,7 +173,16 @@ class _GroupFit:
         else:
             start = census.start_of(linear + deviation)
             outputs = self._by_own_group(start)
-        trees = yield from GroupGrower(rows, outputs, census, self._group, correlations).grow(start)
+        grower = GroupGrower(
+            rows,
+            outputs,
+            census,
+            self._group,
+            correlations,
+            follow=follow,
+            most_words=self._most_words,
+        )
+        trees = yield from grower.grow(start)
         return models._replace(trees=trees, follow=follow)
 
     def _correlations(self, weights: Numbers) -> Numbers:
@@ -179,20 +201,38 @@ class _GroupFit:
         """Return the outputs [FOLDS, q, m] of the rows, each by the linear weights of its group."""
         return np.asarray(np.choose(self._group, [*map(self._rows.outputs, weights)]))
 
-    def errors(self, models: GroupModels) -> Program[_Errors]:
-        """Compare the groups' `models` with the common ones."""
-        linear, common_trees, _ = self._start
-        common: list[Numbers | Trees] = [linear] if common_trees is None else [linear, common_trees]
+    def site_errors(self, models: GroupModels) -> _SiteErrors:
+        """Try the common models and all groups' `models` at this program's sites."""
+        linear, trees, _ = self._start
+
+        def errors_of(*kinds: Numbers | Trees | None) -> Numbers:
+            outputs = (unseen_outputs(self._rows, model) for model in kinds if model is not None)
+            return np.stack([*map(self._rows.site_errors, outputs)])
+
+        of_groups = []
+        for at, deviation in enumerate(models.deviation):
+            own_trees = None
+            if trees is not None and models.trees is not None:
+                own_trees = models.trees_of(at, trees)
+            of_groups.append(errors_of(linear + deviation, own_trees))
+        return _SiteErrors(errors_of(linear, trees), np.stack(of_groups))
+
+    def summed_errors(self, at_sites: _SiteErrors) -> Program[_Errors]:
+        """Compare each group's models with the common ones, on the rows of its members."""
         parts = []
-        for at, group in enumerate(self._groups):
-            compared = [*common, linear + models.deviation[at]]
-            if common_trees is not None and models.trees is not None:
-                compared.append(models.trees_of(at, common_trees))
-            if sites := [site for site in self._rows.sites if site.member in group]:
-                rows = self._rows.among(group, sites)
-                parts += [rows.error(unseen_outputs(rows, model)) for model in compared]
-            else:
-                parts += [0] * len(compared)
-        totals = yield from self._rows.summed(lambda: Sum(large=np.array(parts, np.int64)))
+        for group, of_group in zip(self._groups, at_sites.of_groups, strict=True):
+            is_member = [site.member in group for site in self._rows.sites]
+            parts.append(np.vstack([at_sites.common, of_group])[:, is_member].sum(axis=1))
+        totals = yield from self._rows.summed(lambda: Sum(large=np.concatenate(parts)))
         errors = totals.large.reshape(len(self._groups), -1).T.clip(1) / 1e6
-        return _Errors(errors[: len(common)].min(axis=0), errors[len(common) :].min(axis=0))
+        common, own = np.split(errors, [len(at_sites.common)])
+        return _Errors(common.min(axis=0), own.min(axis=0))
+
+    def wishes(self, at_sites: _SiteErrors) -> dict[int, int]:
+        """Return the group in which each of this program's members belongs, by its errors."""
+        least = at_sites.of_groups.min(axis=1)
+        return {
+            site.member: wished_group(errors, self._group_of[site.member], len(site.y))
+            for site, errors in zip(self._rows.sites, least.T, strict=True)
+            if site.member in self._group_of
+        }
