@@ -64,6 +64,8 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
             remark = (
                 "; it predicts a typical value of the long-tailed label, which is below the mean"
             )
+        if common.of_groups is not None:
+            remark += "; the sites form groups, and it can be far worse than a group's models"
         tensors |= Blend({name: 1.0}, {name: estimator}, least=least).tensors(_no_networks)
         risk = "a leaf of its trees can stand for few rows"
     else:

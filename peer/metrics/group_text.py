@@ -29,12 +29,13 @@ ANSWERS: Mapping[Answer, str] = {
     "groups": f"{{count}} groups were found. {_DIFFER}.",
 }
 MAY_BE_CHANCE = (
-    "Partners are no evidence that sites are alike: a method also settles on some by chance."
+    "Whose networks a site averages with is no evidence of likeness: that also comes by chance."
 )
 ONLY_CHANCE = "No partners are listed, because among sites that are alike they come by chance."
 LIKE_NOBODY = (
-    "This site is like no other: its own models fit its rows clearly better than those that it "
-    "shares with others. Check whether its label and columns mean the same as theirs."
+    "This site is like no other, as far as sums can tell: its own models fit its rows clearly "
+    "better than those that it shares with others. Check whether its label and columns mean the "
+    "same as theirs."
 )
 
 
@@ -57,7 +58,7 @@ def no_answer_line(plan: Plan) -> str:
 
 
 def error_text(ratio: float) -> str:
-    """Return an error that is a `ratio` of that without groups: "12 % lower error"."""
+    """Return an error that is a `ratio` of the common models': "12 % lower error"."""
     change = round(100 * (ratio - 1))
     if not change:
         return "no lower error"
@@ -67,7 +68,7 @@ def error_text(ratio: float) -> str:
 def lines(plan: Plan, found: FoundGroups, most: int = MOST_SITES) -> list[str]:
     """Return all that a terminal says, with at `most` so many names for a group."""
     groups = [
-        f"Group {number + 1} ({error_text(group.error)} than without groups): "
+        f"Group {number + 1} ({error_text(group.error)} than the common models): "
         f"{peer_names(plan, found.sites_of(number), most)}."
         for number, group in enumerate(found.grouping.groups)
     ]
@@ -76,13 +77,16 @@ def lines(plan: Plan, found: FoundGroups, most: int = MOST_SITES) -> list[str]:
 
 def column_lines(found: FoundGroups) -> list[str]:
     """Return a sentence that names the columns whose effects differ, if there are any."""
-    names = ", ".join(map(printable, found.columns))
+    separator = "; " if any("," in name for name in found.columns) else ", "
+    names = separator.join(map(printable, found.columns))
     return [f"The groups differ most in the effect of {names}."] if names else []
 
 
 def nobody_lines(plan: Plan, found: FoundGroups) -> list[str]:
     """Return a sentence that names the sites that are like no other, if any are known."""
     names = peer_names(plan, found.like_nobody)
+    if len(found.like_nobody) > 1:  # two that are alike are too few for a group
+        return [f"No shared model suits these sites, though some of them may be alike: {names}."]
     return [f"Like no other site, and better fitted by own models: {names}."] if names else []
 
 

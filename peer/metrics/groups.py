@@ -65,8 +65,8 @@ class Grouping(_Record):
     """What all members of a fit know alike, from its totals.
 
     `z` is the test's statistic, which is seldom above 3 if the sites do not differ. The
-    `groups` are ordered by their first members, and the `columns` by how much they differ. Both are
-    empty unless the `answer` is "groups". Pretrained features have no columns.
+    `groups` are in the order of their models, and the `columns` in that of their differences. Both
+    are empty unless the `answer` is "groups". Pretrained features have no columns.
     """
 
     answer: Answer

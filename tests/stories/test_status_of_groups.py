@@ -2,6 +2,8 @@
 
 import pytest
 
+from peer.export import load_model
+from peer.export.handing_on import common_model
 from peer.metrics.group_text import ANSWERS, LIKE_NOBODY
 from peer.storage.run_directory import HEALTH
 from peer.views.report.page import site_report
@@ -53,7 +55,7 @@ async def test_everybody_sees_the_groups(tmp_path, share):
             found = said.summary["grouping"]
             assert found["groups"] == [[0, 1, 2], [3, 4, 5]]
             assert {"age", "pulse"} <= {*found["columns"]}
-            assert "than without groups): d, e, f." in said.text
+            assert "than the common models): d, e, f." in said.text
             may_know = share == "models" or said is not at_node
             assert bool(found["effects"]) == may_know
             assert ("place" in said.summary["peers"][0]["fit"]) == may_know
@@ -61,6 +63,7 @@ async def test_everybody_sees_the_groups(tmp_path, share):
         await first.stop()
         (first.state / HEALTH).unlink()  # the model in use knows its groups by itself
         page = site_report(first.state)
+        assert "the sites form groups" in common_model(load_model(first.state), first.state)[1]
     assert "most like b, c." in page
     assert "for the class well" in page
     merged = locate([site.state for site in sites], tmp_path / "merged")

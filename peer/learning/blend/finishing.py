@@ -190,7 +190,7 @@ class Finishing(Wrapper):
         """Return where this site stands, if the common models have looked for groups."""
         if (summed := self._summed) is None or summed.place is None:
             return None
-        is_alone = is_like_nobody(self._errors_on_folds(summed))
+        is_alone = is_like_nobody(self._errors_on_folds(summed), self.alone.held_out(MEAN))
         return summed.place.model_copy(update={"is_like_nobody": is_alone})
 
     def _groups(self) -> tuple[Grouping, Place] | None:

@@ -20,6 +20,9 @@ _FAR_WORSE = 1.3
 _LEAST_SCORE = 3.0
 """[choice] A site is like nobody if each of these has so many times the squared error of its best
 own model, and is behind by so many standard errors."""
+_LEAST_MISSED = 1 / 3
+"""[choice] They must also miss this share of what that model explains. An odd site spoils the
+models of its group a little, which does not make the other members odd."""
 
 
 def place_among(rows: Rows, common: Common) -> Place:
@@ -42,9 +45,9 @@ def _least_error(rows: Rows, common: Common, group: int | None) -> int:
     return max(1, min(rows.error(unseen_outputs(rows, model)) for model in models))
 
 
-def is_like_nobody(residuals: Mapping[str, Array]) -> bool:
+def is_like_nobody(residuals: Mapping[str, Array], of_mean: Array) -> bool:
     """Tell whether a site's own models beat all that it has from others, beyond doubt, by the
-    candidates' held-out `residuals` [m, k].
+    candidates' held-out `residuals` [m, k]. Those `of_mean` [m, k] are of the label's mean.
 
     Another mean of the label is no reason: a shrunk intercept leaves some of it in the residuals.
     """
@@ -58,5 +61,6 @@ def is_like_nobody(residuals: Mapping[str, Array]) -> bool:
     shared = min((squares[name] for name in _OF_OTHERS if name in squares), key=np.sum)
     excess = shared - alone
     is_sure = excess.mean() * math.sqrt(len(excess)) > _LEAST_SCORE * excess.std()
+    is_large = excess.sum() > _LEAST_MISSED * (np.square(of_mean).sum() - alone.sum())
     # A site of one class makes no error alone, whomever it is like.
-    return bool(is_sure and shared.sum() > _FAR_WORSE * alone.sum() > 0)
+    return bool(is_sure and is_large and shared.sum() > _FAR_WORSE * alone.sum() > 0)

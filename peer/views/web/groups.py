@@ -42,8 +42,9 @@ _ROW = 17
 _LONGEST = 34
 """The longest bar, in percent of the width. Its figure stands in the rest of that half."""
 _ERRORS = (
-    "The error is that of a group's own models against the models of all sites, on held-out "
-    "training rows. The groups were found on these rows, so new rows may gain less."
+    "The error is the root of the mean squared error on held-out training rows. The groups were "
+    "found on these rows, so new rows may gain less. A site's final model also gains less, since "
+    "it can fall back on the site's own models."
 )
 
 
@@ -79,6 +80,7 @@ def _card(plan: Plan, found: FoundGroups, group: int, site: int | None) -> str:
         look = "here" if index == site else "odd" if index in odd else ""
         names += f'<li class="{look}"><bdi>{escape(site_name(plan, index))}</bdi></li>'
     gain = f"<b>{group_text.error_text(found.grouping.groups[group].error)}</b>"
+    gain += "<small>than the common models, at this group's sites</small>"
     errors = () if site is None else found.places.get(site, Place()).errors
     if group < len(errors):
         gain += f"On this site's rows: {group_text.error_text(errors[group])}"

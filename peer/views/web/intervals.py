@@ -34,7 +34,8 @@ STYLE = """<style>
 .paid .tiles div { flex: 1; padding: .5rem .9rem; border-left: 5px solid; background: #8881; }
 .paid .tiles b { display: block; font-size: 1.7rem; line-height: 1.25; }
 .paid table, .paid thead, .paid tbody { display: block; font-size: .92rem; margin-bottom: .4rem; }
-.paid tr { display: grid; grid-template-columns: 1.6fr repeat(var(--scores), 1fr) 4fr 3.6fr;
+.paid tr { display: grid; grid-template-columns: 1.6fr
+  repeat(var(--scores), minmax(5.6em, 1fr)) 4fr 3.6fr;
   column-gap: .9rem; align-items: center; border-bottom: 1px solid #8884; padding: .25rem 0; }
 .paid th, .paid td { min-width: 0; padding: 0; border: 0; text-align: left; white-space: normal; }
 .paid a { color: inherit; text-decoration: underline; }

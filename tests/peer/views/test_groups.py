@@ -69,7 +69,7 @@ def test_every_answer_has_its_own_sentence():
 
 def test_status_names_groups_gains_columns_and_odd_sites():
     said = said_of(heard(MODELS, TWO, {3: ODD, 6: Place(group=0)}))
-    assert "Group 1 (40 % lower error than without groups): a, c, e, late." in said.text
+    assert "Group 1 (40 % lower error than the common models): a, c, e, late." in said.text
     assert "Group 2 (2 % higher error" in said.text
     assert "the effect of <i>ward." in said.text
     assert "own models: d." in said.text

@@ -8,9 +8,11 @@ from peer.learning.blend.place import is_like_nobody, place_among
 from peer.learning.blend.summed import estimator_of
 from peer.learning.sums import trees
 from peer.learning.sums.common import Common, common_models
+from peer.learning.sums.groups import boosting
 from peer.learning.sums.groups.circle import Draws
 from peer.learning.sums.groups.fit import Start, found_groups
 from peer.learning.sums.groups.gradients import gradients_in
+from peer.learning.sums.groups.moves import after_moves, wished_group
 from peer.learning.sums.groups.search import Division
 from peer.learning.sums.levels import site_rows_of
 from peer.learning.sums.linear import linear_model
@@ -145,7 +147,9 @@ def test_members_under_masks_get_the_bits_of_one_program(classes, pretrained, mo
 
 
 @pytest.mark.parametrize(("groups", "most"), [([0] * 8, 1.1), ([0, 1] * 4, 2.2)])
-def test_the_search_costs_few_bytes(groups, most):
+def test_the_search_costs_few_bytes(groups, most, monkeypatch):
+    monkeypatch.setattr(boosting, "_PATIENCE", trees.ROUNDS)  # as if their error kept falling
+
     def sent(program):
         sizes = []
         answer = None
@@ -220,9 +224,28 @@ def test_spoiled_groups_are_refused(opposed, name, spoil):
 def test_a_site_is_like_nobody_only_if_no_shared_model_suits_it():
     noise, other = np.random.default_rng(0).normal(size=(2, 100, 1))
     unsuited = {"linear": noise, "common-linear": noise + 2 * other, "personal-linear": noise}
-    assert is_like_nobody(unsuited)
-    assert not is_like_nobody(unsuited | {"group-linear": noise})
-    assert not is_like_nobody({"linear": noise, "common-linear": noise + 2})
+    of_mean = noise + 2 * other
+    assert is_like_nobody(unsuited, of_mean)
+    assert not is_like_nobody(unsuited, noise + 6 * other)  # the common model explains most
+    assert not is_like_nobody(unsuited | {"group-linear": noise}, of_mean)
+    assert not is_like_nobody({"linear": noise, "common-linear": noise + 2}, of_mean)
+
+
+@pytest.mark.parametrize("classes", [1, 2])
+def test_a_site_in_the_wrong_group_moves_by_its_error(classes):
+    sites = sites_of([0, 1] * 5, classes=classes)
+    division = searched(sites)
+    division.groups = [(0, 2, 4, 6, 8, 9), (1, 3, 5, 7)]
+    rows = Rows(sites, range(10), 0, 1)
+    start = Start(in_one_place(linear_model(rows)), None, None)
+    found = in_one_place(found_groups(rows, start, division)).grouping
+    assert [group.members for group in found.groups] == circles_of([0, 1] * 5)
+
+
+def test_nobody_moves_by_chance_or_out_of_a_group_of_three():
+    assert [wished_group(np.array([120, 100]), 0, rows) for rows in (14, 140)] == [0, 1]
+    moved = in_one_place(after_moves([(0, 1, 2, 3), (4, 5, 6)], dict.fromkeys(range(7), 1)))
+    assert moved == [(1, 2, 3), (0, 4, 5, 6)]
 
 
 def test_intercepts_are_shrunk_less_where_the_sites_lie_far_apart():
