@@ -94,6 +94,7 @@ change. New entries go at the end, because summaries list the first six by posit
 the tunings are a [choice]."""
 
 FROM_SUMS = tuple(name for name, entry in CANDIDATES.items() if isinstance(entry, SummedCandidate))
+OF_GROUPS = tuple(name for name, entry in CANDIDATES.items() if entry.applies is _with_groups)
 
 
 def candidates_of(plan: Plan, *, is_table: bool) -> list[str]:

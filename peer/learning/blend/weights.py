@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, NETWORK
+from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, NETWORK, OF_GROUPS
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, Matrix
 
 CONSULTED = 32
@@ -45,7 +45,8 @@ beside it."""
 _SLACK_ROWS = 5
 """[choice] Rows' errors by which chance may set a model from sums further behind the own ones."""
 BORROWED_FOLDS = 100
-"""[choice] As `BORROWED`, on the folds. A site has five times as many rows of its own there."""
+"""[choice] As `BORROWED`, on the folds. A site has five times as many rows of its own there. One
+that has a group weighs more candidates, and borrows the full number."""
 
 
 class Advice(NamedTuple):
@@ -138,10 +139,10 @@ def fold_weights(
     if is_small and not (mixes and own.rows and not is_far_worse(best_alone, errors[summed].min())):
         alone = []
 
-    evidence = _evidence(own, pooled, BORROWED_FOLDS)
-    found = _weights(
-        evidence, summed + alone, np.ones(len(errors)), PRIOR_ROWS * COIN, LEAST_SUMMED
-    )
+    usual = np.ones(len(errors))
+    has_group = any(own.names[at] in OF_GROUPS for at in summed)
+    evidence = _evidence(own, pooled, BORROWED if has_group else BORROWED_FOLDS)
+    found = _weights(evidence, summed + alone, usual, PRIOR_ROWS * COIN, LEAST_SUMMED)
     shares = {name: share for name, share in zip(own.names, found.tolist(), strict=True) if share}
     return shares if noisy or found[alone].sum() < 1 - LEAST_WEIGHT else {}
 

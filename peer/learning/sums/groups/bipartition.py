@@ -36,10 +36,11 @@ _ALL = slice(None)
 
 
 class Cut(NamedTuple):
-    """A way to part a circle. All but `sides` comes of totals, so all members judge it alike.
+    """A way to part a circle. Its figures come of totals, so all members judge it alike.
 
     Attributes:
         sides: 0 or 1 by member, for the sites that this program has.
+        unsure: those of these members that lie near the other side.
         separation: the share of the positions' variance that lies between the two sides.
         noise: the share of that variance which is due to the chance of the sites' rows.
         evidence: the standard errors by which a site's gradient bears out its position, in the
@@ -50,6 +51,7 @@ class Cut(NamedTuple):
     """
 
     sides: dict[int, int]
+    unsure: set[int]
     separation: float
     noise: float
     evidence: float
@@ -158,6 +160,15 @@ def _threshold(histogram: Numbers, count: int) -> tuple[int, float] | None:
     return int(bins[best]), float(separations[best])
 
 
+def _bins_between(histogram: Numbers, last: int) -> Numbers:
+    """Return which bins [bins] lie on the middle half of the way between the means of two sides,
+    of which the lower ends with the bin `last`."""
+    bins = np.arange(len(histogram))
+    lower = np.average(bins, weights=histogram * (bins <= last))
+    upper = np.average(bins, weights=histogram * (bins > last))
+    return np.asarray(np.abs(bins - (lower + upper) / 2) <= (upper - lower) / 4)
+
+
 def _cut(gradients: Gradients, positions: list[_Position], draws: Draws) -> Program[Cut | None]:
     """Cut the sites by their positions, and ask the gradients about it."""
     count = gradients.members
@@ -177,8 +188,10 @@ def _cut(gradients: Gradients, positions: list[_Position], draws: Draws) -> Prog
     )
     totals = _Testimony(*(yield from total_of(told, len(_Testimony._fields))).tolist())
     scatter = totals.squared_evidence - totals.evidence**2 / count
+    is_between = _bins_between(histogram, last)
     return Cut(
         sides,
+        unsure={member for member, at in zip(sides, bins, strict=True) if is_between[at]},
         separation=separation,
         noise=totals.noise / count,
         evidence=totals.evidence / count,

@@ -24,12 +24,12 @@ from peer.learning.sums.trees import (
 
 _RATE = 0.7
 _LEAF_ROWS = 4.0
-_SHARE_OF_CUTS = 0.4
+_SHARE_OF_CUTS = 0.5
 _FOLLOWING_SHARE_OF_CUTS = 0.8
 _FEWEST_CUTS = 6
 """[choice] These trees take longer steps than the common ones and try fewer cuts, to save bytes.
 Those that follow the common trees need few rounds, and can afford more cuts."""
-_PATIENCE = 4
+_PATIENCE = 6
 _LEAST_PROGRESS = 0.006
 """[choice] The fit ends when so many rounds have lowered the held-out error by a smaller share."""
 _RELATED = 0.4

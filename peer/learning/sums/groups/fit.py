@@ -26,7 +26,7 @@ MOST_LEAF_VALUES = 50
 _OPPOSED = -0.4
 """[choice] Below this correlation of two groups' linear models, the common trees have learned more
 of single sites than of the label, and the groups' trees begin without them."""
-_TREES_SHARE = 0.95
+_TREES_SHARE = 0.9
 """[choice] The groups' trees may sum this share of the bytes that the common models have taken."""
 _LEAST_GAIN = 0.005
 """[choice] The share of the held-out squared error that groups must save to count."""
@@ -80,7 +80,7 @@ def _attempt(division: Division, rows: Rows, start: Start) -> Program[Found]:
         return Found(Grouping(answer="no-split" if z >= LEAST_Z else "alike", z=z))
 
     ratios = np.sqrt(errors.of_group / errors.common).clip(max=1e6).round(4).tolist()
-    circles = yield from after_moves(division.groups, fit.wishes(at_sites))
+    circles = yield from after_moves(division.groups, fit.wishes(at_sites, division.unsure))
     groups = tuple(
         Group(members=members, error=ratio) for members, ratio in zip(circles, ratios, strict=True)
     )
@@ -228,11 +228,13 @@ class _GroupFit:
         common, own = np.split(errors, [len(at_sites.common)])
         return _Errors(common.min(axis=0), own.min(axis=0))
 
-    def wishes(self, at_sites: _SiteErrors) -> dict[int, int]:
+    def wishes(self, at_sites: _SiteErrors, unsure: set[int]) -> dict[int, int]:
         """Return the group in which each of this program's members belongs, by its errors."""
         least = at_sites.of_groups.min(axis=1)
         return {
-            site.member: wished_group(errors, self._group_of[site.member], len(site.y))
+            site.member: wished_group(
+                errors, self._group_of[site.member], len(site.y), is_unsure=site.member in unsure
+            )
             for site, errors in zip(self._rows.sites, least.T, strict=True)
             if site.member in self._group_of
         }

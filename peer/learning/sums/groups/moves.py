@@ -13,17 +13,19 @@ from peer.learning.sums.groups.choices import Circle, who_chooses
 from peer.learning.sums.rows import Numbers, Program
 from peer.plan.tables.common import LEAST_MEMBERS
 
-_LEAST_RATIO = 1.1
+_LEAST_RATIO = 2.0
+_LEAST_RATIO_IF_UNSURE = 1.1
 _LEAST_LOG_ODDS = 3.0
 """[choice] A site moves if its group has so many times the squared error of another, and if normal
 errors make that one so much more likely."""
 
 
-def wished_group(errors: Numbers, group: int, rows: int) -> int:
+def wished_group(errors: Numbers, group: int, rows: int, *, is_unsure: bool) -> int:
     """Return where a site of a `group` belongs, by each group's summed squared `errors` [groups]
-    on so many of its rows."""
+    on so many of its rows. It `is_unsure` if it lay near a cut."""
     ratio = max(errors[group], 1) / max(errors.min(), 1)
-    is_clear = ratio >= _LEAST_RATIO and rows / 2 * math.log(ratio) >= _LEAST_LOG_ODDS
+    least_ratio = _LEAST_RATIO_IF_UNSURE if is_unsure else _LEAST_RATIO
+    is_clear = ratio >= least_ratio and rows / 2 * math.log(ratio) >= _LEAST_LOG_ODDS
     return int(errors.argmin()) if is_clear else group
 
 

@@ -33,6 +33,7 @@ class Division:
 
     Attributes:
         groups: the circles that the members have been parted into so far.
+        unsure: those of this program's members that lay near a cut.
         z: the test's value for all members.
         answer: why there is only one circle, as long as that is so.
     """
@@ -40,6 +41,7 @@ class Division:
     def __init__(self, members: Circle, meeting: Meeting) -> None:
         self._meeting = meeting
         self.groups = [members]
+        self.unsure: set[int] = set()
         self.z = 0.0
         self.answer: Answer = "alike"
         self._untried = [members]
@@ -126,6 +128,7 @@ class Division:
             self.answer = "declined" if self.z >= LEAST_Z else self.answer
             return
         self._is_parted = True
+        self.unsure |= cut.unsure
         self.groups = sorted([*(group for group in self.groups if group != circle), *sides])
         self._untried += [side for side in sides if len(side) >= FEWEST_SITES]
 

@@ -243,7 +243,9 @@ def test_a_site_in_the_wrong_group_moves_by_its_error(classes):
 
 
 def test_nobody_moves_by_chance_or_out_of_a_group_of_three():
-    assert [wished_group(np.array([120, 100]), 0, rows) for rows in (14, 140)] == [0, 1]
+    errors = np.array([120, 100])
+    assert [wished_group(errors, 0, rows, is_unsure=True) for rows in (14, 140)] == [0, 1]
+    assert wished_group(errors, 0, 140, is_unsure=False) == 0
     moved = in_one_place(after_moves([(0, 1, 2, 3), (4, 5, 6)], dict.fromkeys(range(7), 1)))
     assert moved == [(1, 2, 3), (0, 4, 5, 6)]
 
