@@ -32,6 +32,11 @@ MAY_BE_CHANCE = (
     "Whose networks a site averages with is no evidence of likeness: that also comes by chance."
 )
 ONLY_CHANCE = "No partners are listed, because among sites that are alike they come by chance."
+ODD_IN_GROUP = (
+    "Such a site stays in its nearest group, since sums without it would reveal its part. It can "
+    "distort that group's gain and effects: check its table, or try without it."
+)
+_GAINS = "The common models are those of all sites. These errors are of held-out training rows."
 LIKE_NOBODY = (
     "This site is like no other, as far as sums can tell: its own models fit its rows clearly "
     "better than those that it shares with others. Check whether its label and columns mean the "
@@ -42,6 +47,11 @@ LIKE_NOBODY = (
 def answer_line(grouping: Grouping) -> str:
     """Return how a search has ended."""
     return ANSWERS[grouping.answer].format(count=len(grouping.groups))
+
+
+def headline(plan: Plan, found: FoundGroups) -> str:
+    """Return the answer with the odd sites, which may be all that makes the sites differ."""
+    return " ".join([answer_line(found.grouping), *nobody_lines(plan, found)[:1]])
 
 
 def no_answer_line(plan: Plan) -> str:
@@ -72,6 +82,8 @@ def lines(plan: Plan, found: FoundGroups, most: int = MOST_SITES) -> list[str]:
         f"{peer_names(plan, found.sites_of(number), most)}."
         for number, group in enumerate(found.grouping.groups)
     ]
+    if groups:
+        groups.append(_GAINS)
     return [answer_line(found.grouping), *groups, *column_lines(found), *nobody_lines(plan, found)]
 
 
@@ -83,11 +95,17 @@ def column_lines(found: FoundGroups) -> list[str]:
 
 
 def nobody_lines(plan: Plan, found: FoundGroups) -> list[str]:
-    """Return a sentence that names the sites that are like no other, if any are known."""
-    names = peer_names(plan, found.like_nobody)
-    if len(found.like_nobody) > 1:  # two that are alike are too few for a group
-        return [f"No shared model suits these sites, though some of them may be alike: {names}."]
-    return [f"Like no other site, and better fitted by own models: {names}."] if names else []
+    """Return the sites that are like no other, if any are known, and what they do to a group."""
+    odd = found.like_nobody
+    if not odd:
+        return []
+    names = peer_names(plan, odd)
+    said = [f"Like no other site, and better fitted by own models: {names}."]
+    if len(odd) > 1:  # two that are alike are too few for a group
+        said = [f"No shared model suits these sites, though some of them may be alike: {names}."]
+    if any(found.grouping.group_of(index) is not None for index in odd):
+        said.append(ODD_IN_GROUP)
+    return said
 
 
 def site_lines(plan: Plan, found: FoundGroups, index: int) -> list[str]:

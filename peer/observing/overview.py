@@ -258,9 +258,10 @@ def partner_lines(log: FederationLog) -> list[str]:
     without_partners = (
         "from the others by the common models, not by their networks" if log.fits() else "alone"
     )
+    together = "average their networks" if found and found.grouping.groups else "learn together"
     for circle, members in groups.items():
         if len(members) == len(circle) > 1:
-            lines.append(f"{peer_names(plan, members)} learn together")
+            lines.append(f"{peer_names(plan, members)} {together}")
             continue
         for index in members:
             others = peer_names(plan, sorted(circle - {index}))

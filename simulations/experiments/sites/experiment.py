@@ -310,7 +310,7 @@ def _report(
         verdicts=verdicts,
         advice=[above, *advice],
         groups=groups_section(planned.plan, groups),
-        groups_answer=group_text.answer_line(groups.grouping) if groups else "",
+        groups_answer=group_text.headline(planned.plan, groups) if groups else "",
         by_size=scores_by_size(plan, results.headline, results.sizes[0], scores),
         methods=results.explanations(),
         pictures=[],

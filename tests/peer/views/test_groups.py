@@ -73,6 +73,8 @@ def test_status_names_groups_gains_columns_and_odd_sites():
     assert "Group 2 (2 % higher error" in said.text
     assert "the effect of <i>ward." in said.text
     assert "own models: d." in said.text
+    assert "stays in its nearest group" in said.text
+    assert "learn together" not in said.text
     assert said.summary["grouping"]["groups"] == [[0, 2, 4, 6], [1, 3, 5]]
     assert said.code == 0
 
