@@ -41,6 +41,7 @@ from peer.learning.blend.candidates import (
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.place import is_like_nobody
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
+from peer.learning.blend.short_series import towards_plain_mean
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
 from peer.learning.blend.summed import SummedModels, private_site_of, site_of
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
@@ -237,6 +238,8 @@ class Finishing(Wrapper):
             federated = self._networks.current(model.copy())
             made = cache(partial(self._candidate, federated=federated, track=OWN))
             shares = self._shares_of_one_class(advice) or self._shares(made, advice)
+            if self._forecasts and progress.summary and progress.summary.folds:
+                shares = towards_plain_mean(shares, progress.summary.folds)
             if NETWORK in shares and (plan.final.single_network or NETWORK in self.alone.shares):
                 self.alone.train(t + plan.training.fine_tune)
             blend = self._blend(made, shares)
@@ -251,6 +254,13 @@ class Finishing(Wrapper):
             progress.rounds = {}
             self.alone.forget()
         return model
+
+    @property
+    def _forecasts(self) -> bool:
+        """Whether the rule of `peer.learning.blend.short_series` is for this site."""
+        plan = self._plan
+        is_allowed = plan.adaptive and not plan.epsilon and not plan.final.single_network
+        return is_allowed and self._data.in_time and self._scorer.task is REGRESSION
 
     def _shares_of_one_class(self, advice: weights.Advice) -> dict[str, float]:
         """Return the weights at a site whose table has one class; none at any other. Such rows

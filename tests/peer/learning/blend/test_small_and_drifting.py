@@ -1,10 +1,12 @@
 """What adaptive plans do for very small sites, and for rows in time."""
 
 import numpy as np
+import pytest
 
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend.estimators import fit_forest, fit_linear, scores_of
-from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, summarise
+from peer.learning.blend.short_series import towards_plain_mean
+from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, ErrorSummary, summarise
 from peer.learning.blend.weights import fold_weights
 from tests.support.summed import summed_plan
 
@@ -43,3 +45,20 @@ def test_a_forest_of_two_among_three_classes_gives_each_its_column():
     plan = summed_plan(adaptive=True, task={"kind": "classification"})
     forest = fit_forest(plan, 0, PeerData(x, y, x, y, 3, (1,)), 5)
     assert np.array_equal(scores_of(forest, x), np.eye(3)[y])
+
+
+@pytest.mark.parametrize(
+    ("rows", "personal", "expected"),
+    [
+        (20, (1, 1), ["linear", "trees", "personal-linear", "personal-trees"]),
+        (20, (1, 3), ["linear", "trees", "personal-linear"]),
+        (20, (3, 3), []),
+        (100, (1, 1), []),
+    ],
+)
+def test_a_short_series_leans_towards_the_mean_of_the_models_that_fit(rows, personal, expected):
+    names = ["linear", "trees", "personal-linear", "personal-trees"]
+    folds = ErrorSummary.of(names, rows, np.diag([1.0, 1.0, *personal]) / 2)
+    shares = towards_plain_mean({"network": 1.0}, folds)
+    assert shares.pop("network") == (0.5 if expected else 1.0)
+    assert shares == {name: 0.5 / len(expected) for name in expected}
