@@ -120,11 +120,31 @@ def _warn_of_formulas(data: bytes, source: str) -> None:
                     )
 
 
+def _load_sheet(book: Any, name: str) -> Any:
+    """Return a sheet, with its merged cells in the formats where calamine reads them."""
+    from python_calamine import MergedCellsNotSupported
+
+    try:
+        return book.get_sheet_by_name(name, load_merged_cells=True)
+    except MergedCellsNotSupported:
+        return book.get_sheet_by_name(name, load_merged_cells=False)
+
+
+def _merged_ranges(sheet: Any) -> list[tuple[tuple[int, int], tuple[int, int]]]:
+    """Return the first and last (row, column) of each merged cell. In ods, none are known."""
+    from python_calamine import MergedCellsNotSupported
+
+    try:
+        return list(sheet.merged_cell_ranges)
+    except MergedCellsNotSupported:
+        return []
+
+
 def _unmerged(sheet: Any, start: int) -> Iterator[Record]:
     """Yield the records. From row `start` on, a cell that is merged downwards counts in each of
     its rows: the file holds it in the first alone."""
     merged: dict[int, dict[int, int]] = {}
-    for (top, left), (bottom, right) in sheet.merged_cell_ranges or ():
+    for (top, left), (bottom, right) in _merged_ranges(sheet):
         if left == right and top + 1 >= start and sheet.start[1] <= left <= sheet.end[1]:
             # Counted from the right, since calamine may leave out empty columns on the left.
             merged.setdefault(top + 1, {})[left - sheet.end[1] - 1] = bottom + 1
@@ -149,12 +169,12 @@ def _choose(book: Any, options: Options) -> tuple[Any, list[str]]:
                 f"{options.source} has no sheet {printable(given)!r}",
                 f"its sheets are {printable(', '.join(names), 200)}",
             )
-        return book.get_sheet_by_name(found[0] if found else names[ordinal(given) - 1]), []
+        return _load_sheet(book, found[0] if found else names[ordinal(given) - 1]), []
     best, merits = None, {}
     for about in book.sheets_metadata:
         if about.typ != SheetTypeEnum.WorkSheet:
             continue
-        sheet = book.get_sheet_by_name(about.name)
+        sheet = _load_sheet(book, about.name)
         if rows := [row for _, row in head_of(_records(sheet), options)]:
             merits[about.name] = (
                 about.visible == SheetVisibleEnum.Visible,

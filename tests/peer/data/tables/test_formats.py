@@ -189,3 +189,10 @@ def test_a_cell_that_is_merged_downwards_counts_in_each_row(corner: int) -> None
     frame = pd.DataFrame(columns).set_index(["site", "year", "day"])
     frame.to_excel(file, startrow=corner, startcol=corner)
     assert cells(read(file.getvalue())) == columns
+
+
+@pytest.mark.filterwarnings("error::DeprecationWarning")
+@pytest.mark.parametrize("sheet", [None, "s"])
+def test_workbooks_rely_on_no_default_that_calamine_will_change(sheet):
+    for content in (ods(2, 2), workbook(s=[[2.5, 2.5]] * 2)):
+        assert cells(read(content, Dialect(sheet=sheet))) == {"1": [2.5, 2.5], "2": [2.5, 2.5]}
