@@ -467,6 +467,8 @@ def preloaded(plan: Plan) -> list[str]:
     return modules
 
 
+_PORT_DRAWS = 10_000
+"""So many draws all but surely find a port, even if only one in 500 is free."""
 _given_out: set[int] = set()
 """Ports that this process was told are free: whoever asked may not have bound them yet."""
 
@@ -477,14 +479,17 @@ def free_port() -> int:
     A node listens on two: control, and data on the next. Both lie below the ports that the system
     gives to outgoing connections: such a connection could take one before the node binds it. No
     port is returned twice.
+
+    Raises OSError if no socket can be opened, and FederationError if no port can be bound.
     """
     entropy = random.SystemRandom()
-    while True:
+    for _ in range(_PORT_DRAWS):
         port = entropy.randrange(12_000, 32_000, 2)
         if port in _given_out:
             continue
-        with suppress(OSError), socket.socket() as first, socket.socket() as second:
+        with socket.socket() as first, socket.socket() as second, suppress(OSError):
             first.bind(("127.0.0.1", port))
             second.bind(("127.0.0.1", port + 1))
             _given_out.add(port)
             return port
+    raise FederationError("no two ports from 12000 to 31999 can be bound on 127.0.0.1")

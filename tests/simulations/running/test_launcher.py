@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import socket
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import psutil
 import pytest
@@ -136,3 +138,18 @@ def test_a_free_port_and_the_next_can_be_bound() -> None:
     with socket.socket() as first, socket.socket() as second:
         first.bind(("127.0.0.1", port))
         second.bind(("127.0.0.1", port + 1))
+
+
+@pytest.mark.parametrize(
+    ("call", "code", "raised", "words"),
+    [
+        ("socket.socket", errno.EMFILE, OSError, "Too many open files"),
+        ("socket.socket.bind", errno.EADDRNOTAVAIL, FederationError, "bound on 127.0.0.1"),
+    ],
+)
+def test_the_search_for_a_port_ends_where_none_can_be_had(call, code, raised, words):
+    def refuse(*_):
+        raise OSError(code, os.strerror(code))
+
+    with mock.patch(call, refuse), pytest.raises(raised, match=words):
+        free_port()
