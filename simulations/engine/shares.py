@@ -12,6 +12,7 @@ import math
 import mmap
 import os
 import tempfile
+import weakref
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -56,6 +57,9 @@ class Arena:
         size = memory_of(layout)
         self.layout = dict(layout)
         self.descriptor = _anonymous(size) if descriptor is None else descriptor
+        if descriptor is None:
+            # An open descriptor keeps the memory. The mapping has its own, for arrays that live on.
+            weakref.finalize(self, os.close, self.descriptor)
         memory = mmap.mmap(self.descriptor, size)
         self.arrays: dict[str, Array] = {
             name: np.ndarray(field.shape, field.dtype, memory, field.start)
