@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import resource
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -20,6 +19,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgpack
 import numpy as np
@@ -54,6 +54,7 @@ from peer.network.wire.messages import (
     encode,
 )
 from peer.storage.run_directory import holds_rows, read_metrics, read_topology
+from simulations.engine import children
 from tests.support.adversary import (
     GREETING,
     Battle,
@@ -245,17 +246,19 @@ class Siege:
 def besieged(directory: Path, rounds: int, then: Misdeed) -> Iterator[Siege]:
     """Hold a federation in its second round; `then` is what its hostile peer does afterwards."""
     gate = Gate(then)
-    few, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # What a person's shell may allow, and less than the connections below.
-    resource.setrlimit(resource.RLIMIT_NOFILE, (256, most))
+    # What a person's shell may allow, and less than the connections below. It limits the nodes
+    # alone, since earlier tests may have left more files than that open in this process.
+    shell = ["sh", "-c", 'ulimit -Sn 256 && exec "$@"', "sh"]
+    python = children.python
     network = {
         "round_timeout": 3600.0,
         "ban_score": 1e9,  # every lie is heard, however many there are
         "suspicion": 60.0,  # and nobody dies, however slow the machine is
         "probe_timeout": 3.0,  # nor seems to have left because its answer is late
     }
-    with battle(directory, [gate], rounds=rounds, **network) as fight:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (few, most))
+    with ExitStack() as stack:
+        with mock.patch.object(children, "python", lambda module: [*shell, *python(module)]):
+            fight = stack.enter_context(battle(directory, [gate], rounds=rounds, **network))
         assert gate.reached.wait(110)
         honest_ones, (enemy,) = fight.records()
         truth = sorted_by_index([*honest_ones, enemy])
