@@ -468,7 +468,7 @@ def preloaded(plan: Plan) -> list[str]:
 
 
 _PORT_DRAWS = 10_000
-"""So many draws all but surely find a port, even if only one in 500 is free."""
+"""[choice] So many draws all but surely find a port, even if only one in 500 is free."""
 _given_out: set[int] = set()
 """Ports that this process was told are free: whoever asked may not have bound them yet."""
 
