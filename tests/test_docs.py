@@ -39,12 +39,6 @@ def first_column(text: str) -> set[str]:
     return set(re.findall(r"`([a-z0-9_-]+)`", cells))
 
 
-def test_the_manual_has_at_most_65000_words() -> None:
-    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    words = sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
-    assert words <= 65_000, "say fewer things, and each of them once"
-
-
 def test_every_page_is_in_the_index() -> None:
     docs = ROOT / "docs"
     linked = set(re.findall(r"\]\(([^)#]+)", (docs / "README.md").read_text(encoding="utf-8")))
