@@ -124,13 +124,30 @@ def _scaled(site: Errors) -> Errors:
 
 
 def terms_of(site: Errors) -> list[float]:
-    """Return the `TERMS` numbers that a site adds to a masked sum for `Overall.of`."""
-    site, weight = _scaled(site), min(site.units, FULL_UNITS) / FULL_UNITS
-    error, surprise = (_MAGNIFIED * weight * own for own in (site.standard_error, site.surprise))
-    skill = weight * (site.correlation or 0) * math.sqrt(site.units - 1)
+    """Return the `TERMS` numbers that a site adds to a masked sum for `Overall.of`.
+
+    No figure is among them in two exact powers, from which one of three members could solve for
+    those of both others. Their places are a format.
+    """
+    site = _scaled(site)
+    weight = min(site.units, FULL_UNITS) / FULL_UNITS
+    error = _MAGNIFIED * weight * site.standard_error
+    surprise = _MAGNIFIED * weight * site.surprise
+    skill = (site.correlation or 0) * math.sqrt(site.units - 1)
+    if site.shared:  # chance on the same rows adds up by deviations, and otherwise by variances
+        linear = error
+        variance = 0.0
+        skill *= weight
+    else:
+        linear = 0.0
+        variance = error**2
+        skill *= math.sqrt(weight)
+    variance_of_skill = weight
+    # This only sets Student's degrees of freedom, so the next power of two does.
+    kurtic = 2.0 ** math.ceil(math.log2(max(error**4 / site.freedom, 1 / MAX_SCORE)))
     return [
-        weight, weight**2, weight * site.federated, weight * site.alone,
-        error, error**2, error**4 / site.freedom, surprise**4, skill,
+        weight, variance_of_skill, weight * site.federated, weight * site.alone,
+        linear, variance, kurtic, surprise**4, skill,
     ]  # fmt: skip
 
 
@@ -148,7 +165,8 @@ class Overall(BaseModel):
         are impossible. `own` is of any one site, and tells what the errors measure.
 
         A sum has no maximum, so the 4-norm stands for the largest surprise. The interval is a
-        little wider for that.
+        little wider for that, and for its rough degrees of freedom. A site with few test rows
+        counts a little more in the test of skill.
         """
         weight, squares, federated, alone, linear, variance, kurtic, surprise, skill = terms
         try:

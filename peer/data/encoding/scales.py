@@ -20,6 +20,7 @@ import numpy.typing as npt
 from peer.base.names import name_key
 from peer.data.encoding import summed_tails
 from peer.data.encoding.columns import is_yes_no, truth_of
+from peer.data.encoding.distance import distance_from_centre
 from peer.data.encoding.summary import ColumnSummary, Moments, Summary, category_key, merge
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM
@@ -154,7 +155,8 @@ def _scale_values(summary: Summary, names: Encoding, totals: Sequence[Numbers]) 
     magnitude, counted, givers = _givers(totals[0])
     values = mean
     if len(totals) > 1:
-        values = np.hypot(mean - totals[1] / _UNIT * magnitude / givers.clip(1), deviation)
+        centre = totals[1] / _UNIT * magnitude / givers.clip(1)
+        values = distance_from_centre(mean - centre, deviation, givers)
     gives = (counted & (order[:, None] == np.arange(_GAPS))).any(axis=1)
     values = np.where(gives, values / magnitude, 0).clip(-_LARGEST, _LARGEST)
     return np.asarray(values * _UNIT)

@@ -6,7 +6,6 @@ means, and their distances from the common mean. All is by column, and then for 
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -14,6 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import name_key
+from peer.data.encoding.distance import distance_from_centre
 from peer.data.encoding.summary import Summary
 from peer.data.encoding.votes import Logs, Tail, Votes, adapted
 from peer.plan import Plan
@@ -71,8 +71,9 @@ def site_values(summary: Summary, names: Encoding, totals: Sequence[Whole]) -> W
             continue
         values[at] = vote.logs.mean
         if len(totals) > 1:
-            distance = vote.logs.mean - totals[1][at] / _UNIT / count.logs
-            values[at] = min(math.hypot(distance, vote.logs.deviation), _LARGEST)
+            offset = vote.logs.mean - totals[1][at] / _UNIT / count.logs
+            distance = distance_from_centre(offset, vote.logs.deviation, count.logs)
+            values[at] = min(float(distance), _LARGEST)
     return np.asarray(np.rint(values * _UNIT), np.int64)
 
 

@@ -204,7 +204,7 @@ def _fitted(rows: Rows, *, adaptive: bool, division: Division | None) -> Program
     linear = yield from linear_model(rows, selects=adaptive and is_table)
     census = trees = grouping = of_groups = None
     if is_table and rows.classes <= (MOST_CLASSES_ADAPTED if adaptive else MOST_CLASSES):
-        census = yield from census_of(rows)
+        census = yield from census_of(rows, linear)
     if census is not None:
         trees = yield from boosted_trees(rows, linear, census, favours=adaptive)
     if division is not None:

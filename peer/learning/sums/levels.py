@@ -7,6 +7,7 @@ a bias, and the slopes would be bent to explain it.
 
 from __future__ import annotations
 
+import math
 from functools import partial
 from typing import NamedTuple
 
@@ -44,12 +45,24 @@ def site_rows_of(rows: Rows) -> Program[float]:
 def _local_spread(rows: Rows) -> Sum:
     is_drawn = rows.present & (rows.draw(-4)[0] < _DRAWN)
     total = np.zeros(len(_Spread._fields), np.int64)
-    for start, size in zip(rows.starts, rows.sizes, strict=True):
+    for site, start, size in zip(rows.sites, rows.starts, rows.sizes, strict=True):
         drawn = start + np.flatnonzero(is_drawn[start : start + size])
         if len(drawn) > 1:
             labels = rows.y[0, drawn].clip(-100, 100).astype(np.float64)
             mean = labels.mean()
             variance = labels.var(ddof=1)
-            part = _Spread(1, variance, mean**2 - variance / len(drawn), mean)
+            squared_mean = mean**2 - variance / len(drawn)
+            if rows.has_few_members:
+                squared_mean = _rough(squared_mean, rows.secret_draws(site, -5))
+            part = _Spread(1, variance, squared_mean, mean)
             total += np.rint(np.array(part) * _UNIT).astype(np.int64)
     return Sum(large=total)
+
+
+def _rough(squared_mean: float, secret: np.random.Generator) -> float:
+    """Return a number that tells only whether a mean of standardised labels is under 1/2 in size,
+    under 2, under 8, and so on. With exact squares, one of three members would get both other means
+    from a quadratic equation."""
+    level = round(math.log(max(squared_mean, 1 / 16), 16))
+    # Among round numbers, the exact square of a member with release 0.5.0 would stand out.
+    return 16.0**level * secret.uniform(0.5, 1.5)

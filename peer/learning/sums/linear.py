@@ -159,10 +159,19 @@ class _Problem:
         rows = self.rows
         drawn = rows.present & (rows.draw(-2)[0] < 1 - 1 / FOLDS)
         gram = np.zeros((self.x.shape[1],) * 2)
-        for start, size in zip(rows.starts, rows.sizes, strict=True):
+        for site, start, size in zip(rows.sites, rows.starts, rows.sizes, strict=True):
             x = self.x[start : start + size][drawn[start : start + size]]
-            total = x.sum(axis=0)
-            gram += x.T @ x - np.rint(np.outer(total, total) / (len(x) + rows.site_rows))
+            shrinkage = rows.site_rows
+            if rows.has_few_members:
+                # Whole counts over a known divisor would show each site's rows and categories.
+                # The matrix only guides the search, so a rough one does as well.
+                secret = rows.secret_draws(site, -6)
+                x = np.rint(x * secret.uniform(0.9, 1.1, (len(x), 1)))
+                shrinkage *= secret.uniform(0.8, 1.25)
+            products = x.T @ x
+            total = products[-1] / X_UNIT
+            count = total[-1] / X_UNIT
+            gram += products - np.rint(np.outer(total, total) / (count + shrinkage))
         return Sum(large=gram[np.tril_indices(len(gram))].astype(np.int64))
 
     def at(self, w: Numbers) -> Sum:

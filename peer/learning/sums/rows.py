@@ -17,6 +17,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.rng import Purpose, generator
+from peer.plan.tables.common import MANY_MEMBERS
 from peer.plan.tables.data import Encoding
 
 Numbers = npt.NDArray[Any]
@@ -171,6 +172,11 @@ class Rows:
     def _key(self, *numbers: int) -> int:
         stated = np.array([*numbers, *self.members, *(self._circle or ())], "<i8")
         return int.from_bytes(sha256(stated.tobytes()).digest()[:8])
+
+    @property
+    def has_few_members(self) -> bool:
+        """Whether one member might solve two sums for the others' figures: see `MANY_MEMBERS`."""
+        return len(self._circle or self.members) < MANY_MEMBERS
 
     @property
     def present(self) -> Numbers:

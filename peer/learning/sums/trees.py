@@ -102,9 +102,10 @@ class RoundTotals(NamedTuple):
     error: int
 
 
-def census_of(rows: Rows) -> Program[Census | None]:
-    """Count the rows. Return None if no input varies, or if the counts cannot be true."""
-    cell_counts, label_sums = yield from rows.summed(partial(_counts, rows))
+def census_of(rows: Rows, linear: Numbers) -> Program[Census | None]:
+    """Count the rows, whose common model has the `linear` weights [FOLDS, q, inputs + 1]. Return
+    None if no input varies, or if the counts cannot be true."""
+    cell_counts, label_sums = yield from rows.summed(partial(_counts, rows, linear))
     cuts, count = _quantiles(cell_counts.reshape(rows.x.shape[1], -1))
     if not len(cuts.feature):
         return None
@@ -174,13 +175,18 @@ def unseen_outputs(rows: Rows, model: Numbers | Trees) -> Numbers:
     return rows.shifted(outputs)
 
 
-def _counts(rows: Rows) -> Sum:
+def _counts(rows: Rows, linear: Numbers) -> Sum:
     """Return how many drawn rows each input has in each cell of the grid, and their labels' sum."""
     drawn = rows.present & (rows.draw(-1)[0] < DRAWN)
     cells_by_input = (np.searchsorted(_GRID, column) for column in rows.x[drawn].T)
     counts = [np.bincount(cells, minlength=len(_GRID) + 1) for cells in cells_by_input]
-    labels = np.rint((rows.y * rows.weight)[:, drawn].clip(-100, 100) * UNIT)
-    return Sum(np.concatenate(counts), labels.astype(np.int64).sum(axis=1))
+    labels = rows.y
+    if rows.has_few_members:
+        # Other sums count each site's mean label once. This one would weigh it by the site's rows,
+        # which is a second equation. The common model's predictions lack the site's own level.
+        labels = rows.scores(rows.outputs(linear[:1]))[0]
+    weighted = np.rint((labels * rows.weight)[:, drawn].clip(-100, 100) * UNIT)
+    return Sum(np.concatenate(counts), weighted.astype(np.int64).sum(axis=1))
 
 
 def _quantiles(totals: Numbers) -> tuple[Cuts, int]:

@@ -21,13 +21,28 @@ def summaries(*moments, missing=()):
 def test_scales_of_any_magnitude_are_those_of_the_mixture(seed):
     rng = np.random.default_rng(seed)
     unit, centre = 10 ** rng.uniform(-12, 12), rng.choice([0, -3, 2000, 1e5])
-    sites = unit * np.c_[centre + rng.normal(size=5), rng.uniform(0.8, 1.2, 5)]
+    sites = unit * np.c_[centre + rng.normal(size=6), rng.uniform(0.8, 1.2, 6)]
     found = encoding_of(summaries(*sites.tolist()), PLAN)
     deviation = np.sqrt(sites[:, 0].var() + np.square(sites[:, 1]).mean())
     for scale in (found.columns[0], found.target):
         assert scale.centre == pytest.approx(sites[:, 0].mean(), abs=0.02 * deviation)
         assert scale.scale == pytest.approx(deviation, rel=0.15)
     assert not found.columns[0].indicator
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_few_sites_get_the_exact_centre_and_a_rough_scale(seed):
+    rng = np.random.default_rng(seed)
+    count = rng.integers(3, 6)
+    spread, factor = [(0.1, 1.15), (1, 1.5), (30, 2)][seed % 3]
+    unit = 10 ** rng.uniform(-12, 12)
+    means = unit * rng.normal(2000, spread, count)
+    deviations = unit * rng.uniform(0.8, 1.2, count)
+    found = encoding_of(summaries(*np.c_[means, deviations].tolist()), PLAN)
+    exact = np.hypot(means - means.mean(), deviations).mean()
+    for scale in (found.columns[0], found.target):
+        assert scale.centre == pytest.approx(means.mean(), abs=0.02 * exact)
+        assert 1 / factor < scale.scale / exact < factor
 
 
 def test_a_site_in_another_unit_spoils_no_scale_and_gaps_are_marked():
