@@ -4,6 +4,8 @@ inputs, and sums that differ by no more than the noise is made for."""
 import random
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime, time
 from itertools import count, product
 
 import numpy as np
@@ -11,12 +13,14 @@ import pandas as pd
 import pytest
 
 from peer.data.loading.loading import read_data
+from peer.data.tables.reading import SUFFIXES
 from peer.errors import UserError
 from peer.learning.blend.summed import private_site_of
 from peer.learning.build import card_of
 from tests.peer.learning.sums.test_private import questions
 from tests.privacy.devices import read
 from tests.privacy.drawn import drawn_change, first_plan, patients, seeds
+from tests.privacy.formats import FILES, FORMATS, READ_ALIKE, TYPED, given_as, typed
 
 ROWS = 100
 OPTIONS = ["", "", "#omit=name", "#subject=name", "#test=0.5", "#train_rows=40", "#shard=0/2"]
@@ -45,6 +49,8 @@ TROUBLES = {
     "one row proves the decimal mark": _set("weight", ["70,5"] + ["1.234"] * 99),
     "one row proves the order of dates": _set("seen", ["01.13.2022"] + ["02.03.2022"] * 99),
     "one date among numbers": _set("seen", ["2022-01-05"] + ["20220301"] * 99),
+    "a code without a label": _set("smoker", ["9"]),
+    "a second code without a label": _set("smoker", ["9", "8"]),
     "a huge number": _set("age", [1e30]),
     "a gap": _set("weight", [""]),
     "another site": _set("country", ["there"]),
@@ -53,15 +59,16 @@ TROUBLES = {
 """What can make one row, the first, decide how the others are read."""
 
 
-def shift(plan, table, options, monkeypatch, *, state="state", first=0):
+def shift(plan, table, options, monkeypatch, *, state="state", first=0, form="csv"):
     """Return how far the person of the row `first` moves a site's sums, in units of their
     sensitivity; under DP-SGD, how many training rows differ. Raises UserError for a refusal."""
     subject = "name" if "subject=" in options else plan.table.subject
     person = table[subject.lower().replace("_", " ")] if subject else table.index
+    table = typed(table) if form in TYPED else table
     found = []
     for rows in (table, table[person != person[first]]):
-        rows.reset_index(drop=True).to_csv("site.csv")  # with row numbers, as pandas writes them
-        found.append(read(plan, f"site.csv{options}", state, epsilon=8)[1])
+        with given_as(form, rows) as data:
+            found.append(read(plan, data + options, state, epsilon=8)[1])
     assert len({(own.shape, own.classes, own.class_names) for own in found}) == 1
     if not plan.epsilon:
         one, other = (Counter(zip(map(bytes, d.train_x), d.train_y, strict=True)) for d in found)
@@ -74,6 +81,7 @@ def shift(plan, table, options, monkeypatch, *, state="state", first=0):
 @pytest.mark.parametrize("seed", seeds(60))
 def test_one_person_moves_no_sum_beyond_its_sensitivity(seed, monkeypatch):
     rng = random.Random(seed)
+    form = FORMATS[seed % len(FORMATS)]
     for attempt in count():
         assert attempt < 50, "nearly all plans are refused"
         keys, plan = drawn_change(rng, first_plan(3))
@@ -82,11 +90,77 @@ def test_one_person_moves_no_sum_beyond_its_sensitivity(seed, monkeypatch):
             TROUBLES[name](table)
         options, first = rng.choice(OPTIONS), rng.choice([0, 0, 0, rng.randrange(ROWS)])
         try:
-            moved = shift(plan, table, options, monkeypatch, state=f"{attempt}", first=first)
+            moved = shift(
+                plan, table, options, monkeypatch, state=f"{attempt}", first=first, form=form
+            )
         except UserError:
             continue
-        assert moved <= 1, (keys, troubles, options, first)
+        assert moved <= 1, (form, keys, troubles, options, first)
         return
+
+
+def test_every_format_is_drawn():
+    known = [*FILES, *" ".join(READ_ALIKE.values()).split()]
+    assert SUFFIXES - {f".{suffix}" for suffix in known} == set()
+
+
+@pytest.mark.parametrize("level", [1, 3])
+@pytest.mark.parametrize("form", ["sav", "dta"])
+def test_yes_and_no_keep_their_meaning_beside_odd_codes(form, level):
+    table = patients(0)[["age", "weight", "smoker", "ward", "seen", "diagnosis"]]
+    TROUBLES["a second code without a label"](table)
+    inputs = []
+    for own in (form, "tsv"):
+        with given_as(own, table) as data:
+            found = read(first_plan(level), data)[1]
+        inputs.append(np.concatenate([found.train_x, found.test_x]))
+    assert np.array_equal(*inputs)
+
+
+def test_yes_and_no_keep_their_meaning_after_a_restart_beside_sites_with_numbers():
+    plan = first_plan(1)
+    encoding = first_plan(3, **{"encoding.columns": [{"name": "smoker"}]}).encoding
+    with given_as("sav", patients(0)) as data:
+        before = read_data(data, plan).dataset(encoding)
+        card = replace(card_of(plan, before, None, None), site=before.site_table_of(0))
+        now = read_data(data, plan, card=card).dataset()
+    assert set(before.train_x[:, 0]) == set(now.train_x[:, 0]) == {0, 1}
+
+
+_STAMP = "2022-01-05T10:00:00"
+_MOMENT = datetime(2022, 1, 5, 10, 0, 0, 250_000)
+OF_ONE_FORMAT = {
+    "an odd code": ("sav", ["9", "yes", "no"], {"kind": "yes-no"}, ""),
+    "a code between the labels": ("dta", ["1.5", "yes", "no"], {"kind": "yes-no"}, ""),
+    "a word in times": ("jsonl", ["x", _STAMP], {"kind": "category", "categories": [_STAMP]}, ""),
+    "a key of one row": ("jsonl", [1, ""], {"optional": True}, ""),
+    "a date among hours": ("xlsx", [_MOMENT, time(3), datetime(1900, 1, 1, 6)], {}, ""),
+    "a text like the numbers": ("xlsx", ["1.234", 1.234], {}, "#decimal=comma"),
+    "a text like the objects": ("pandas", ["1.234", 1.234], {}, "#decimal=comma"),
+    "a file of text": ("parts", ["x", 1.234], {}, "#decimal=comma"),
+    "a rule that matches once": (
+        "parquet", [datetime(2000, 1, 1), _MOMENT], {"kind": "date"},
+        "#recode=smoker:2000-01-01:2022-01-01",
+    ),
+}  # fmt: skip
+"""A format, a column's first cell and those that the other rows repeat, its encoding, options."""
+
+
+@pytest.mark.parametrize("case", OF_ONE_FORMAT)
+def test_no_reader_lets_one_row_decide(case, monkeypatch):
+    form, (first, *others), column, options = OF_ONE_FORMAT[case]
+    table = patients(0, ROWS).assign(smoker=pd.Series([first, *others * ROWS], dtype=object))
+    columns = [{"name": "smoker", **column}, {"name": "age", "centre": 55, "scale": 12}]
+    plan = first_plan(3, **{"encoding.columns": columns})
+    assert shift(plan, table, options, monkeypatch, form=form) <= 1
+
+
+def test_labels_beside_a_frame_are_read_one_by_one(monkeypatch):
+    table = patients(0, ROWS).assign(diagnosis=["70,5"] + ["1.234"] * 99)
+    plan = first_plan(3, **{"task.kind": "regression", "encoding.target": {"scale": 100}})
+    with pytest.raises(UserError, match="can be read in two ways"):
+        shift(plan, table, "", monkeypatch, form="frame and labels")
+    assert shift(plan, table, "#decimal=comma", monkeypatch, form="frame and labels") <= 1
 
 
 @pytest.mark.parametrize("trouble", TROUBLES)

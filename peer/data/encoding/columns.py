@@ -10,16 +10,12 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
-from peer.data.tables.cells import canonical, is_missing, is_numeric
+from peer.data.tables.cells import YES_NO_PAIRS, canonical, is_missing, is_numeric
 from peer.data.tables.table import Column
 
 Rows = npt.NDArray[np.int64]
 
-_PAIRS = (
-    ("no", "yes"), ("false", "true"), ("n", "y"), ("f", "t"), ("off", "on"), ("nein", "ja"),
-    ("falsch", "wahr"), ("non", "oui"), ("faux", "vrai"),
-)  # fmt: skip
-_TRUTH = {word: float(value) for pair in _PAIRS for value, word in enumerate(pair)}
+_TRUTH = {word: float(value) for pair in YES_NO_PAIRS for value, word in enumerate(pair)}
 _ID = re.compile(r"(?i:(^|[\W_])(id|uuid|guid)$|^id[\W_])|[a-z](Id|ID)$")
 _COUNTER = re.compile(
     r"(?i)(^|[\W_])(no|nr|number|index|idx|key|row|rownames|order|serial)\.?$|^#$"
@@ -51,7 +47,7 @@ def is_yes_no(names: Collection[str]) -> bool:
     """Tell whether categories all say yes or no. Single letters must be of one pair."""
     words = {name.casefold() for name in names} - {"0", "1"}
     letters = {word for word in words if len(word) == 1}
-    return bool(words) and words <= _TRUTH.keys() and any(letters <= set(p) for p in _PAIRS)
+    return bool(words) and words <= _TRUTH.keys() and any(letters <= set(p) for p in YES_NO_PAIRS)
 
 
 def truth_of(name: str) -> str:

@@ -83,6 +83,7 @@ def read_data(
         unnamed=card is not None and card.schema.class_names is None, dealt=dealt,
         resumed=card is not None and not is_new,
         by_cell=plan.has_noise and (not dealt or encoding is not None),
+        codes=card.site.codes if card and card.site else None,
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})

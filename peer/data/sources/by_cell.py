@@ -56,13 +56,21 @@ class CellReader:
         self._by_name = planned
         self._by_key = {name_key(name): entry for name, entry in planned.items()}
 
+    def kind_of(self, name: str) -> str | None:
+        """Return the kind of a column; None if nothing of it leaves the site."""
+        return self._planned(name)[0]
+
+    def _planned(self, name: str) -> tuple[str | None, Sequence[str]]:
+        """Return the kind of a column, and the categories that the plan lists for it."""
+        entry = self._by_name.get(name) or self._by_key.get(name_key(name))
+        return entry or (self._usual_kind, ())
+
     def __call__(self, name: str, raw: Column, inferred: Column, dialect: Dialect) -> Column:
         """Return the column `name` of `raw` text, which its cells together read as `inferred`.
 
         `dialect` is what the owner has said. Raises UserError if the two readings contradict.
         """
-        entry = self._by_name.get(name) or self._by_key.get(name_key(name))
-        kind, listed = entry or (self._usual_kind, ())
+        kind, listed = self._planned(name)
         if kind is None:
             return inferred
         if kind == "text":

@@ -45,7 +45,8 @@ class Request:
     base reads the samples. Those of a language model are not `labelled`. `stored` is the dialect
     of a stored model, whose rules go on holding. `unnamed`: that model's classes have no names.
     `dealt`: all peers read these very data. `resumed`: the peer has a model of them already.
-    `by_cell`: no row may change how another is read."""
+    `by_cell`: no row may change how another is read. `codes`: the value labels that the stored
+    model has taken from its site's file."""
 
     text: str
     argument: str
@@ -64,6 +65,7 @@ class Request:
     dealt: bool = False
     resumed: bool = False
     by_cell: bool = False
+    codes: Mapping[str, Mapping[str, str]] | None = None
 
 
 COMMON_OPTIONS = ("shard", "test", "version")

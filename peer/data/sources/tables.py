@@ -13,7 +13,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
-from peer.data.encoding.columns import as_numbers, distinct
+from peer.data.encoding.columns import as_numbers, distinct, is_yes_no
 from peer.data.sources.by_cell import CellReader
 from peer.data.sources.mending import check_sites, mending_option
 from peer.data.sources.roles import (
@@ -25,6 +25,7 @@ from peer.data.sources.roles import (
     skipped,
 )
 from peer.data.sources.spec import Request, fraction
+from peer.data.tables.cells import is_missing
 from peer.data.tables.mending import NO_MATCH
 from peer.data.tables.reading import from_frame, named_files, read_table
 from peer.data.tables.rules import rules_of, with_rules
@@ -57,11 +58,18 @@ def read_tables(request: Request, *, quiet: bool = False) -> Tables:
     """
     roles = roles_in(request)
     expect = (*roles.labels, *roles.text, *filter(None, (roles.group, roles.split_column)))
+    answers = yes_or_no(request.encoding)
+    # Beside sites that write 0 and 1, yes and no are numbers in the encoding. A model that has
+    # learned them from their labels must not get their codes after a restart.
+    for name, cells in (request.codes or {}).items():
+        if is_yes_no([cell for cell in cells.values() if not is_missing(cell)]):
+            answers.append(name)
     # A quiet look, which finds the task, must see that labels have names.
-    numbers = quantities(request.encoding)
+    numbers = [name for name in quantities(request.encoding) if name not in answers]
     numbers += () if quiet or request.targets == "classes" else roles.labels
+    reading = _reading(request, roles)
     tables = [
-        read_table(path, expect=expect, numbers=numbers, **_reading(request, roles))
+        read_table(path, expect=expect, numbers=numbers, answers=answers, **reading)
         for path in named_files(request.parts)
     ]
     if quiet:
@@ -82,7 +90,13 @@ def read_frames(request: Request, frames: Sequence[Any], labels: Sequence[Any] =
         names = tuple(f"(label {at + 1})" if len(parts) > 1 else _LABEL for at in range(len(parts)))
         added = {name: part.tolist() for name, part in zip(names, parts, strict=True)}
         added[_SIDE] = [("train", "test")[place]] * count
-        own = from_frame(added, request.text, text=names if request.targets == "classes" else ())
+        text = names if request.targets == "classes" else ()
+        if request.by_cell:
+            retype = CellReader(request, TablePlan(label=names, split_column=_SIDE))
+            dialect = Dialect(decimal=request.options.get("decimal"))
+            own = from_frame(added, request.text, dialect, text=text, retype=retype)
+        else:
+            own = from_frame(added, request.text, text=text)
         # Empty rows of the frame were skipped.
         columns = own.take(np.flatnonzero(np.isin(own.places, table.places))).columns
         columns = columns if len(frames) == 2 else columns[:-1]
@@ -139,6 +153,11 @@ def categorical(encoding: Encoding | None) -> list[str]:
 def quantities(encoding: Encoding | None) -> list[str]:
     """Return the columns that an encoding takes as numbers, whatever labels their values have."""
     return [own.name for own in encoding.columns if own.kind == "number"] if encoding else []
+
+
+def yes_or_no(encoding: Encoding | None) -> list[str]:
+    """Return the columns that an encoding takes as yes or no, whatever codes stand for these."""
+    return [own.name for own in encoding.columns if own.kind == "yes-no"] if encoding else []
 
 
 def _given(request: Request) -> Dialect:

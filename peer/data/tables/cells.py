@@ -23,6 +23,12 @@ MISSING = frozenset(
 )  # fmt: skip
 """How tables spell that a value is missing, in lower case."""
 
+YES_NO_PAIRS = (
+    ("no", "yes"), ("false", "true"), ("n", "y"), ("f", "t"), ("off", "on"), ("nein", "ja"),
+    ("falsch", "wahr"), ("non", "oui"), ("faux", "vrai"),
+)  # fmt: skip
+"""How tables spell 0 and 1 in words, in lower case."""
+
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _PADDED = re.compile(r" *0[0-9]+([.,][0-9]+)? *")
 _BLANKS = re.compile(r"[^\S\r\n]+")
@@ -35,9 +41,20 @@ _INVISIBLE = "\ufeff\u200b\u2060"
 
 
 class Exact(str):
-    """A number that a typed format stored: its point is never a separator of thousands."""
+    """A number that a typed format stored: its point is never a separator of thousands.
+
+    It differs from a text with the same digits. Otherwise both would become one level of their
+    column, and whichever came first would decide how the other is read.
+    """
 
     __slots__ = ()
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Exact) and str.__eq__(self, other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
 
 
 def clean(text: str) -> str:
@@ -84,7 +101,7 @@ def canonical(text: str) -> str:
 def written(value: object) -> str:
     """Return a value of a workbook or a data frame as a cell: 3.0 is "3", None and NaN are ""."""
     if isinstance(value, str):
-        return str(value)
+        return value if isinstance(value, Exact) else str(value)
     if isinstance(value, datetime.timedelta):
         value = value.total_seconds() / 3600
     if isinstance(value, float | np.floating | Decimal):

@@ -40,8 +40,11 @@ def is_frame(value: object) -> bool:
     return hasattr(type(value), "columns") and hasattr(value, "shape")
 
 
-def read_frame(frame: Any, options: Options) -> Table:
-    """Return the table of a data frame, with all of its rows. Raises UserError."""
+def read_frame(
+    frame: Any, options: Options, cells: Mapping[str, Sequence[object]] | None = None
+) -> Table:
+    """Return the table of a data frame, with all of its rows. `cells` replace those of some of its
+    columns. Raises UserError."""
     source = options.source
     if not is_frame(frame):
         raise UserError(f"{source} is no data frame", "give a data frame or a dict of columns")
@@ -53,6 +56,8 @@ def read_frame(frame: Any, options: Options) -> Table:
         if hasattr(frame, "items")
         else zip(frame.schema.names, frame.columns, strict=True)
     )
+    if cells:
+        pairs = [(name, cells.get(name, values)) for name, values in pairs]
     lengths = {len(values) for _, values in pairs}
     if len(lengths) != 1:
         cause = "columns of different lengths" if lengths else "no columns"
@@ -91,6 +96,18 @@ def as_numpy(array: Any, dtype: Any = np.float64, null: Any = np.nan) -> npt.NDA
         return values
     valid = np.unpackbits(np.frombuffer(validity, np.uint8), count=end, bitorder="little")
     return np.where(valid[array.offset :], values, null)
+
+
+def cells_of_parts(parts: Iterable[Any], *, as_text: bool) -> list[object]:
+    """Return the cells of several pyarrow arrays in one list, each as its own array has it."""
+    cells: list[object] = []
+    for part in parts:
+        values = _from_arrow(part, as_text=as_text)
+        # As the name of a category, a float of 32 bits keeps its short spelling.
+        if isinstance(values, np.ndarray) and not (as_text and values.dtype.kind == "f"):
+            values = values.tolist()
+        cells.extend(values)
+    return cells
 
 
 def _pandas_index(frame: Any) -> list[str]:

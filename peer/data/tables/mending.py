@@ -44,9 +44,11 @@ def recoded(raw: Table, options: Options) -> Table:
             if column.name not in known:
                 known[column.name] = [_meaning(cell, options) for cell in column.levels]
         hits = [(c.name, rows & _holds(c, known[c.name], old)) for c in read]
-        for name, found in (hits := [hit for hit in hits if hit[1].any()]):
-            changes.setdefault(name, []).append((found, new))
-        if read and not hits and not rule.stored:
+        for name, found in hits:
+            # A replacement rounds all of a column's times. Under noise no row may set that off.
+            if found.any() or options.fixed_kind(name):
+                changes.setdefault(name, []).append((found, new))
+        if read and not any(found.any() for _, found in hits) and not rule.stored:
             notes.append(f"{raw.source}{NO_MATCH} {options_text([rule])}")
     columns |= {name: _replaced(columns[name], own) for name, own in changes.items()}
     return replace(raw, columns=tuple(columns.values()), notes=(*notes, *raw.notes))

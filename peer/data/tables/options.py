@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Protocol
 
 from peer.base.names import name_key, printable
 from peer.data.tables.rules import Fitted, fitted, for_site, names_of_file, rules_of
@@ -28,9 +29,16 @@ SEPARATORS = {"tab": "\t", "semicolon": ";", "pipe": "|", "comma": ",", "space":
 MARKS = {"point": ".", "comma": ","}
 ORDERS = ("dmy", "mdy", "ymd")
 
-Retype = Callable[[str, Column, Column, Dialect], Column]
-"""Returns the column to use, given its new name, its raw text, what the reader has made of that,
-and the dialect that the owner has stated."""
+
+class Retype(Protocol):
+    """Gives columns the types of a plan with noise, under which no row may decide on another."""
+
+    def kind_of(self, name: str) -> str | None:
+        """Return the kind of a column by its new name; None if nothing of it leaves the site."""
+
+    def __call__(self, name: str, raw: Column, inferred: Column, dialect: Dialect) -> Column:
+        """Return the column to use, given its new name, its raw text, what the reader has made of
+        that, and the dialect that the owner has stated."""
 
 
 @dataclass(frozen=True)
@@ -48,6 +56,7 @@ class Options:
     numbers: frozenset[str] = frozenset()
     verbatim: bool = False
     retype: Retype | None = None
+    answers: frozenset[str] = frozenset()
     mending: Fitted = field(default_factory=lambda: Fitted({}))
 
     def among(self, header: Collection[str]) -> Options:
@@ -68,8 +77,22 @@ class Options:
                 n for n in header if new[n] in names or (loose and name_key(new[n]) in loose)
             )
 
-        text, skip, sites, numbers = map(spelled, (self.text, self.skip, self.sites, self.numbers))
-        return replace(self, text=text, skip=skip, sites=sites, numbers=numbers, mending=mending)
+        return replace(
+            self,
+            text=spelled(self.text),
+            skip=spelled(self.skip),
+            sites=spelled(self.sites),
+            numbers=spelled(self.numbers),
+            answers=spelled(self.answers),
+            mending=mending,
+        )
+
+    def fixed_kind(self, name: str) -> str | None:
+        """Return the kind that a plan with noise gives a column of the header of `among`.
+
+        A reader may let a column's cells decide anything together only if this is None.
+        """
+        return self.retype.kind_of(self.mending.names[name]) if self.retype else None
 
     def found(self, **words: str | None) -> Options:
         """Return the options with more of the dialect known."""

@@ -57,6 +57,7 @@ def read_table(
     skip: Collection[str] = (),
     expect: Collection[str] = (),
     numbers: Collection[str] = (),
+    answers: Collection[str] = (),
     fallback: Dialect = _UNKNOWN,
     sites: Collection[str] = (),
     aliases: Mapping[str, str] | None = None,
@@ -69,7 +70,7 @@ def read_table(
     The columns `text` stay text, with numbers spelled as Python reads them. The columns `skip` are
     only in the header. The names `expect` help to find the header and the sheet. Names match by
     `name_key`, and absent ones are ignored. The columns `numbers` keep their codes where the file
-    has value labels.
+    has value labels, and the yes-or-no columns `answers` take those labels.
 
     The table is mended by the rules of `dialect`, and by those of `fallback` that they do not
     replace; all names above are the new ones. A rule's site is the file's name, or a cell of the
@@ -96,6 +97,7 @@ def read_table(
         frozenset(numbers),
         verbatim,
         retype,
+        frozenset(answers),
     )
     try:
         return arrow.read_parquet_set(path, options) if _is_set(path) else _read(path, options)

@@ -65,13 +65,16 @@ def input_keys(site: Site, rows: Rows, encoding: Encoding | None) -> Keys:
     Other columns must not count: a row's number, say, changes when an earlier row is removed.
     """
     features = filter(None, (site.table.find(column.name) for column in site.features))
-    used: list[tuple[Column | None, str]] = [(column, column.kind) for column in features]
+    used: list[tuple[Column, str]] = [(column, column.kind) for column in features]
     if encoding is not None:
-        used = [(site.table.find(wanted.name), wanted.kind) for wanted in encoding.columns]
+        # An absent column counts as an empty one: in JSON lines, one row can bring it about.
+        gaps = np.full(len(site.table), np.nan)
+        used = [
+            (site.table.find(wanted.name) or Column(wanted.name, "number", gaps), wanted.kind)
+            for wanted in encoding.columns
+        ]
     keys = np.zeros(len(rows), np.uint64)
     for column, kind in used:
-        if column is None:
-            continue
         values, words = as_numbers(column, rows)
         if kind == "category" or (kind == "text" and len(words)):
             cells, places = distinct(column, rows)

@@ -17,7 +17,7 @@ from peer.base.files.user_files import parquet_parts
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.tables.cells import clean
-from peer.data.tables.frames import read_frame
+from peer.data.tables.frames import cells_of_parts, read_frame
 from peer.data.tables.options import (
     MAX_LINE,
     MAX_OBJECT_CELLS,
@@ -109,29 +109,39 @@ def read_parquet_set(folder: Path, options: Options) -> Table:
             ).to_table(use_threads=False)
             for file, schema in zip(files, schemas, strict=True)
         ]
-        whole = _concatenated(dict(zip(files, tables, strict=True)), options)
+        whole, mixed = _concatenated(dict(zip(files, tables, strict=True)), options)
         order = [name for name in whole.schema.names if name in stored] + named.names
-        return read_frame(whole.select(order), options)
+        return read_frame(whole.select(order), options, mixed)
     except (pa.ArrowException, OSError, ValueError, OverflowError) as error:
         raise unreadable(options.source, "Parquet", error) from None
 
 
-def _concatenated(parts: dict[Path, Any], options: Options) -> Any:
+def _concatenated(parts: dict[Path, Any], options: Options) -> tuple[Any, dict[str, list[object]]]:
     """Return the pyarrow tables of some files as one. Each file has chosen its types by its own
-    cells: pandas stores a column of text as numbers where it has no value. Raises UserError."""
+    cells: pandas stores a column of text as numbers where it has no value.
+
+    Under noise, one file must not change the type of the others. So a column of several types is
+    then empty in the table, and its cells are returned beside it. Raises UserError.
+    """
     import pyarrow as pa
 
     types: dict[str, set[Any]] = {}
     for field in (field for part in parts.values() for field in part.schema):
         types.setdefault(field.name, set()).add(field.type)
-    skipped = options.among([*map(clean, types)]).skip
+    options = options.among([*map(clean, types)])
+    mixed = {}
     for name in (name for name, kinds in types.items() if len(kinds) > 1):
         columns = {file: part[name] for file, part in parts.items() if name in part.schema.names}
-        for file, column in _of_one_type(name, columns, is_read=clean(name) not in skipped).items():
+        is_read = clean(name) not in options.skip
+        if is_read and options.fixed_kind(clean(name)):
+            pieces = [columns.get(file, pa.nulls(len(part))) for file, part in parts.items()]
+            mixed[name] = cells_of_parts(pieces, as_text=clean(name) in options.text)
+            is_read = False
+        for file, column in _of_one_type(name, columns, is_read=is_read).items():
             place = parts[file].schema.get_field_index(name)
             if column.type != parts[file].schema.types[place]:
                 parts[file] = parts[file].set_column(place, name, column)
-    return pa.concat_tables(parts.values(), promote_options="permissive")
+    return pa.concat_tables(parts.values(), promote_options="permissive"), mixed
 
 
 def _of_one_type(name: str, columns: dict[Path, Any], *, is_read: bool) -> dict[Path, Any]:
@@ -202,8 +212,9 @@ def read_json_lines(data: bytes, options: Options) -> Table:
         keys.update(_KEY.findall(data, start, at + MAX_LINE))
         check_shape(options.source, lines, len(keys - {b""}), most=MAX_OBJECT_CELLS)
     frame = None
-    # pyarrow refuses a word among numbers, names no line, and has no limit of nesting.
-    if b"[" not in data and data.count(b"{") <= lines:
+    # pyarrow refuses a word among numbers, names no line, and has no limit of nesting. It also
+    # finds a column's type from all of its cells, which it must not do under noise.
+    if options.retype is None and b"[" not in data and data.count(b"{") <= lines:
         with suppress(pa.ArrowException):
             frame = arrow.read_json(pa.BufferReader(data), arrow.ReadOptions(use_threads=False))
     return read_frame(_json_columns(data, options.source) if frame is None else frame, options)

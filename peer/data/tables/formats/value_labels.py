@@ -11,7 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.names import printable
-from peer.data.tables.cells import canonical, clean, is_missing, is_numeric, written
+from peer.data.tables.cells import YES_NO_PAIRS, canonical, clean, is_missing, is_numeric, written
 from peer.data.tables.columns import typed
 from peer.data.tables.mending import converted
 from peer.data.tables.options import Options
@@ -57,11 +57,15 @@ def labelled(values: npt.NDArray[Any], declared: Declared, name: str, options: O
     rules = [rule for rule, names in options.mending.columns if name in names]
     ruled = {canonical(rule.parts[0]).casefold() for rule in rules if rule.key != "convert"}
     bare = [cell for cell in rows if cell not in labels and cell.casefold() not in ruled]
-    are_categories = (
-        values.dtype.kind == "O"
-        or name in options.text
-        or (name not in options.numbers and _are_categories(labels, bare, declared.level))
-    )
+    if values.dtype.kind == "O" or name in options.text:
+        are_categories = True
+    elif name in options.numbers:
+        are_categories = False
+    else:
+        seen = None if options.fixed_kind(name) else bare
+        are_categories = _are_categories(
+            labels, seen, declared.level, is_yes_no=name in options.answers
+        )
     replaced = {
         code: code if code.casefold() in ruled else label
         for code, label in labels.items()
@@ -108,9 +112,15 @@ def _is_gap(label: str) -> bool:
     return is_missing(label) and label.casefold() != "none"
 
 
-def _are_categories(labels: Mapping[str, str], bare: Collection[str], level: str) -> bool:
-    """Tell whether the codes of a column of numbers stand for categories. `bare` are its distinct
-    codes without a label. How often a code occurs must not matter, or sites would differ."""
+def _are_categories(
+    labels: Mapping[str, str], bare: Collection[str] | None, level: str, *, is_yes_no: bool
+) -> bool:
+    """Tell whether the codes of a column of numbers stand for categories.
+
+    `bare` are its distinct codes without a label, or None under noise, where the rows have no say.
+    How often a code occurs must not matter, or sites would differ. `is_yes_no`: the encoding takes
+    the column as yes or no.
+    """
     # Stata's tagged codes, such as .a, are no numbers.
     answers = {
         float(code): label
@@ -118,16 +128,25 @@ def _are_categories(labels: Mapping[str, str], bare: Collection[str], level: str
         if is_numeric(code) and not _NO_ANSWER.search(label)
     }
     words = [label for label in answers.values() if not is_numeric(label)]
+    said = {label.casefold() for label in answers.values() if not _is_gap(label)}
+    if is_yes_no:
+        # A lone label such as 1 = Smoker only explains a column of 0 and 1.
+        return len(answers) > 1 or any(said.intersection(pair) for pair in YES_NO_PAIRS)
     if len(answers) < 2 or (words and all(map(is_missing, words)) and len(words) < len(answers)):
         return False  # a count with a name for its 0, or amounts among which "None" would be a gap
-    if level == "nominal":
+    lowest = min(answers)
+    highest = max(answers)
+    between = [code for code in bare or () if lowest < float(code) < highest]
+    is_rating = len(answers) == 2 and bool(between)  # only the ends of its scale have labels
+    if level == "nominal" or (said in map(set, YES_NO_PAIRS) and not is_rating):
         return True
+    if bare is None:
+        # Two words may be the ends of a rating scale, which only the rows could show.
+        return level != "scale" and (len(answers) > 2 or not words)
     if level == "scale":
         # [choice] Scale is also SPSS's default, and two named values are no scale.
         return not bare and sum(not _is_gap(label) for label in answers.values()) == 2
-    if len(answers) == 2 and any(min(answers) < float(code) < max(answers) for code in bare):
-        return False  # the ends of a rating scale
-    return 2 * len(bare) <= len(answers)  # [choice] a few codes may be slips
+    return not is_rating and 2 * len(bare) <= len(answers)  # [choice] a few codes may be slips
 
 
 def _note(name: str, code: str, label: str, count: int, *, is_replaced: bool) -> str | None:

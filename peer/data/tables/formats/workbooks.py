@@ -17,7 +17,7 @@ from xml.parsers import expat
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable
 from peer.data.tables.cells import clock, written
-from peer.data.tables.layout import Record, filled, find_layout, head_of
+from peer.data.tables.layout import Record, filled, find_layout, head_of, named
 from peer.data.tables.options import MAX_SHEET_CELLS, Options, check_bytes, ordinal, unreadable
 from peer.data.tables.rows import read_rows
 from peer.data.tables.table import Table
@@ -63,9 +63,11 @@ def _read(data: bytes, options: Options) -> Table:
     sheet, others = _choose(CalamineWorkbook.from_filelike(io.BytesIO(data)), options)
     options = options.found(sheet=sheet.name)
     layout = find_layout(head_of(_records(sheet), options), options, "row")
+    names = named(layout.names, options.source)
+    kinds = [*map(options.among(names).fixed_kind, names)]
     # No sample: a stored number says nothing about the decimal mark of cells of text.
     table = read_rows(
-        lambda rows: rows.add(_unmerged(sheet, layout.start)), layout, options,
+        lambda rows: rows.add(_unmerged(sheet, layout.start, kinds)), layout, options,
         capacity=sheet.height, sample=[], unit="row",
     )  # fmt: skip
     if not others:
@@ -77,13 +79,20 @@ def _read(data: bytes, options: Options) -> Table:
     return replace(table, notes=(note, *table.notes))
 
 
-def _records(sheet: Any) -> Iterator[Record]:
+def _records(sheet: Any, kinds: Sequence[str | None] = ()) -> Iterator[Record]:
+    """Yield the rows. Where a plan with noise gives the columns `kinds`, these tell which may hold
+    hours, and otherwise the first rows do."""
     if sheet.start is not None:
         first = zip(*islice(filter(any, sheet.iter_rows()), _LOOKED_AT), strict=True)
-        clocks = [j for j, cells in enumerate(first) if _holds_hours(cells)]
+        fixed = {j for j, kind in enumerate(kinds) if kind}
+        numbers = [j for j in fixed if kinds[j] == "number"]
+        clocks = [j for j, cells in enumerate(first) if j not in fixed and _holds_hours(cells)]
         for line, row in enumerate(sheet.iter_rows(), 1):
             for j in clocks if any(row) else ():
                 row[j] = _hours(row[j])
+            for j in numbers if any(row) else ():
+                if isinstance(row[j], date):
+                    row[j] = _hours(row[j])
             yield line, [written(cell) for cell in row]
 
 
@@ -140,7 +149,7 @@ def _merged_ranges(sheet: Any) -> list[tuple[tuple[int, int], tuple[int, int]]]:
         return []
 
 
-def _unmerged(sheet: Any, start: int) -> Iterator[Record]:
+def _unmerged(sheet: Any, start: int, kinds: Sequence[str | None]) -> Iterator[Record]:
     """Yield the records. From row `start` on, a cell that is merged downwards counts in each of
     its rows: the file holds it in the first alone."""
     merged: dict[int, dict[int, int]] = {}
@@ -149,7 +158,7 @@ def _unmerged(sheet: Any, start: int) -> Iterator[Record]:
             # Counted from the right, since calamine may leave out empty columns on the left.
             merged.setdefault(top + 1, {})[left - sheet.end[1] - 1] = bottom + 1
     spanning: dict[int, tuple[str, int]] = {}
-    for line, row in _records(sheet):
+    for line, row in _records(sheet, kinds):
         spanning |= {j: (row[j], last) for j, last in merged.get(line, {}).items()}
         for j, (cell, last) in spanning.items() if any(row) else ():
             if line <= last:
