@@ -10,7 +10,7 @@ from typing import NoReturn
 import numpy as np
 
 from peer.data.dataset.dataset import Array
-from peer.data.tables.rules import with_rules
+from peer.data.dataset.shared_card import card_for_others
 from peer.errors import UserError
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.blend import Blend, shares_of, within
@@ -46,10 +46,14 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
             "wait until it has learned with the others, or leave out --common",
         )
     state = _directory_of(learned, state)
-    plan, checkpoint, card = Plan.load(state / PLAN), learned.checkpoint, learned.card
-    dialect = card.dialect and with_rules(card.dialect, ())
-    card = replace(card, own=None, dialect=dialect, left_out=card.labels, with_identifiers=())
-    card = replace(card, lacking=(), site=None, threshold=None)
+    plan = Plan.load(state / PLAN)
+    checkpoint = learned.checkpoint
+    labels = learned.card.labels
+    is_by_place = all(map(str.isdecimal, labels))
+    if len(labels) == len(plan.table.labels) and not is_by_place:
+        labels = plan.table.labels  # the site may have a heading of its own for the label
+    shared = card_for_others(replace(learned.card, labels=labels), with_folder=True)
+    card = replace(shared, factory=learned.card.factory)  # only to build the network here
     blank = rebuild(card)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
     remark = ""
@@ -74,6 +78,9 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     tensors |= blank.manifest.unflatten(model)
     said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
     found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t)
+    found.card = shared
+    if shared.base is not None and shared.base.folder is not None:
+        remark += f"; it names the folder of its pretrained model, {shared.base.folder}"
     return found, f"it is the common model, {source}, without this site's own parts; {said}{remark}"
 
 

@@ -16,7 +16,7 @@ from safetensors import SafetensorError, safe_open
 
 from peer.base.files.tensor_file import tensor_file
 from peer.data.dataset.card import ModelCard, card_text, read_card
-from peer.data.tables.rules import with_rules
+from peer.data.dataset.shared_card import card_for_others
 from peer.errors import UserError
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.task_check import task_kind
@@ -41,10 +41,7 @@ class Start(NamedTuple):
             raise UserError(f"{export} has over {MAX_START >> 30} GiB: too large to start from")
         try:
             with safe_open(export, framework="numpy") as file:
-                card = read_card((file.metadata() or {})["card"], export)
-                # The rules that mend one site's table would spoil those of the others.
-                card = replace(card, dialect=card.dialect and with_rules(card.dialect, ()))
-                card = replace(card, site=None, threshold=None)
+                card = card_for_others(read_card((file.metadata() or {})["card"], export))
                 if card.data_version == 3:  # only that site's state keeps its earlier split
                     card = replace(card, data_version=None)
                 names = [name for name in file.keys() if not name.startswith(FINAL)]  # noqa: SIM118

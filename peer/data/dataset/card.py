@@ -46,7 +46,7 @@ class BaseCard:
     @property
     def title(self) -> str:
         """The base as --model names it."""
-        return f"hf:{self.name or self.folder}"
+        return f"hf:{self.name or self.folder or 'FOLDER'}"
 
 
 @dataclass(frozen=True)
