@@ -14,6 +14,7 @@ from peer.data.sources.spec import encoded, split_list, split_spec
 from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS, OWN
+from peer.runtime.omissions import warn_of_columns_let_in
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS
 from peer.storage.generations import holds_model, model_directory
@@ -43,6 +44,7 @@ def remember_data(settings: PeerSettings, plan: Plan) -> PeerSettings:
     warn_of_lost_omissions(settings)
     _recall_table(settings.state)
     used = with_last_data(settings, plan)
+    warn_of_columns_let_in(used, plan)
     if used.data != settings.data:
         log.info("reading the data of the last start, %s", used.data)
     else:
@@ -98,7 +100,6 @@ def spare_of(settings: PeerSettings) -> Path | None:
     if not settings.is_invited:
         return None
     from peer.data.sources.registry import parse_spec
-    from peer.storage.admission import Admission
 
     settings = with_last_data(settings, None)
     if settings.data is None or settings.dealt or not has_own_rows(settings):
@@ -106,11 +107,20 @@ def spare_of(settings: PeerSettings) -> Path | None:
     request = parse_spec(settings.data, ClassPlan())[1]
     part = " ".join(request.options.get(key, "") for key in ("sheet", "shard"))
     # A program's object has no path, so the copy is found by that of the state.
+    # `peer.runtime.owner.inheritance` fills it from the copies of other states.
     paths = (str(settings.state),) if settings.data.startswith(HELD) else request.parts
+    federation = federation_of(settings)
+    return spare_folder(federation, paths, part) if federation else None
+
+
+def federation_of(settings: PeerSettings) -> str | None:
+    """Return the id of the node that has invited a device. Raises UserError or StateError."""
+    from peer.storage.admission import Admission
+
     if (admission := Admission.of(settings.state)) is not None:
-        return spare_folder(admission.node.peer, paths, part)
+        return admission.node.peer
     ticket = settings.given_ticket()
-    return spare_folder(ticket.node, paths, part) if ticket else None
+    return ticket.node if ticket else None
 
 
 def has_own_rows(settings: PeerSettings) -> bool:

@@ -66,7 +66,8 @@ from peer.runtime.changes import (
 from peer.runtime.data_source import prior_of
 from peer.runtime.floors import Floors
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
-from peer.runtime.last_data import remember_data, spare_of
+from peer.runtime.last_data import remember_data
+from peer.runtime.owner.inheritance import prepare_spare
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
@@ -189,7 +190,7 @@ class Peer:
         state.condition.has_begun = False
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
-        state.spare = await self._in_worker(spare_of, self._settings)
+        state.spare = await self._in_worker(prepare_spare, self._settings)
         floors = Floors.of(self._settings)
         floors.keep(state.path, state.spare)
         names.credentials, self._recipients = joining.transport.credentials, names
