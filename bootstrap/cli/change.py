@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -12,10 +13,11 @@ import typer
 from bootstrap.cli.tickets import State
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import text_of
-from peer.base.names import shown
+from peer.base.names import name_key, shown
 from peer.cli import table_options as table
 from peer.errors import UserError
 from peer.plan import Plan
+from peer.plan.omissions import kept_out, let_in
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
@@ -64,9 +66,10 @@ def change(
     directory = FederationDirectory.find(state)
     file, served = directory.path / PLAN, directory.served()
     roles = table.roles_of(label, task, positive=positive, omit=omit)
+    written = text_of(file, "the plan")
     with table.in_terms_of_flags():
         wanted = Change(roles, task, metric, model, epsilon, example)
-        text = next_text(text_of(file, "the plan"), served, wanted)
+        text = next_text(written, served, wanted)
     plan = checked(Plan.from_toml(text, source="the changed plan"))
     check_change(directory, plan)
     try:
@@ -78,12 +81,35 @@ def change(
     if members < plan.quorum:
         print(f"warning: {plan.quorum} devices must be present to begin, and {members} are invited")
         print(f"hint: invite more, or lower min_peers in {file}")
-    has_learned = bool(front_in(directory.run))
-    for paragraph in _consequences(served or plan, plan, has_learned=has_learned):
+    for paragraph in _consequences(served or plan, plan):
         print(textwrap.fill(paragraph, 100))
+    lost = let_in(kept_out(served or plan), plan)
+    # The file may have had omissions that the node has not served yet.
+    unserved = let_in(kept_out(Plan.from_toml(written)), plan)
+    lost += [name for name in unserved if name_key(name) not in map(name_key, lost)]
+    # A label by which nothing was learned may have been mistyped.
+    labels = served.table.labels if served and front_in(directory.run) else ()
+    _tell_of_new_features(plan, lost, labels)
 
 
-def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[str]:
+def _tell_of_new_features(plan: Plan, lost: Sequence[str], labels: Sequence[str]) -> None:
+    """Print the `lost` omissions and the former `labels` that a plan now uses, and the flag that
+    keeps them out. That flag replaces the plan's list, so it names the whole list."""
+    if lost:
+        print(
+            f"warning: the plan no longer keeps out {shown(lost, len(lost))}, so devices without "
+            "a floor may now send those values and category names"
+        )
+    needed = set(map(name_key, (*plan.table.labels, *plan.table.text)))
+    no_features = needed.union(map(name_key, plan.table.omit))
+    if former := [name for name in labels if name_key(name) not in no_features]:
+        print(f"The former label {shown(former)} becomes a feature, which predictions then need.")
+    if further := [name for name in (*lost, *former) if name_key(name) not in no_features]:
+        names = ",".join(name.replace(",", "\\,") for name in (*plan.table.omit, *further))
+        print(f"hint: to omit {shown(further)}, run this again with --omit {shlex.quote(names)}")
+
+
+def _consequences(before: Plan, plan: Plan) -> Iterator[str]:
     """Yield what the operator should know of a change."""
     if plan.encoding != Encoding():
         yield "The columns are those of [encoding] in the plan; --example FILE replaces them."
@@ -93,12 +119,6 @@ def _consequences(before: Plan, plan: Plan, *, has_learned: bool) -> Iterator[st
             f"first {plan.quorum} or more present have. Each logs the columns that are new."
             + " A category needs three sites."
             * plan.by_sums
-        )
-    former = set(before.table.labels) - {*plan.table.labels, *plan.table.omit}
-    if former and has_learned:  # else it may have been mistyped
-        yield (
-            f"The former label {shown(sorted(former))} becomes a feature. If it is not known when "
-            "you predict, run this again with --omit."
         )
     if before.has_noise and plan.has_noise:
         yield (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import shutil
 import socket
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from bootstrap.registry.results import front_in, plan_in
 from bootstrap.tickets.invitations import Invitations, Saved
 from peer.base.files.atomic import OWNER_ONLY, make_private, sync_directory, write_atomically
 from peer.base.files.user_files import parse_toml, text_of
+from peer.base.names import shown
 from peer.errors import StateError, UserError
 from peer.network.security.identity import IdentityKey
 from peer.network.security.ticket import MAX_ADDRESSES, Ticket
@@ -26,9 +28,12 @@ from peer.network.wire.address import BOOTSTRAP_PORT, WILDCARDS, HostPort, parse
 from peer.network.wire.messages import plan_text
 from peer.plan import Plan
 from peer.plan.mistakes import describe
+from peer.plan.omissions import kept_out, let_in
 from peer.plan.plan import ADJUSTABLE
 from peer.runtime.plan_check import check_plan
 from peer.storage.run_directory import EARLIER, INVITATIONS, NODE_KEY, PLAN, START
+
+log = logging.getLogger(__name__)
 
 NODE: Final = "node.toml"
 _LOST: Final = "before-restore"
@@ -201,12 +206,18 @@ class FederationDirectory:
     def clear_for(self, plan: Plan) -> None:
         """Make room for a plan that `check_change` has accepted, if it is a new one.
 
-        A run with finished rounds moves to `earlier/` in one step. Any other is removed.
+        A run with finished rounds moves to `earlier/` in one step. Any other is removed. Every plan
+        passes here before it is served, so this warns of columns that it lets in again.
         """
         if (served := self.served()) is None:
             if front_in(self.run):  # a backup from before the first start was unpacked over it
                 self._put_aside(self.run, _LOST)
             return
+        if lost := let_in(kept_out(served), plan):
+            log.warning(
+                "this plan no longer keeps out %s; table.omit lists the columns to ignore",
+                shown(lost, len(lost)),
+            )
         ended = self.path / EARLIER / str(served.generation)
         if ended.exists() and self.run.exists() and plan.generation == served.generation:
             # A backup was unpacked over a later generation's run, and has mixed the files of both.

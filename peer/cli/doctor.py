@@ -29,6 +29,7 @@ from peer.plan.tables.common import LEAST_MEMBERS
 from peer.runtime.diagnosis import Finding, Level, check_network, known_plan
 from peer.runtime.floors import Floors
 from peer.runtime.last_data import spare_of, warn_of_lost_omissions, with_last_data
+from peer.runtime.omissions import warn_of_columns_let_in
 from peer.runtime.owner.guard import Guard
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import CHECKPOINTS, newest_checkpoint
@@ -118,6 +119,7 @@ def check_data(
             if (plan := known_plan(settings, preview)) is None:
                 found = _without_plan(settings.data, is_invited=settings.is_invited)
             else:
+                warn_of_columns_let_in(settings, plan, is_trial=True)
                 guard = guard or Guard(settings, is_trial=True)
                 found = _rehearsed(*rehearse(settings, plan, preview, guard))
         except (UserError, StateError) as error:

@@ -1,0 +1,176 @@
+"""Whatever the operator types, an omitted column stays out unless operator and owner are told."""
+
+import asyncio
+import random
+import re
+import shlex
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from bootstrap.cli.main import app
+from bootstrap.tickets.changed_plan import edited
+from bootstrap.tickets.directory import FederationDirectory
+from panmesh import PeerSettings, Plan
+from peer.base.logs import collected_warnings
+from peer.cli.main import app as peer_app
+from peer.errors import UserError
+from peer.runtime.last_data import remember_data
+from tests.privacy.devices import learned, read, sent_by
+from tests.privacy.drawn import first_plan, patients, seeds
+from tests.privacy.formats import FORMATS, given_as
+from tests.privacy.test_handing_on import canaries_in, handed_on
+from tests.support.invited import federation
+from tests.support.wiretap import WHO, Wiretap
+
+DOCS = Path(__file__).parents[2] / "docs"
+SECRET = ("name", "nurse")
+FIRST = ["--omit name,nurse", "--omit NAME --omit nurse", "--omit nurse --subject name"]
+LEVELS = ["", "--share sums", "--epsilon 4 --example example.csv"]
+FLAGS = [
+    "--label weight --task regression", "--label ward --task classification", "--model mlp",
+    "--label nurse --task classification", "--omit zip", "--omit Name,year", "--omit nurse",
+]  # fmt: skip
+EDITS = [{}, {}, {"table.omit": None}, {"table.subject": None}, {"table.omit": ["name"]}]
+TABLES = [form for form in FORMATS if form != "frame and labels"]
+
+
+def bootstrap(command):
+    return CliRunner().invoke(app, shlex.split(command), catch_exceptions=False).output
+
+
+def init(flags, folder="node"):
+    made_up = patients(9).replace("canary", "example", regex=True)
+    made_up.to_csv("example.csv", index=False)
+    usual = "--label diagnosis --task classification --listen 127.0.0.1:7700"
+    bootstrap(f"init {folder} {usual} {flags}")
+    return FederationDirectory(Path(folder))
+
+
+def hinted(output):
+    """Return the flag that a change's hint asks for; nothing without a hint."""
+    return "".join(re.findall(r"run this again with (--omit .*)", output))
+
+
+def warned_of(text):
+    lists = " ".join(re.findall(r"no longer keeps out (.*?)(?:, so|;)", text)).lower()
+    return {name for name in SECRET if name in lists}
+
+
+def used_by(plan):
+    """Return the secret columns of which a device without a floor sends something."""
+    summary, _ = read(plan, "site.csv")
+    names = [column.name for column in (summary or plan.encoding).columns]
+    return set(SECRET).intersection([*names, *plan.table.labels])
+
+
+@pytest.mark.parametrize("seed", seeds(12))
+def test_no_change_lets_a_column_in_silently(seed, monkeypatch, caplog):
+    rng = random.Random(seed)
+    patients(seed).to_csv("site.csv", index=False)
+    directory = init(f"{rng.choice(FIRST)} {rng.choice(LEVELS)}")
+    file = Path("node/plan.toml")
+    served = directory.plan()
+    monkeypatch.setattr(FederationDirectory, "served", lambda _: served)
+    assert used_by(served) == set()
+    announced = set()
+    settings = PeerSettings(state="state", data="site.csv")
+    remember_data(settings, served)
+    for _ in range(3):
+        file.write_text(edited(file.read_text(), rng.choice(EDITS)))
+        flags = [*rng.sample(FLAGS, rng.randint(0, 2)), "--example example.csv" * served.has_noise]
+        command = " ".join(["change", *flags])
+        try:
+            said = bootstrap(command)
+            if follows_hint := rng.random() < 0.5:
+                bootstrap(f"{command} {hinted(said)}")
+            now = used_by(plan := directory.plan())
+        except UserError:  # such as a label that is omitted
+            file.write_text(served.to_toml())
+            continue
+        caplog.clear()
+        directory.clear_for(plan)
+        by_node = caplog.text
+        with collected_warnings() as by_device:
+            remember_data(settings, plan)
+        warned = warned_of(by_node)
+        assert now - announced <= warned <= warned_of(said), command
+        assert warned == warned_of(" ".join(by_device)), command
+        assert not follows_hint or warned <= {*plan.table.labels}, command
+        # A fixed encoding takes a column only with its next example.
+        announced = now | ((announced | warned) - {name.lower() for name in plan.table.omit})
+        served = plan
+
+
+def test_the_commands_of_the_guide_keep_any_omission():
+    directory = init("--omit name,nurse")
+    guide = (DOCS / "guides/changing.md").read_text()
+    for command in re.findall(r"^\$ bootstrap (change[^#\n]*)", guide, re.M):
+        bootstrap(command)
+        assert {*SECRET} <= {*directory.plan().table.omit}, command
+
+
+def test_omit_replaces_the_list_and_the_hint_restores_it():
+    directory = init(r"""--omit "name\, first,mother's name" """)
+    said = bootstrap("change --omit zip")
+    assert directory.plan().table.omit == ("zip",)
+    bootstrap(f"change {hinted(said)}")
+    assert directory.plan().table.omit == ("zip", "name, first", "mother's name")
+
+
+@pytest.mark.parametrize("options", ["", "#omit=Nurse"])
+def test_a_state_that_has_only_its_plan_warns_unless_its_owner_omits_the_column(options):
+    Path("plan.toml").write_text(first_plan(2).to_toml())
+    settings = PeerSettings(state=".", data=f"site.csv{options}")
+    with collected_warnings() as notes:
+        remember_data(settings, first_plan(2, **{"table.omit": []}))
+    assert bool(notes) != bool(options)
+
+
+@pytest.mark.simulated
+@pytest.mark.usefixtures("small_forests")
+@pytest.mark.parametrize(
+    "seed", [pytest.param(s, marks=pytest.mark.slow if s else pytest.mark.system) for s in seeds(6)]
+)
+async def test_no_canary_leaves_after_a_new_label_by_the_hint(seed, tmp_path, monkeypatch):
+    rng = random.Random(seed)
+    tap = Wiretap(monkeypatch)
+    level = LEVELS[(seed + 1) % 3]
+    first = init(f"{rng.choice(FIRST)} {level} --min-peers 3", "first").plan()
+    quick = {"rounds": 2, "until": "open", "training.steps": 2}
+    with ExitStack() as held:
+        async with federation(tmp_path, Plan.from_toml(edited(first.to_toml(), quick))) as made:
+            for name, form in zip("abc", rng.sample(TABLES, 3), strict=True):
+                table = patients(ord(name)).assign(private_heading="private-cell")
+                data = held.enter_context(given_as(form, table, f"private-file-{name}"))
+                WHO.set(name)
+                made.peer(name, data=f"{data}#omit=private_heading")
+            WHO.set(None)
+            await learned(made, "abc")
+            await asyncio.sleep(30)  # the node hears of the rounds
+            await made.stop("node")
+            command = "change --state node --label weight --task regression"
+            command += " --epsilon 8 --example example.csv" * first.has_noise
+            bootstrap(f"{command} {hinted(bootstrap(command))}")
+            plan = made.directory.plan()
+            assert "diagnosis" in plan.table.omit
+            made.directory.clear_for(plan)
+            await made.serve()
+            await learned(made, "abc", 2)
+    assert canaries_in(sent_by(tap, "abc")) == set()
+    for name in "abc":
+        assert canaries_in(handed_on(name, ["safetensors"])) == set()
+
+
+SILENT = {"inspect", "predict", "export", "serve", "audit", "agree", "health", "config", "cache"}
+"""The commands of `peer` that ask no member anything."""
+
+
+def test_the_manual_names_each_command_that_the_audit_omits():
+    """Only the running peer writes the audit, so any other command that sends is an exception."""
+    manual = (DOCS / "reference/running/sums-only.md").read_text()
+    exceptions = manual.partition("The audit omits")[2].partition("\n## ")[0]
+    commands = {own.name or own.callback.__name__ for own in peer_app.registered_commands}
+    assert commands - SILENT == set(re.findall(r"`peer (\w+)", exceptions))
