@@ -21,11 +21,14 @@ from pydantic import BaseModel
 
 _TOP = "Peer PeerSettings Plan Result Task export_model load_model run"
 PUBLIC = {
-    "panmesh": f"{_TOP} held_out",
+    "panmesh": f"{_TOP} held_out simulate_sites SitesResult simulate_topology TopologyResult "
+    "UserError PanmeshWarning",
     "peer": _TOP,
     "peer.plan": "Plan",
     "peer.catalog": "DATA_SETS",
     "peer.errors": "PanmeshError UserError StateError NewerReleaseError",
+    "peer.export.model": "LearnedModel",
+    "peer.base.logs": "collected_warnings",
     "peer.metrics": "metric MetricRow",
     "peer.learning.build": "make_learner",
     "peer.learning.learner": "Learner Stateful Scores Manifest Entry",

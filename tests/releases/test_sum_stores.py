@@ -1,4 +1,4 @@
-"""The stores of e5623d9 open whole: sums, floors, a spent budget, audits and a changed plan."""
+"""The stores since 0.4.0 open whole: sums, floors, a spent budget, audits and a changed plan."""
 
 import json
 from contextlib import nullcontext
@@ -10,7 +10,7 @@ from panmesh import Plan, held_out
 from peer.errors import ConsentError
 from peer.runtime.floors import Floors
 from peer.storage.generations import retire_model, stored_plan
-from peer.storage.state import StateDirectory
+from peer.storage.state import StateDirectory, stored_sides
 from simulations.running.launcher import free_port
 from tests.privacy.devices import read
 from tests.privacy.drawn import with_keys
@@ -20,11 +20,18 @@ from tests.releases.test_ticket_stores import assert_same_answers
 from tests.releases.write_sums import FLOORS, MEMBERS, ROUNDS, audit_of, peer
 from tests.releases.write_tickets import bootstrap, serving, take_part, write_keys
 
+before_groups = pytest.mark.parametrize("release", ["e5623d9"])
+
+
+@pytest.fixture(params=["e5623d9", "a03253c9"])
+def release(request):
+    return request.param
+
 
 @pytest.fixture(autouse=True)
-def answers(tmp_path, monkeypatch):
+def answers(release, tmp_path, monkeypatch):
     """The release's answers. The test runs in its own copy of the stores."""
-    monkeypatch.chdir(unpack("e5623d9", tmp_path / "stores"))
+    monkeypatch.chdir(unpack(release, tmp_path / "stores"))
     return json.loads(Path("answers.json").read_bytes())
 
 
@@ -48,7 +55,7 @@ def test_a_state_exports_the_same_common_model(name):
 
 @pytest.mark.system
 @pytest.mark.parametrize(("name", "members"), [("changed", MEMBERS), ("noisy", MEMBERS[:2])])
-async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, members):
+async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, members, release):
     folder = Path(name)
     write_keys(folder)
     plan = folder / "node/plan.toml"
@@ -56,7 +63,10 @@ async def test_members_go_on_with_their_test_rows_and_their_spent_budget(name, m
 
     def kept():
         with StateDirectory(folder / "north") as state:
-            return state.spent(), len(state.sides().test), sorted(held_out(state.path)[1].index)
+            # Under noise, a split of 0.5.0 follows from each row, and the stored one does not bind.
+            is_by_row = name == "noisy" and release != "e5623d9"
+            sides = stored_sides(state.path) if is_by_row else state.sides()
+            return state.spent(), len(sides.test), sorted(held_out(state.path)[1].index)
 
     def have_renewed(rows):
         return all(any(row.verdict and row.t > ROUNDS for row in own) for own in rows.values())
@@ -78,6 +88,7 @@ def test_a_stored_floor_remembers_the_columns_of_its_model(omit):
         assert read(plan, "0.csv", "changed/north")[0] is not None
 
 
+@before_groups
 def test_a_stored_floor_asks_before_groups():
     with StateDirectory(Path("changed/north")) as state:
         plan = with_keys(stored_plan(state.path), {"generation": 3, "final.groups": True})
@@ -85,6 +96,7 @@ def test_a_stored_floor_asks_before_groups():
     agree_after_restarts(plan, "0.csv", "changed/north")
 
 
+@before_groups
 def test_a_stored_floor_without_a_model_asks_before_groups():
     Path("unused").mkdir()
     Path("changed/north/floors.json").rename("unused/floors.json")

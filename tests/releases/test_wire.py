@@ -352,10 +352,11 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
     [
         (["e5623d9", None, None], 'share = "sums"'),
         ([None, "e5623d9", None], 'epsilon = 4\nencoding.columns = [{name = "age", scale = 50}]'),
+        (["a03253c9", None, None], 'share = "sums"\nadaptive = true\nfinal.groups = true'),
     ],
-    ids=["sums", "epsilon"],
+    ids=["sums", "epsilon", "adaptive"],
 )
-def test_peers_of_e5623d9_and_new_ones_fit_the_same_common_models(commits, keys, start, tmp_path):
+def test_earlier_peers_and_new_ones_fit_the_same_common_models(commits, keys, start, tmp_path):
     plan = f'n = 3\nrounds = 2\nclass_names = ["ill", "well"]\n{TABLES}{keys}\n'
     (tmp_path / "plan.toml").write_text(f"{plan}network.request_timeout = 30\n")
     address = f"127.0.0.1:{free_port()}"
@@ -367,7 +368,8 @@ def test_peers_of_e5623d9_and_new_ones_fit_the_same_common_models(commits, keys,
         peers.append(start(commit, f"peer {flags}"))
     outputs = [*map(output_of, peers)]
     assert all("fitted the common models among 3 members" in output for output in outputs)
-    assert ("a member runs release 0.4.0" in outputs[2]) == ("epsilon" not in keys)
+    hides_less = "e5623d9" in commits and "epsilon" not in keys
+    assert ("a member runs release 0.4.0" in outputs[2]) == hides_less
     states = [newest_checkpoint(tmp_path / f"s{i}").local for i in range(3)]
     (name,) = (name for name in states[0] if name.endswith("common/linear"))
     assert len({state[name].tobytes() for state in states}) == 1

@@ -15,6 +15,8 @@ All devices have floors. The archive holds no private key: `write_keys` derives 
 
 import asyncio
 import json
+import os
+import shlex
 import sys
 import tempfile
 from contextlib import chdir
@@ -24,13 +26,12 @@ from typer.testing import CliRunner
 
 import panmesh
 from panmesh import PeerSettings, Plan
+from peer.base.files.checksummed import _checksum
 from peer.cli.main import app
 from peer.runtime.floors import Floors
-from peer.storage.remembered import Remembered
 from simulations.running.launcher import free_port
 from tests.releases.write import pack
 from tests.releases.write_tickets import (
-    DEVICES,
     FORMER_HOST,
     answers_of,
     bootstrap,
@@ -73,13 +74,33 @@ def _found(folder, *flags):
     return address
 
 
+async def _learn_with_consent(folder, contacts, enough):
+    """Run devices whose owners agree to what they are asked, as floors need since 0.5.0."""
+    learning = asyncio.create_task(take_part(folder, contacts, enough))
+    while not learning.done():
+        for file in folder.glob("*/consent.json"):
+            if json.loads(file.read_bytes())["asked"]:
+                said = peer("agree", "--state", file.parent)
+                peer(*shlex.split(said.partition("To agree, run: peer")[2]))
+        await asyncio.wait([learning], timeout=1)
+    await learning
+
+
+def make_paths_relative():
+    """Take the working directory out of the files in which devices remember their data."""
+    for file in [*Path().rglob("data.json"), *Path().rglob("table.json")]:
+        fields = json.loads(file.read_text(encoding="utf-8").replace(f"{Path.cwd()}/", ""))
+        del fields["checksum"]
+        file.write_text(json.dumps(fields | {"checksum": _checksum(fields)}), encoding="utf-8")
+
+
 def _learn(folder, address):
     def has_model(rows):
         return all(own and own[-1].t == ROUNDS for own in rows.values())
 
     contacts = {name: [str(folder / f"{name}.ticket")] for name in MEMBERS}
     with serving(folder, address):
-        asyncio.run(take_part(folder, contacts, has_model))
+        asyncio.run(_learn_with_consent(folder, contacts, has_model))
         if folder.name == "noisy":
             peer("leave", "--state", folder / "west", "--yes")
 
@@ -104,8 +125,7 @@ def main(archive):
         export = ["export", "--state", f"{name}/north", "--out"]
         peer(*export, f"exports/{name}.safetensors")
         peer(*export, f"exports/{name}-common.safetensors", "--common")
-    for file in Path().rglob("data.json"):  # it holds the path of this machine's working directory
-        Remembered(data=f"table:{DEVICES[file.parts[1]]}").keep(file.parent)
+    make_paths_relative()
     for file in [*Path().rglob("*.pem"), *Path().rglob("*.ticket")]:
         file.unlink()
     models = [*(file.parent for file in Path().rglob("model.json")), *Path("exports").iterdir()]
@@ -122,5 +142,10 @@ def main(archive):
 
 if __name__ == "__main__":
     target = Path(sys.argv[1]).resolve()
-    with tempfile.TemporaryDirectory() as scratch, chdir(scratch):
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        tempfile.TemporaryDirectory() as home,
+        chdir(scratch),
+    ):
+        os.environ["XDG_STATE_HOME"] = home  # for the spare copies of floors and budgets
         main(target)
