@@ -29,7 +29,6 @@ from peer.errors import UserError
 from peer.export.columns import site_columns, table_columns
 from peer.export.estimator import class_labels
 from peer.export.model import LearnedModel, load_model
-from peer.export.rows import any_rows
 from peer.learning.training.tasks import task_of
 from peer.plan.tables.data import TablePlan
 from peer.storage.generations import model_directory
@@ -92,14 +91,7 @@ def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, An
         labels = class_labels(card)[found.dataset.test_y]
     else:
         labels = found.site.labels.values[rows, 0]
-    frame = pd.DataFrame(found.columns, rows)
-    with any_rows():
-        is_empty = (
-            np.isnan(model.cells(frame)).all(axis=1) if card.columns else np.zeros(len(rows), bool)
-        )
-    if is_empty.any():  # a model refuses them
-        warn_once(f"left out {is_empty.sum():,} held-out rows without any value")
-    return frame[~is_empty], pd.Series(labels, rows, name=card.labels[0])[~is_empty]
+    return pd.DataFrame(found.columns, rows), pd.Series(labels, rows, name=card.labels[0])
 
 
 def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOut:

@@ -45,7 +45,7 @@ from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Dialect, Table
 from peer.errors import UserError
 from peer.export.columns import table_columns
-from peer.export.rows import check_answers, check_filled, columns_of_rows, decoded
+from peer.export.rows import check_answers, columns_of_rows, decoded, warn_of_empty_rows
 from peer.export.stored_rules import notes_on
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
@@ -259,7 +259,7 @@ def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> 
     def where(row: int) -> str:
         return f"{what}, row {row + 1}"
 
-    check_filled(cells, where)
+    warn_of_empty_rows(cells, where)
     check_answers(cells, card, where)
     check_cells(what, cells, used, card, lambda row: f"row {row + 1}", worded=without_options)
     if lacking := columns[cells.shape[1] :]:
@@ -375,7 +375,7 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
         check_complete(x, table, rows, used, "fill it in: this model knows no value for it")
     else:
         x[np.isinf(x)] = np.nan
-        check_filled(x, table.where)
+        warn_of_empty_rows(x, table.where)
         # A stored conversion is not applied to a column that has the federation's name.
         applied = replace(card, dialect=table.dialect)
         check_cells(

@@ -1,4 +1,4 @@
-"""What rows to predict must have: a value, and only known answers in a yes-or-no column."""
+"""Odd rows to predict: empty ones get a note, and unknown codes of yes and no are refused."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from peer.data.dataset.card import ModelCard, SiteTable
 from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import as_numbers, category_name, distinct, is_yes_no, truth_of
 from peer.data.sources.mending import mending_option
+from peer.data.tables.cells import is_numeric
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 
@@ -25,7 +26,8 @@ _takes_any: ContextVar[bool] = ContextVar("takes_any_rows", default=False)
 
 @contextmanager
 def any_rows() -> Iterator[None]:
-    """Refuse no row in the block. That is for a site's own rows, which it has not asked about."""
+    """Take unknown codes and empty rows without a word in the block. That is for a site's own
+    rows, which it has not asked about."""
     token = _takes_any.set(True)
     try:
         yield
@@ -56,14 +58,14 @@ def columns_of_rows(rows: Sequence[Mapping[Any, Any]], card: ModelCard) -> dict[
     return columns
 
 
-def check_filled(cells: Array, where: Callable[[int], str]) -> None:
-    """Raise UserError for a row of cells [m, columns] without any value. `where` names a row."""
+def warn_of_empty_rows(cells: Array, where: Callable[[int], str]) -> None:
+    """Warn of rows of cells [m, columns] without any value. `where` names a row."""
     empty = np.flatnonzero(np.isnan(cells).all(axis=1))
     if len(empty) and not _takes_any.get():
         others = f", nor have {len(empty) - 1:,} other rows" * (len(empty) > 1)
-        raise UserError(
-            f"{where(int(empty[0]))} has no value in any of the model's columns{others}",
-            "fill it in, or leave it out",
+        warn_once(
+            f"{where(int(empty[0]))} has no value in any of the model's columns{others}; all such "
+            "rows get the same prediction"
         )
 
 
@@ -80,7 +82,7 @@ def check_answers(cells: Array, card: ModelCard, where: Callable[[int], str]) ->
 def decoded(table: Table, card: ModelCard) -> Table:
     """Return a table whose codes are the value labels that the training's file gave them.
 
-    Raises UserError for a cell of a yes-or-no column that is neither an answer nor such a code.
+    Raises UserError for a number in a yes-or-no column that is neither an answer nor such a code.
     """
     site = card.site or SiteTable()
     changed = {}
@@ -100,7 +102,7 @@ def decoded(table: Table, card: ModelCard) -> Table:
 
 
 def _is_strict(name: str, card: ModelCard) -> bool:
-    """Tell whether a yes-or-no column takes nothing else. A site that has trained with other
+    """Tell whether a yes-or-no column takes no other number. A site that has trained with other
     values in it was told so then, and its own models have learned them."""
     if _takes_any.get():
         return False
@@ -129,7 +131,8 @@ def _check_answer_cells(table: Table, column: Column, codes: Mapping[str, str]) 
     cells, places = distinct(column, np.arange(len(table)))
     for place, cell in enumerate(cells):
         name = category_name(cell)
-        if name is not None and not (name in known or name in codes or is_yes_no([name])):
+        # A word counts as missing, with a note by `cells_of`. A number would count as an answer.
+        if name is not None and is_numeric(cell) and name not in known and name not in codes:
             row = int(np.argmax(places == place))
             raise _unknown_answer(table.where(row), column.name, cell, codes)
 

@@ -29,7 +29,8 @@ _METHODS = {"/": ("GET", "HEAD", "OPTIONS"), "/predict": ("POST", "OPTIONS")}
 def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
     """Return an answer to the row, or to each of the rows, in a request. Raises UserError."""
     card, rows = model.card, asked if isinstance(asked, list) else [asked]
-    if not rows or (card.columns and not all(isinstance(row, dict) and row for row in rows)):
+    names_columns = all(isinstance(row, dict) for row in rows) and any(rows)
+    if not rows or (card.columns and not names_columns):
         raise UserError("the request has no rows", _HOW)
     if card.columns and any(isinstance(cell, list | dict) for row in rows for cell in row.values()):
         raise UserError("a value of the request is a list or an object", _HOW)

@@ -6,14 +6,16 @@ import numpy as np
 import pandas as pd
 import pyreadstat
 import pytest
+from typer.testing import CliRunner
 
 from panmesh import Plan, held_out, load_model
-from peer.base.logs import collected_warnings
+from peer.base.logs import collected_warnings, warn_once
+from peer.cli.main import app
 from peer.data.tables.reading import from_frame
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
 from peer.export.prediction import model_inputs
-from peer.export.rows import any_rows
+from tests.peer.export.asking import ask, served
 from tests.support.bootstrapped import federate
 
 ROW = {"age": 50, "male": 1, "smoker": "No", "ward": "East"}
@@ -48,7 +50,7 @@ def test_codes_count_as_their_value_labels(state):
     np.testing.assert_array_equal(model.predict(answers), model.predict(named))
 
 
-@pytest.mark.parametrize("cell", [3, 0.5, -1, "maybe"])
+@pytest.mark.parametrize("cell", [3, 0.5, -1, "3"])
 def test_an_unknown_answer_is_refused(state, cell):
     with pytest.raises(UserError, match=r"row 2: .* 'smoker' is neither yes nor no") as refusal:
         load_model(state).predict([ROW, ROW | {"smoker": cell}])
@@ -64,13 +66,56 @@ def test_cells_with_an_unknown_answer_are_refused(state):
         model.predict(cells)
 
 
-def test_a_row_without_any_value_is_refused_and_is_not_held_out(state):
-    model, rows = load_model(state), [ROW, dict.fromkeys(ROW)]
-    with pytest.raises(UserError, match="row 2 has no value"):
-        model.predict(rows)
-    with any_rows():
-        assert len(model.predict(rows)) == 2
-    assert model.estimator().score(*held_out(state)) > 0.95
+@pytest.mark.filterwarnings("ignore::UserWarning")
+@pytest.mark.parametrize(
+    ("odd", "told"),
+    [
+        (dict.fromkeys(ROW), "has no value in any of the model's columns"),
+        ({}, "has no value in any of the model's columns"),
+        (ROW | {"smoker": "unknown"}, "'unknown' in column 'smoker' is not yes or no"),
+    ],
+)
+def test_an_empty_row_or_a_word_gets_a_prediction_and_a_note(state, odd, told, tmp_path):
+    model = load_model(state)
+    rows = [ROW, odd]
+    frame = pd.DataFrame(rows)
+    expected = pytest.approx(model.predict([ROW, odd | {"smoker": None}]), rel=1e-4)
+    estimator = model.estimator()
+    for predict in (
+        lambda: model.predict(rows),
+        lambda: model.predict(frame),
+        lambda: [*model.predict(frame[:1]), *model.predict(frame[1:])],
+        lambda: model.predict(model.cells(rows)),
+        lambda: estimator.predict(frame[estimator.feature_names_in_].to_numpy()),
+    ):
+        with collected_warnings() as notes:
+            assert predict() == expected
+        assert told in " ".join(notes)
+
+    with served(state) as port:
+        status, reply = ask(port, rows)
+    assert status == 200
+    assert [own["prediction"] for own in reply["predictions"]] == expected
+    assert told in " ".join(reply["warnings"])
+
+    frame.to_csv(tmp_path / "new.csv", index_label="id")
+    warn_once.cache_clear()
+    result = CliRunner().invoke(app, ["predict", str(tmp_path / "new.csv"), "--state", str(state)])
+    assert [*map(float, result.stdout.split())] == expected
+    assert told in result.stderr
+
+
+def test_held_out_rows_with_codes_are_predicted(state):
+    assert load_model(state).estimator().score(*held_out(state)) > 0.95
+
+
+def test_a_row_without_any_value_is_held_out_like_others(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    table = pd.DataFrame({"x": [*np.sin(range(39)), None], "y": ["ill", "well"] * 20})
+    table.assign(part=["train"] * 30 + ["test"] * 10).to_csv("mine.csv", index=False)
+    plan = Plan(n=2, rounds=1, method="random", data="own", table={"label": "y"})
+    state = federate(plan, tmp_path, "mine.csv#split_column=part")[0].state
+    assert held_out(state)[0].x.isna().tolist() == [False] * 9 + [True]
 
 
 @pytest.mark.parametrize(

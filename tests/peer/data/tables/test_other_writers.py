@@ -23,7 +23,6 @@ from peer.data.tables.formats import delimited
 from peer.data.tables.reading import from_frame, read_table
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
-from peer.export.rows import any_rows
 from tests.peer.data.tables.helpers import cells, read, refused
 from tests.support.trained import trained
 
@@ -133,11 +132,9 @@ def test_a_prediction_warns_of_a_needed_column_without_values(caplog):
     plan = Plan.model_validate({"n": 2, "rounds": 1, "data": "own", "model": "mlp"})
     model, _ = trained(plan, "a.csv#label=y&keep=x&omit=zip|region")
     masked = np.ma.array([[-999]] * 3, mask=True)
-    with pytest.raises(UserError, match="row 1 has no value"):
-        model.scores(masked)
-    with any_rows():
-        missing = model.scores(SALES[:3].assign(x=np.nan))
-        assert all(np.array_equal(model.scores(own), missing) for own in (masked, [*masked]))
+    missing = model.scores(SALES[:3].assign(x=np.nan))
+    assert all(np.array_equal(model.scores(own), missing) for own in (masked, [*masked]))
+    assert "row 1 has no value" in caplog.text
     assert "no row has a value of x, which the model takes" in caplog.text
 
 
