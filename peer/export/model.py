@@ -152,9 +152,9 @@ class LearnedModel:
         """Return the model as a fitted classifier or regressor of scikit-learn.
 
         It takes raw data frames, or with a UserWarning arrays with the columns `feature_names_in_`,
-        which have the order of the site's table. A classifier answers with labels, and has
-        `predict_proba` in the order of its sorted `classes_`. It is a `FrozenEstimator`: `fit` and
-        `clone` change nothing. Raises UserError for a custom task or a language model.
+        whose order a stored model keeps. A classifier answers with labels, and has `predict_proba`
+        in the order of its sorted `classes_`. It is a `FrozenEstimator`: `fit` and `clone` change
+        nothing. Raises UserError for a custom task or a language model.
         """
         from peer.export.estimator import frozen_estimator
 

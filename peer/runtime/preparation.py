@@ -13,6 +13,7 @@ from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.errors import UserError
+from peer.export.columns import with_order_of
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.joining.errands import fetch_start
@@ -35,7 +36,7 @@ from peer.runtime.start_checks import check_learner
 from peer.runtime.table_keeper import TableKeeper
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout
-from peer.storage.state import StateDirectory
+from peer.storage.state import StateDirectory, predates_0_5
 
 if TYPE_CHECKING:
     from peer.storage.start import Start as StartModel
@@ -141,6 +142,7 @@ class Preparation:
         learner, card = await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
         if card is not None:
+            card = self._in_known_order(card, checkpoint)
             state.keep_card(card)
         self._card = card
         if sides is not None:
@@ -155,6 +157,17 @@ class Preparation:
         if self._keeper is not None and self._takes_changes and card is not None:
             self.newer_learner = partial(self._keeper.learner_after, source, card, self._learner)
         return learner, card
+
+    def _in_known_order(self, card: ModelCard, checkpoint: Checkpoint | None) -> ModelCard:
+        """Return the card with the order of columns in which the site's programs pass arrays.
+
+        A stored model keeps its order. A new one has the table's, unless its state is from before
+        0.5.0: the programs around that state outlast a change of the federation.
+        """
+        stored = None if checkpoint is None else self._state.card()
+        if stored is None and not predates_0_5(self._state.path):
+            return card
+        return with_order_of(stored, card)
 
     async def _guess_task(self, start: Start) -> None:
         """Help the node to decide the task. Its next plan ends this start by `PlanChanged`."""
@@ -235,9 +248,10 @@ class Preparation:
         return self._keeper is not None and self._plan.adapter is None
 
     def _learner_alone(self, plan: Plan, dataset: Dataset) -> tuple[Learner, ModelCard]:
-        return build_learner(
+        learner, card = build_learner(
             plan, self._index, self._settings, dataset, budget=None, start=self._start
         )
+        return learner, self._in_known_order(card, None)
 
     def _learner(self, dataset: Dataset | None) -> tuple[Learner, ModelCard | None]:
         """Return the learner and, unless it is a person's own, how to build its model again."""

@@ -18,6 +18,7 @@ from peer.base.condition import Cause
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.errors import ConsentError, RefusedError, StateError, UserError
+from peer.export.columns import with_order_of
 from peer.learning.learner import Learner, local_state, restore
 from peer.network.transport.router import Router
 from peer.network.wire.messages import Reason, Reply
@@ -123,7 +124,8 @@ class TableKeeper:
             restore(newer, local_state(learner) | prior_of(newer))
             source.store_size()
             if newer_card is not None:  # the new rows may have other ranges
-                self._state.keep_card(replace(card, site=newer_card.site))
+                site = with_order_of(card, newer_card).site
+                self._state.keep_card(replace(card, site=site))
             if sides is not None:
                 source.store_sides(sides)
             log.info("learning from %d training samples now", newer.samples)

@@ -63,6 +63,10 @@ CARD_COPY = "model-copy.json"
 """The card again, with a checksum: the peer's data alone do not give its scale back."""
 SIDES = "split.safetensors"
 NOTES = "notes.txt"
+ORIGIN = "origin.json"
+"""Marks an upgraded state that `predates_0_5`. It is a file of its own, because 0.5.0 reads the
+same version of the state, and refuses unknown keys."""
+_VERSION_OF_0_4 = 9
 
 
 class Identity(Checksummed):
@@ -169,6 +173,9 @@ class StateDirectory:
 
     def keep_identity(self, identity: Identity) -> None:
         """Write the identity (mode 0600)."""
+        # The mark comes first, since the version of the old identity is the only other evidence.
+        if not (self.path / ORIGIN).exists() and predates_0_5(self.path):
+            self.write_json(ORIGIN, STATE.fields | {"upgraded_from": "0.4.0 or earlier"})
         try:
             identity.write(self.path / IDENTITY, mode=0o600)
         except OSError as error:
@@ -305,6 +312,22 @@ class StateDirectory:
     def write_json(self, name: str, value: object) -> None:
         """Write a JSON file for people and tools to read (health, model description)."""
         self._write(name, json.dumps(value, indent=2).encode() + b"\n")
+
+
+def predates_0_5(state: Path) -> bool:
+    """Tell whether a device's state comes from release 0.4.0 or earlier, and 0.5.0 did not upgrade
+    it. Where these releases disagree, the programs around such a state expect the earlier answer.
+    """
+    if (state / ORIGIN).exists():
+        return True
+    try:
+        fields = json.loads((state / IDENTITY).read_bytes())
+    except (OSError, ValueError):  # whoever needs the identity says what is wrong with it
+        return False
+    if not isinstance(fields, dict):
+        return False
+    version = fields.get(STATE.key, 0)  # 0.1.0 stated none
+    return isinstance(version, int) and version <= _VERSION_OF_0_4
 
 
 def stored_spent(state: Path, spare: Path | None = None) -> tuple[Spent, ...]:

@@ -37,7 +37,12 @@ _SOURCE = FlagGroup(
         "This device's state directory, or a bootstrap node's. Several are read as PATHS are.",
         metavar="DIR",
     ),
-    local=flag(bool, "Show only this device's own record, and ask nobody.", "--local"),
+    local=flag(
+        bool,
+        "Show only this device's own record, or ask the federation. The default is to ask, unless "
+        "--state names a state from 0.4.0 or earlier.",
+        "--local/--ask",
+    ),
     **BROKER,
     plan=flag(Path, "The plan that the federation runs, with --mqtt."),
     federation=flag(Path, "Federation file, in a federation with keys."),
@@ -95,7 +100,7 @@ def status(context: typer.Context, *, source: SourceFlags, as_json: AsJson = Fal
             print("\nAdd --local for this device's own record, with the words of its errors.")
         elif len(paths) == 1 and _is_member(paths[0]):
             print("\nThis is one device's own record. To ask the node and the others, run:")
-            print(harmless(f"peer status --state {shlex.quote(str(paths[0]))}"))
+            print(harmless(f"peer status --state {shlex.quote(str(paths[0]))} --ask"))
     for state in paths or ([] if _named_places(settings, source) else [settings.state]):
         is_healthy &= not _waits_for_consent(state, says_so=not as_json)
     if not is_healthy:
@@ -164,6 +169,16 @@ def _waits_for_consent(state: Path, *, says_so: bool) -> bool:
 
 
 def _settings(context: typer.Context, source: Flags) -> PeerSettings:
+    """Return the settings, and settle in `source` what is observed. Raises UserError."""
+    from peer.storage.state import predates_0_5
+
+    states = source["state"] or []
+    if source["local"] is False and (source["paths"] or len(states) > 1):
+        raise UserError("--ask asks the federation of one device", "name it by --state DIR")
+    names_network = is_typed(context, "bootstrap") or is_typed(context, "mqtt")
+    if source["local"] is None and is_typed(context, "state") and not names_network:
+        # Up to 0.4.0, `peer status --state DIR` asked nobody, and `peer --state DIR status` did.
+        source["local"] = any(map(predates_0_5, [states[0], *replica_states(states[0])]))
     if source["paths"]:
         # PATHS override what the options before the command's name would observe.
         for name in ("state", "bootstrap", "mqtt"):

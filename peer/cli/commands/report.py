@@ -37,8 +37,13 @@ def report(
     ] = None,
     out: Annotated[Path, typer.Option(help="The page to write.")] = Path("report.html"),
     local: Annotated[
-        bool, typer.Option("--local", help="Do not ask the federation for its verdict.")
-    ] = False,
+        bool | None,
+        typer.Option(
+            "--local/--ask",
+            help="Send nothing, or ask the federation for its verdict. The default is to ask, "
+            "unless the state is from 0.4.0 or earlier.",
+        ),
+    ] = None,
 ) -> None:
     """Write a page for this site's own people, which opens offline.
 
@@ -55,8 +60,11 @@ def report(
         raise UserError(f"--out {out} would replace a file that is no page", "name a .html file")
     for module in settings.imports:
         import_module(module, "--import")
+    from peer.storage.state import predates_0_5
     from peer.views.report.page import site_report
 
+    if local is None:  # up to 0.4.0, the manual promised that this command sends nothing
+        local = predates_0_5(path)
     federation = None if local else _ask_federation(path)
     write_output(out, site_report(path, settings.data, threshold, federation), mode=OWNER_ONLY)
     print(f"wrote {out}; it is made of this site's rows, so treat it as you treat your data")
