@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 import subprocess
 import sys
 from importlib import import_module
@@ -14,7 +16,10 @@ from panmesh import Peer, PeerSettings, Plan
 from peer.base.files.environment import datasets_folder
 from peer.compat import MOVED
 from peer.learning.learner import Scores
+from tests.releases.archives import unpack
+from tests.releases.programs import FROM_SCRATCH, HERE, RELEASES, STORED, use_a_stored_state
 from tests.releases.surface import surface
+from tests.releases.write_tickets import write_keys
 
 RECORDED = sorted(Path(__file__).with_name("surfaces").glob("*.txt"))
 
@@ -58,6 +63,42 @@ def test_the_comparison_finds_what_breaks_a_program():
     recorded = {"flag peer --state", "requires run plan"}
     assert broken(recorded, {"flag peer --state", "flag peer --new", "requires run"}) == set()
     assert broken(recorded, {"requires run plan n"}) == {"flag peer --state", "run requires n"}
+
+
+def answers_of(release, program):
+    return json.loads((HERE / "answers" / f"{release}.json").read_bytes())[program.__name__]
+
+
+def assert_answers_hold(ours, theirs, place):
+    """New keys may appear, and processors round differently."""
+    if isinstance(theirs, dict):
+        assert ours.keys() >= theirs.keys(), place
+        for key, answer in theirs.items():
+            assert_answers_hold(ours[key], answer, f"{place}, {key}")
+    elif isinstance(theirs, list) and all(isinstance(answer, float) for answer in theirs):
+        assert ours == pytest.approx(theirs, rel=1e-5, abs=1e-5), place
+    else:
+        assert ours == theirs, place
+
+
+@pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
+@pytest.mark.usefixtures("engine_in_this_process")
+@pytest.mark.parametrize("program", FROM_SCRATCH)
+def test_a_program_gets_the_answers_of_each_release(program, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    ours = program()
+    for release in FROM_SCRATCH[program]:
+        assert_answers_hold(ours, answers_of(release, program), release)
+
+
+@pytest.mark.simulated
+@pytest.mark.filterwarnings("ignore:the array does not name")
+@pytest.mark.parametrize("release", RELEASES)
+async def test_a_program_gets_the_same_answers_of_its_stored_state(release, tmp_path, monkeypatch):
+    monkeypatch.chdir(unpack(release, tmp_path))
+    write_keys(Path(STORED[release][0]).parent)
+    ours = await asyncio.to_thread(use_a_stored_state, release)
+    assert_answers_hold(ours, answers_of(release, use_a_stored_state), release)
 
 
 @pytest.mark.parametrize("package", ["peer", "bootstrap", "simulations"])
