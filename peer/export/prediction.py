@@ -37,7 +37,7 @@ from peer.data.pretrained.items import ArrayImages, Items
 from peer.data.sources import version_1
 from peer.data.sources.arrays import as_array, channels_first, read_npz_arrays, read_npz_inputs
 from peer.data.sources.mending import check_sites
-from peer.data.sources.tables import categorical, quantities
+from peer.data.sources.tables import categorical, quantities, yes_or_no
 from peer.data.sources.texts import lines_of, read_prompts
 from peer.data.tables.cells import clean
 from peer.data.tables.reading import from_frame, is_frame, is_table, read_prose, read_table
@@ -346,7 +346,9 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
         named = card.dialect is None or card.dialect.header != "no"
         expect = [name for name in features or () if not (named and name.isdecimal())]
         expect += card.labels * named
-        read = partial(read_table, source, expect=expect, numbers=quantities(encoding))
+        numbers = quantities(encoding)
+        answers = yes_or_no(encoding)
+        read = partial(read_table, source, expect=expect, numbers=numbers, answers=answers)
     if card.dialect and card.dialect.header == "no":
         table = _by_position(read, card, options, is_file=isinstance(source, Path))
     else:
