@@ -118,9 +118,10 @@ def write_keys(folder):
 
 def _command(*words):
     """Return the arguments of a process that runs `bootstrap` with the code of this one."""
+    folders = [str(Path(panmesh.__file__).parent), os.environ.get("PYTHONPATH")]
     return {
         "args": [sys.executable, "-m", "bootstrap", *map(str, words)],
-        "env": os.environ | {"PYTHONPATH": str(Path(panmesh.__file__).parent)},
+        "env": os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, folders))},
     }
 
 

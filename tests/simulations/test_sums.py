@@ -99,6 +99,7 @@ def test_simulate_sites_gives_them_to_methods_with_a_blend_unless_told():
 
 @pytest.mark.parametrize("method", ["auto", pytest.param("fedavg", marks=pytest.mark.system)])
 @pytest.mark.system
+@pytest.mark.usefixtures("small_forests")
 def test_the_virtual_network_has_the_bits_of_the_laboratory_and_counts_the_bytes(method, tmp_path):
     plan, spec = sites(tmp_path, 3, method=method)
     with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:

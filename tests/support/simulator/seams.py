@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 import peer.network
 from peer.base.logs import warn_once
 from peer.network.reach import splice
+from peer.network.security.identity import Signed
 from tests.support.clocks import installed
 from tests.support.simulator import network, zeromq
 from tests.support.simulator.loop import PROCESS, Process, VirtualLoop
@@ -52,6 +53,8 @@ def simulation(seed=0):
             _replace_sockets(patch)
             _replace_clocks(patch, loop)
             _replace_draws(patch, seed)
+            # All hosts are in this process, and each would check the same signatures again.
+            patch.setattr(Signed, "verify", functools.lru_cache(1024)(Signed.verify))
             yield
     finally:
         PROCESS.reset(outside)

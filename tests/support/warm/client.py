@@ -20,10 +20,14 @@ LONGEST = 1 << 17
 SERVER = "warm-server"
 """The name of a server's process."""
 MODULES = re.compile(r"(peer|bootstrap|simulations|tests\.peer)(\..+)?")
-PROGRAMS = re.compile(r"from (\w+\.cli\.main|multiprocessing\.spawn) import \w+; \w+\([^()]*\)")
+PROGRAMS = re.compile(
+    r"from (\w+\.cli\.main|multiprocessing\.(spawn|forkserver)) import \w+; \w+\([^()]*\)"
+)
 SCRIPTS = {Path(sys.executable).with_name(name) for name in ("peer", "bootstrap", "simulate")}
 SOAKED_PEER = Path(__file__).parents[2] / "soak" / "one_peer.py"
-READ_AT_START = re.compile(r"PYTHON(?!PATH|UNBUF)|LANG|LC_|TZ$|OMP_|HF_|LD_|ATEN_|MKL_CBWR|NPY_")
+READ_AT_START = re.compile(
+    r"PYTHON(?!PATH|SAFEPATH|UNBUF)|LANG|LC_|TZ$|OMP_|HF_(?!HUB_CACHE)|LD_|ATEN_|MKL_CBWR|NPY_"
+)
 """Variables that Python or a library reads once, so that a fork cannot have other values."""
 
 _PR_SET_CHILD_SUBREAPER = 36
@@ -41,10 +45,10 @@ def pair():
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
 
-def words_of(line, folder=None):
+def words_of(line, folder=None, variables=None):
     """Return the words that a shell makes of a line. Without the shell, a start can be warm."""
     expansion = ["bash", "-c", rf"printf '%s\n' {line}"]
-    return subprocess.check_output(expansion, cwd=folder, text=True).splitlines()
+    return subprocess.check_output(expansion, cwd=folder, env=variables, text=True).splitlines()
 
 
 def use(client):

@@ -17,7 +17,8 @@ LIBRARIES = [
     "pydantic.main", "rich.console", "rich.table", "scipy.stats", "sklearn.datasets",
     "sklearn.ensemble", "sklearn.linear_model", "torch", "torch._dynamo", "typer", "zmq.asyncio",
     "peft", "transformers.models.auto.tokenization_auto", "networkx", "pydantic_settings",
-    "matplotlib.backends.backend_agg", "opacus", "scipy.cluster.hierarchy",
+    "matplotlib.backends.backend_agg", "opacus", "scipy.cluster.hierarchy", "python_socks",
+    "transformers.models.bert.modeling_bert", "tests.support.arrays_are_no_frames",
 ]  # fmt: skip
 
 _CLIENT = pytest.StashKey[Client]()

@@ -10,6 +10,10 @@ CHECKOUT = str(Path(__file__).parents[3])
 NAMES = ("panmesh", "peer", "bootstrap", "simulations")
 MODULES = (
     "bootstrap.server",
+    "bootstrap.tickets.admissions",
+    "bootstrap.tickets.directory",
+    "peer.joining.by_ticket",
+    "peer.observing.federation_log",
     "peer.learning.training.torch_learner",
     "simulations.engine.worker",
     "simulations.scenarios.spec.scenario",
@@ -22,6 +26,8 @@ def search_path(words, variables, cwd):
     and those of PYTHONPATH."""
     named = filter(None, variables.get("PYTHONPATH", "").split(os.pathsep))
     folders = [*dict.fromkeys(str(Path(cwd, folder)) for folder in named)]
+    if variables.get("PYTHONSAFEPATH"):
+        return [], folders
     own = {"-P": [], "-m": [cwd], "-c": [""]}.get(words[0], [str(Path(cwd, words[0]).parent)])
     return own, folders
 

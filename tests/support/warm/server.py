@@ -131,6 +131,15 @@ def with_own_server(words):
     return serve(theirs)
 
 
+def follow_variables():
+    """Apply those variables that libraries read only once, but that a fork can still change."""
+    for name, option in (("MALLOC_TRIM_THRESHOLD_", -1), ("MALLOC_MMAP_THRESHOLD_", -3)):
+        if name in os.environ:
+            ctypes.CDLL(None).mallopt(option, int(os.environ[name]))
+    if hub := sys.modules.get("huggingface_hub.constants"):
+        hub.HF_HUB_CACHE = os.environ.get("HF_HUB_CACHE", hub.HF_HUB_CACHE)
+
+
 def open_streams():
     """Python chooses a stream's buffering when it starts, by what the stream is then."""
     is_unbuffered = bool(os.environ.get("PYTHONUNBUFFERED"))
@@ -205,6 +214,7 @@ def main():
         sys.modules["numpy.random"].seed()
     if "torch" in sys.modules:
         sys.modules["torch"].default_generator.seed()
+    follow_variables()
     open_streams()
     interpret(words)
 

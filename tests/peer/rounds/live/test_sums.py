@@ -45,6 +45,7 @@ def from_sums(verdict):
     ],
 )
 @pytest.mark.system
+@pytest.mark.usefixtures("small_forests")
 def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path, said):
     task = {"kind": "regression" if classes == 1 else "classification"}
     plan, data = summed_plan(method=method, task=task), write(tmp_path, 3, classes)
@@ -73,6 +74,7 @@ def test_they_are_blended_resumed_and_exported(method, classes, ending, tmp_path
 
 
 @pytest.mark.system
+@pytest.mark.usefixtures("small_forests")
 async def test_peers_with_tickets_and_relays_have_the_bits_of_the_laboratory(tmp_path):
     plan = summed_plan(n=4, partition={"kind": "sites", "names": [*"0123"]})
     data = write(tmp_path, 4)
