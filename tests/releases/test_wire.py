@@ -357,7 +357,10 @@ def test_peers_of_both_releases_blend_images_as_two_of_4d309dc(method, node, cod
     ids=["sums", "epsilon", "adaptive"],
 )
 def test_earlier_peers_and_new_ones_fit_the_same_common_models(commits, keys, start, tmp_path):
-    plan = f'n = 3\nrounds = 2\nclass_names = ["ill", "well"]\n{TABLES}{keys}\n'
+    label = f'class_names = ["ill", "well"]\n{TABLES}'
+    if "adaptive" in keys:  # only a regression sums the spread between the sites
+        label = 'data = "own"\ntable.label = "age"\ntask.kind = "regression"\n'
+    plan = f"n = 3\nrounds = 2\n{label}{keys}\n"
     (tmp_path / "plan.toml").write_text(f"{plan}network.request_timeout = 30\n")
     address = f"127.0.0.1:{free_port()}"
     start(None, f"bootstrap --plan plan.toml --listen {address} --state node")

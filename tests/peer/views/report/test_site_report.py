@@ -131,7 +131,8 @@ def test_empty_rows_are_scored_and_a_subjects_rows_count_as_fewer(tmp_path: Path
     frame.to_csv(data := str(tmp_path / "mine.csv"), index=False)
     state = learned(tmp_path, data, table={"label": "state", "subject": "who"})
     rows, _ = panmesh.held_out(state, data)
-    subjects = len(rows) // 3  # one row of each is empty, and is not for a model to be asked
+    subjects = len(rows) // 4
+    assert rows.isna().all(axis=1).sum() == subjects
     text = text_of(site_report(state, data))
     assert f"of {4 * subjects} test rows" in text and "Each column was shuffled" in text
     assert f"The test rows form {subjects} such groups" in text
