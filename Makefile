@@ -1,8 +1,11 @@
 # Everything a checkout needs, given Python 3.11 or later, make and git.
 #   make demo     8 peers in 2 hidden clusters find each other, live, on this machine
-#   make test     the default tests        make check   ruff, mypy, the reference
+#   make test     the quick tests, in three minutes
+#   make check    ruff, mypy, the reference
+#   make rest     the other tests that CI runs: the long ones, and those of system and share
 #   make system   the whole-system tests, with short forms of slow, soak and studies
-#   make slow     the long tests           make soak    new stories, and long runs under faults
+#   make share    the slow, soak and study tests that a commit draws: this one, or SHARE=COMMIT
+#   make slow     the slow tests           make soak    new stories, and long runs under faults
 #   make studies  the tests that repeat measurements
 #   make lowest   the wheel in a clean environment of the lowest versions that pyproject.toml allows:
 #                 a federation, the laboratory, and the ONNX round trip
@@ -36,10 +39,11 @@ export OMP_NUM_THREADS ?= 1
 unexport PYTHONDONTWRITEBYTECODE
 # One worker runs a whole file: its tests share fixtures. WORKERS=0 runs all in one process.
 WORKERS ?= 2
-PARALLEL := --numprocesses $(WORKERS) --dist loadfile --no-loadscope-reorder --warm-starts
+PARALLEL = --numprocesses $(WORKERS) --dist loadfile --no-loadscope-reorder
+SHARE ?= $(shell git rev-parse HEAD)
 
-.PHONY: demo dev test system slow soak studies lowest newest installs check docker docker-short \
-	docs dist clean
+.PHONY: demo dev test rest system share slow soak studies lowest newest installs check docker \
+	docker-short docs dist clean
 .DEFAULT_GOAL := demo
 
 demo: $(RUNTIME)
@@ -48,21 +52,27 @@ demo: $(RUNTIME)
 dev: $(DEV)
 
 test: $(DEV)
-	$(BIN)/python -m pytest $(PARALLEL)
+	$(BIN)/python -m pytest $(PARALLEL) -m 'not (long or slow or docker or install)'
+
+rest: $(DEV)
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'long or system or share' --share '$(SHARE)'
+
+share: $(DEV)
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m share --share '$(SHARE)'
 
 system: $(DEV)
-	$(BIN)/python -m pytest $(PARALLEL) -m system --timeout 600
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m system
 
 slow: $(DEV)
-	$(BIN)/python -m pytest -m 'slow and not system and not soak and not study' --timeout 1800
+	$(BIN)/python -m pytest -m 'slow and not system and not soak and not study'
 
 STORIES ?= 500
 soak: $(DEV)
 	$(BIN)/python -m tests.support.simulator --new $(STORIES)
-	$(BIN)/python -m pytest -m soak --timeout 3600
+	$(BIN)/python -m pytest -m soak
 
 studies: $(DEV)
-	$(BIN)/python -m pytest -m study --timeout 3600
+	$(BIN)/python -m pytest -m study
 
 lowest newest: $(DEV)
 	$(BIN)/python -m pytest tests/deploy/test_installs.py -m install -k $@

@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 from hypothesis import HealthCheck, settings
 
+import tests.support.arrays_are_no_frames  # noqa: F401
 from peer.base.logs import warn_once
 from tests.support.clocks import installed
 from tests.support.startup import with_startup
@@ -38,18 +39,6 @@ os.environ["PYTHONPATH"] = with_startup(os.environ.get("PYTHONPATH", ""))
 
 CLOCK = installed()
 
-LONG_FILES = (
-    "tests/stories/",
-    "tests/releases/",
-    "tests/docs/",
-    "tests/test_own_names.py",
-    "tests/test_extending.py",
-    "tests/soak/",
-    "tests/simulations/scenarios/real/",
-    "tests/simulations/test_",
-)
-"""These run first, so that no worker begins one of them when the others are about to end."""
-
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell has its background jobs ignore Ctrl-C, and whatever they start: tests send it.
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -58,15 +47,6 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "simulated: asynchronous tests run in virtual time")
     config.addinivalue_line("markers", "real(reason): an exception in a module that is simulated")
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Let `system`, `soak` and `study` imply `slow`, before -m selects."""
-    items.sort(key=lambda item: not item.nodeid.startswith(LONG_FILES))
-    for item in items:
-        if any(map(item.get_closest_marker, ("system", "soak", "study"))):
-            item.add_marker(pytest.mark.slow)
 
 
 @pytest.hookimpl(wrapper=True)

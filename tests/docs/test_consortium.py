@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from simulations.running.launcher import free_port
+from tests.support.warm.client import words_of
 
 PAGE = (Path(__file__).parents[2] / "docs" / "guides/consortium.md").read_text(encoding="utf-8")
 SCRIPT = re.findall(r"^```python\n(.*?)^```$", PAGE, flags=re.M | re.S)[0]
@@ -26,7 +27,7 @@ WAITS = {
 """What the reader waits for before a command, and in whose log."""
 
 
-@pytest.mark.slow
+@pytest.mark.system
 @pytest.mark.timeout(1200)
 def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
     (tmp_path / "hospitals.py").write_text(SCRIPT, encoding="utf-8")
@@ -51,13 +52,16 @@ def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
             for start, awaited in WAITS.items():
                 if line.startswith(start):
                     wait_for(*awaited)
+            words = ["bash", "-c", command]
+            if line.startswith(("peer", "bootstrap")):
+                words = words_of(command, tmp_path, variables)
             if line.startswith("DATA="):
                 assigned = subprocess.check_output(["bash", "-c", f'{line}; echo "$DATA"'], **how)
                 variables["DATA"] = assigned.strip()
             elif line.endswith("# keeps running"):
                 name = re.findall(r"--state (\w+)", line)[0]
                 log = stack.enter_context((tmp_path / f"{name}.log").open("w", encoding="utf-8"))
-                process = subprocess.Popen(["bash", "-c", f"exec {command}"], stdout=log, **how)
+                process = subprocess.Popen(words, stdout=log, **how)
                 running[name] = stack.enter_context(process)
                 stack.callback(process.kill)
             else:
@@ -65,9 +69,7 @@ def test_every_command_of_the_guide_runs(tmp_path: Path) -> None:
                     stopped = running[re.findall(r"(\w+)\.tar", line)[0]]
                     stopped.terminate()
                     stopped.wait(60)
-                done = subprocess.run(
-                    ["bash", "-c", command], stdout=subprocess.PIPE, check=False, **how
-                )
+                done = subprocess.run(words, stdout=subprocess.PIPE, check=False, **how)
                 assert done.returncode == 0, f"{line}\n{done.stdout}"
                 said[line + " again" * (line in said)] = " ".join(done.stdout.split())
         wait_for("west", "resuming after round")

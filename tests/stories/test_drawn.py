@@ -15,8 +15,13 @@ SEEDS = [*range(22), 41, 108, 1017, 2130, 2315, 4015, 855481, 6010731]
 """The last ones have each shown a fault."""
 
 
-@pytest.mark.system
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(own, marks=pytest.mark.quick if own == 2 else pytest.mark.system)
+        for own in SEEDS
+    ],
+)
 def test_the_promises_hold(seed, tmp_path):
     assert check(draw(seed), tmp_path)
 
