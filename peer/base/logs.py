@@ -112,7 +112,9 @@ def _add_context(record: logging.LogRecord) -> bool:
 
 
 def _extra(record: logging.LogRecord) -> dict[str, Any]:
-    return {key: value for key, value in vars(record).items() if key not in _STANDARD}
+    # Once it is imported, Ray puts a private field of its own into every record.
+    names = [name for name in vars(record) if name not in _STANDARD and not name.startswith("_")]
+    return {name: getattr(record, name) for name in names}
 
 
 class _JsonFormatter(logging.Formatter):

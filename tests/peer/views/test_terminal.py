@@ -83,7 +83,7 @@ def test_a_json_line_tells_of_the_exception(logger: logging.Logger) -> None:
 def test_a_text_line_ends_with_its_fields(logger: logging.Logger) -> None:
     stream = io.StringIO()
     configure_logging("text", stream=stream)
-    logger.info("joined", extra={"index": 4})
+    logger.info("joined", extra={"index": 4, "_private": 1})
     assert stream.getvalue().endswith("INFO    joined  index=4\n")
 
 
