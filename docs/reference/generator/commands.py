@@ -60,7 +60,9 @@ def option_lists(options: Sequence[Option], path: str, homes: Homes) -> Iterator
             heading = OPTIONS if option.heading == ARGUMENTS else option.heading
             items.setdefault(heading, []).append(item(option))
         else:
-            elsewhere.setdefault(home, []).append(option.name)
+            # An option such as --local/--ask has two flags.
+            flags = [word.rstrip(",") for word in option.usage.split() if word.startswith("--")]
+            elsewhere.setdefault(home, []).extend(flags or [option.name])
     for heading, lines in items.items():
         if heading != OPTIONS:
             yield f"{heading}:"
