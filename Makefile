@@ -54,8 +54,11 @@ dev: $(DEV)
 test: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) -m 'not (long or slow or docker or install)'
 
+# The long tests get fresh workers, in which no test of the whole system has started anything.
 rest: $(DEV)
-	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'long or system or share' --share '$(SHARE)'
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'long and not slow'; code=$$?; \
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'system or share' --share '$(SHARE)' \
+		&& exit $$code
 
 share: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m share --share '$(SHARE)'

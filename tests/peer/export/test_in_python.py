@@ -88,7 +88,7 @@ def test_a_note_says_what_to_change_in_the_frame(cells, advice, model):
         (ROWS.drop(columns="age").assign(id=ROWS.index), "rename it to 'age'"),
         (ROWS.drop(columns="ward").assign(height=170), "rename it to 'ward'"),
         (ROWS.assign(age="old"), "replace its words by numbers"),
-        (ROWS.assign(smoker="maybe"), "write yes or no"),
+        (ROWS.assign(smoker=2), "write yes or no"),
         (pl.from_pandas(ROWS).lazy(), "give a data frame with the columns weight, ward"),
         ("new.csv", "give a data frame"),
         ([[1, 2], [3]], "give a data frame"),

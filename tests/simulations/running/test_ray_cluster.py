@@ -221,6 +221,10 @@ def test_one_population_on_two_nodes_has_the_rows_of_this_machine(
                 engine.train(1, go_back=True)
         with pytest.raises(UserError, match="coordinator"):
             sharded_engine(ray, plan.model_copy(update={"method": "cfl"}), compute)
+        # Until Ray misses the node's heartbeats, it would place the next test's shards there.
+        nodes = pytest.importorskip("ray").nodes
+        while any(own["Alive"] and own["NodeID"] == node.node_id for own in nodes()):
+            time.sleep(0.2)
 
 
 @pytest.mark.slow

@@ -1,10 +1,10 @@
 """Reads and records how long the tests take."""
 
 import json
-import time
 from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
+from time import perf_counter
 
 import pytest
 
@@ -39,7 +39,7 @@ def _unloaded_time():
     waited = 0
     with suppress(OSError):
         waited = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1]) / 1e9
-    return time.perf_counter() - waited
+    return perf_counter() - waited
 
 
 class Recorder:
