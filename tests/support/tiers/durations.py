@@ -26,7 +26,7 @@ def write_seconds(root, seconds):
     by_file = defaultdict(dict)
     for test in sorted(seconds):
         file, _, name = test.partition("::")
-        function = name.partition("[")[0].rpartition("::")[2]
+        function = name.partition("[")[0].partition("::")[0]
         rounded = float(f"{seconds[test]:.2g}")
         with suppress(FileNotFoundError):
             if rounded > QUICK_SECONDS and function in (root / file).read_text(encoding="utf-8"):
