@@ -11,6 +11,7 @@ from peer.plan.tables.common import MANY_MEMBERS
 
 _ROUND_OFFSETS = (1, 3, 10)
 _ROUND_DISTANCES = (1, 1.2, 1.5, 2, 2.5, 3, 4, 5, 6, 8, 10)
+"""[choice] An offset is the secret, and gets wide steps. The scale needs finer ones."""
 
 
 def distance_from_centre(

@@ -63,6 +63,7 @@ def _rough(squared_mean: float, secret: np.random.Generator) -> float:
     """Return a number that tells only whether a mean of standardised labels is under 1/2 in size,
     under 2, under 8, and so on. With exact squares, one of three members would get both other means
     from a quadratic equation."""
+    # [choice] The shrinkage needs no finer steps.
     level = round(math.log(max(squared_mean, 1 / 16), 16))
     # Among round numbers, the exact square of a member with release 0.5.0 would stand out.
     return 16.0**level * secret.uniform(0.5, 1.5)

@@ -164,7 +164,7 @@ class _Problem:
             shrinkage = rows.site_rows
             if rows.has_few_members:
                 # Whole counts over a known divisor would show each site's rows and categories.
-                # The matrix only guides the search, so a rough one does as well.
+                # [choice] The matrix mainly guides the search, so it can bear these factors.
                 secret = rows.secret_draws(site, -6)
                 x = np.rint(x * secret.uniform(0.9, 1.1, (len(x), 1)))
                 shrinkage *= secret.uniform(0.8, 1.25)
