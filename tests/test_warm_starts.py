@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.deploy.test_ci import session
 from tests.support.startup import with_startup
 from tests.support.warm.client import use
 from tests.support.warm.plugin import served
@@ -68,6 +69,17 @@ def test_what_is_read_at_the_start_makes_it_cold(client, tmp_path):
     assert not run(tmp_path, {"PYTHONHASHSEED": "7"})["warm"]
     (tmp_path / "sitecustomize.py").touch()
     assert not run(tmp_path, {"PYTHONPATH": with_startup(tmp_path)})["warm"]
+
+
+def test_the_variable_that_ray_sets_keeps_it_warm(client, tmp_path):
+    assert run(tmp_path, {"PYTHONBREAKPOINT": "ray.util.rpdb.set_trace"})["warm"]
+
+
+def test_no_file_of_tests_leaves_the_next_one_a_variable_that_makes_it_cold(tmp_path):
+    later = "import os\ndef test_it(): assert 'OMP_LEFT' not in os.environ"
+    (tmp_path / "test_later.py").write_text(later)
+    done = session(tmp_path, "import os\ndef test_it(): os.environ['OMP_LEFT'] = '1'")
+    assert "2 passed" in done.stdout, done.stdout
 
 
 def test_each_fork_has_the_release_of_its_search_path(client, tmp_path):

@@ -33,6 +33,7 @@ from tests.support.live_federation import (
     small,
     wait_for,
 )
+from tests.support.startup import with_startup
 
 
 def resources(worker: ManagedProcess) -> tuple[int, int]:
@@ -270,7 +271,7 @@ def test_own_data_and_own_models(
     federation: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, model: str
 ) -> None:
     (tmp_path / "factory.py").write_text(FACTORY)
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setenv("PYTHONPATH", with_startup(tmp_path))
     plan = small(
         n=3,
         rounds=6,

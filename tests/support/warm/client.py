@@ -26,7 +26,8 @@ PROGRAMS = re.compile(
 SCRIPTS = {Path(sys.executable).with_name(name) for name in ("peer", "bootstrap", "simulate")}
 SOAKED_PEER = Path(__file__).parents[2] / "soak" / "one_peer.py"
 READ_AT_START = re.compile(
-    r"PYTHON(?!PATH|SAFEPATH|UNBUF)|LANG|LC_|TZ$|OMP_|HF_(?!HUB_CACHE)|LD_|ATEN_|MKL_CBWR|NPY_"
+    r"PYTHON(?!PATH|SAFEPATH|UNBUF|BREAKPOINT)"
+    r"|LANG|LC_|TZ$|OMP_|HF_(?!HUB_CACHE)|LD_|ATEN_|MKL_CBWR|NPY_"
 )
 """Variables that Python or a library reads once, so that a fork cannot have other values."""
 
@@ -111,12 +112,16 @@ class Client:
                 prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
 
 
+def read_at_start(variables):
+    """Return those of the variables that a fork cannot change."""
+    return {name: value for name, value in variables.items() if READ_AT_START.match(name)}
+
+
 def _fixed(variables):
     """Return what a fork must have in common with its server: variables, and start-up code."""
     folders = filter(None, variables.get("PYTHONPATH", "").split(os.pathsep))
     files = (Path(folder, "sitecustomize.py") for folder in folders)
-    read = {name: value for name, value in variables.items() if READ_AT_START.match(name)}
-    return read, next(filter(Path.exists, files), None)
+    return read_at_start(variables), next(filter(Path.exists, files), None)
 
 
 def _words_for_python(command, variables):

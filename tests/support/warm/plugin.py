@@ -10,7 +10,7 @@ import psutil
 import pytest
 
 from tests.support.startup import with_startup
-from tests.support.warm.client import LONGEST, SERVER, Client, pair, use
+from tests.support.warm.client import LONGEST, SERVER, Client, pair, read_at_start, use
 
 LIBRARIES = [
     "asyncio", "matplotlib.figure", "numpy.random", "pandas", "psutil", "pyarrow.csv",
@@ -50,6 +50,16 @@ def served(libraries):
     with server, ours:
         assert ours.recv(LONGEST) == b"ready"
         yield Client(ours)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _variables_as_before():
+    """A variable that a library leaves behind would make every later command start cold."""
+    before = read_at_start(os.environ)
+    yield
+    for name in read_at_start(os.environ).keys() - before.keys():
+        del os.environ[name]
+    os.environ.update(before)
 
 
 @pytest.fixture(scope="module")
