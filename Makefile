@@ -54,11 +54,9 @@ dev: $(DEV)
 test: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) -m 'not (long or slow or docker or install)'
 
-# The long tests get fresh workers, in which no test of the whole system has started anything.
 rest: $(DEV)
-	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'long and not slow'; code=$$?; \
-	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m 'system or share' --share '$(SHARE)' \
-		&& exit $$code
+	$(BIN)/python -m pytest $(PARALLEL) --warm-starts --share '$(SHARE)' \
+		-m '(long and not slow) or system or share'
 
 share: $(DEV)
 	$(BIN)/python -m pytest $(PARALLEL) --warm-starts -m share --share '$(SHARE)'

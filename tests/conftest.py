@@ -63,6 +63,14 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _no_garbage_of_earlier_files():
+    """The collector runs seldom here, and dead federations slow down forks and lists of tasks."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True, scope="session")
 def _ports_of_its_own() -> None:
     """Keep this worker off the ports of the others: a port is chosen long before it is bound."""

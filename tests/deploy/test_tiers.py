@@ -32,8 +32,7 @@ def test_docker(): pass
 
 def selection_of(target):
     recipe = (ROOT / "Makefile").read_text(encoding="utf-8").partition(f"\n{target}: ")[2]
-    selections = re.findall(r" -m '(.*?)'", recipe.partition("\n\n")[0])
-    return " or ".join(f"({selection})" for selection in selections)
+    return re.search(r"-m '(.*?)'", recipe)[1]
 
 
 def test_the_two_targets_divide_the_recorded_tests_between_them(tmp_path):
