@@ -21,6 +21,7 @@ import re
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
@@ -532,6 +533,7 @@ def _replace_rows(
             writer.append(*((row, choice) if revise is None else revise(row, choice)))
 
 
+@cache
 def _provenance() -> str:
     """Return the comment lines that say what a run was made with."""
     made_with = {"panmesh": panmesh_version(), "python": platform.python_version()}
