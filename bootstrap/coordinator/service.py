@@ -135,6 +135,7 @@ class Coordinator:
         self._ahead = PeersAhead()
         self._pace = Pace(plan)
         self._hurried_for: set[tuple[int, int]] = set()
+        self._peers_with_models: set[int] = set()
         self._changed = asyncio.Event()
         self._waiting = 0
         self._turn = 0
@@ -207,9 +208,15 @@ class Coordinator:
         return Assignment(data_port=port, task=task, **to_wire(pooled, request)), chunks
 
     def _hurry_for(self, index: int, finished: int) -> None:
-        """Hurry to a renewal for a peer that has missed the first one, and so has no usable model.
+        """Hurry to a renewal for a peer that has missed rounds, and may have no usable model.
         The round that is running may be without it."""
-        is_late = finished < self.plan.rounds and (not finished or finished < self.finished - 1)
+        # A late round proves no model: a newcomer begins there. Only a finished renewal does.
+        if self.plan.periods.ends(finished):
+            self._peers_with_models.add(index)
+        elif finished < self.plan.rounds:
+            self._peers_with_models.discard(index)
+        has_missed_rounds = not finished or finished < self.finished - 1
+        is_late = has_missed_rounds and index not in self._peers_with_models
         if is_late and (index, finished) not in self._hurried_for:
             self._hurried_for.add((index, finished))
             self._pace.hurry_to_renewal(self.finished + 2)
