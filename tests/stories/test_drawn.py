@@ -11,7 +11,7 @@ from tests.support.simulator.events import Events
 from tests.support.simulator.promises import Promises, check
 from tests.support.simulator.story import draw
 
-SEEDS = [*range(22), 41, 108, 1017, 2130, 2315, 4015, 855481, 6010731, 954740013]
+SEEDS = [*range(22), 41, 108, 1017, 2130, 2315, 4015, 855481, 6010731, 954740013, 954740486]
 """The last ones have each shown a fault."""
 
 

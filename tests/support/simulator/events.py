@@ -35,7 +35,8 @@ class Events:
         self.widened = set()  # of those whose table has a class more
         self.ended = set()  # of those that were revoked or have left
         self.revoked = set()  # of those among them that the node has taken off its list
-        self.killed = set()  # of those that were killed for good
+        self.killed = set()  # of those that were killed, and were never heard again
+        self._moved_until_restart = {}  # bytes of each host at its start after a kill
         self.restores = defaultdict(int)  # by the machine's name
         self._busy = defaultdict(asyncio.Lock)
 
@@ -81,6 +82,10 @@ class Events:
 
     async def stop(self, machine, event):
         await machine.stop()
+        # A start that ends before its first connection cannot take back the news of a kill.
+        was_silent = machine.host.moved == self._moved_until_restart.get(machine.name)
+        if was_silent and event.seconds is FOR_GOOD:
+            self.killed.add(machine.name)
         await self._start_later(machine, event)
 
     async def kill(self, machine, event):
@@ -88,6 +93,7 @@ class Events:
         if event.seconds is FOR_GOOD:
             self.killed.add(machine.name)
         await self._start_later(machine, event)
+        self._moved_until_restart[machine.name] = machine.host.moved
 
     async def sleep(self, machine, event):
         await machine.sleep(event.seconds)
