@@ -11,6 +11,8 @@ import shlex
 import sys
 from pathlib import Path
 
+from peer.wording import options_in
+
 _ROOT = Path(__file__).parents[1]
 
 
@@ -30,14 +32,23 @@ class PanmeshWarning(UserWarning):
 class _HintedError(PanmeshError):
     """`message` says what is wrong in one line; `hint`, if not empty, what to do about it."""
 
-    def __init__(self, message: str, hint: str = "") -> None:
+    def __init__(
+        self, message: str, hint: str = "", *, option: str | None = None, value: object = None
+    ) -> None:
         super().__init__(message)
         self.message = message
         self.hint = hint
+        if option is None and (mentioned := options_in(message)):
+            _, option, value = mentioned[0]
+        self.option = option
+        self.value = value
 
 
 class UserError(_HintedError):
     """A person's mistake: a flag, a file or a plan that cannot be used.
+
+    `option` names the option at fault, and `value` is the part of its value that is wrong. Each is
+    None where it is not known. By default they are of the first option that the message mentions.
 
     Examples:
         >>> import panmesh

@@ -16,6 +16,7 @@ from peer.base.user_code import HELD
 from peer.data.sources.spec import LISTS, decoded
 from peer.data.tables.rules import FORMS
 from peer.errors import PanmeshWarning, StateError, UserError
+from peer.wording import argument_of, for_python, options_in
 
 _OWN_MODULES = ("peer.", "bootstrap.", "simulations.", "contextlib")
 _RENAMED = {"group": "site"}
@@ -50,7 +51,7 @@ def python_call(arguments: Collection[str]) -> Iterator[list[str]]:
     def warn(record: logging.LogRecord) -> bool:
         if record.levelno != logging.WARNING:
             return True
-        notes.append(in_python_terms(record.getMessage(), arguments))
+        notes.append(in_python_terms(_message_of(record), arguments))
         warnings.warn_explicit(notes[-1], PanmeshWarning, *place)
         return logger.hasHandlers()  # without any, logging would print the note a second time
 
@@ -59,6 +60,10 @@ def python_call(arguments: Collection[str]) -> Iterator[list[str]]:
     try:
         yield notes
     except (UserError, StateError) as error:
+        if argument := argument_of(error.option or "", arguments):
+            if all(named.name != error.option for named in options_in(error.message)):
+                error.message = f"{argument}: " + error.message
+            error.option = argument
         error.message = in_python_terms(error.message, arguments)
         error.hint = in_python_terms(error.hint, arguments)
         if isinstance(error.__context__, BaseExceptionGroup):  # IPython would print it as raw text
@@ -77,6 +82,7 @@ def in_python_terms(text: str, arguments: Collection[str]) -> str:
         >>> in_python_terms("add #omit=id|name, or give --task regression", ["omit", "task"])
         "add omit=['id', 'name'], or give task='regression'"
     """
+    text = for_python(text, arguments)
     if "standardise" in arguments:
         text = _ADVISED_SPEC.sub(r"#\1", text)
     text = _HELD_DATA.sub("data", text)
@@ -118,6 +124,14 @@ def _literal(value: str) -> str:
     if re.fullmatch(r"-?\d+(\.\d+)?", value):
         return value
     return _BOOLEANS.get(value, repr(value))
+
+
+def _message_of(record: logging.LogRecord) -> str:
+    """Return a record's text. That of `warn_once` keeps its options, which formatting drops."""
+    match record.msg, record.args:
+        case "%s", (str(note),):
+            return note
+    return record.getMessage()
 
 
 def _calling_frame() -> FrameType:
