@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +19,8 @@ MODULES = {"pickle", "cPickle", "_pickle", "dill", "cloudpickle", "joblib", "she
 CALLS = {"eval", "exec", "compile", "__import__"}
 METHODS = {"recv_pyobj", "send_pyobj", "read_pickle", "unsafe_load", "full_load", "load_all"}
 LOADS = {("torch", "load"), ("yaml", "load"), ("jit", "load")}
+TO_OWN_WORKERS = ROOT / "simulations/experiments/sites/pickling.py"
+"""It serves the pipes of multiprocessing, which carry pickles in any case."""
 
 
 def dangers(source: str) -> Iterator[str]:
@@ -48,7 +51,17 @@ def dangers(source: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: str(file.relative_to(ROOT)))
 def test_nothing_read_is_run(file: Path) -> None:
-    assert list(dangers(file.read_text(encoding="utf-8"))) == []
+    expected = ["cloudpickle"] if file == TO_OWN_WORKERS else []
+    assert list(dangers(file.read_text(encoding="utf-8"))) == expected
+
+
+def test_only_the_workers_of_sites_load_pickles() -> None:
+    users = [
+        file
+        for file in FILES
+        if re.search(r"\.pickling\b|import .*\bpickling\b", file.read_text(encoding="utf-8"))
+    ]
+    assert users == [TO_OWN_WORKERS.with_name("workers.py")]
 
 
 @pytest.mark.parametrize(

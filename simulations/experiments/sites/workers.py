@@ -16,18 +16,34 @@ from multiprocessing import forkserver
 from types import ModuleType
 from typing import Any, Self
 
-from peer.base.user_code import import_module
+import psutil
+
+from peer.base.logs import warn_once
+from peer.base.user_code import first_line, import_module
 from peer.errors import FederationError
 from simulations.engine.children import ONE_THREAD, deaf_to_ctrl_c, search_path
 from simulations.engine.machine import cores
+from simulations.experiments.sites.pickling import pickled, unpickled
 
 MOST_WORKERS = 8
 """Each holds torch and a copy of the data."""
+_COPIES_IN_A_WORKER = 3
+"""A job arrives as a message, which holds a pickle, which holds the data."""
 _KEEP_FREED_MEMORY = {"MALLOC_MMAP_THRESHOLD_": str(2**25), "MALLOC_TRIM_THRESHOLD_": str(2**27)}
 """For glibc. New pages for each temporary array cost more than the arithmetic on it."""
 _LIBRARIES = "simulations.experiments.sites.libraries"
 _SERVER: Any = forkserver._forkserver
 """multiprocessing has no public way to end its fork server."""
+
+
+class _CannotTravelError(Exception):
+    """The jobs cannot be pickled, or a worker cannot load them."""
+
+
+class _JobError(Exception):
+    """Carries the pickle of what a job has raised, whose class may have no import path."""
+
+    content: bytes
 
 
 class Workers:
@@ -44,20 +60,27 @@ class Workers:
         count = min(cores(), MOST_WORKERS)
         self.in_process = in_process or is_daemon or count == 1
         self._pool = None
+        self._count = count
+        self._modules = modules
         self._others = set(multiprocessing.active_children())
         # A fork server that this program has already is not ours to prepare, or to end.
         self._forks = sys.platform == "linux" and _SERVER._forkserver_pid is None
         if self.in_process:
             return
-        context = multiprocessing.get_context("forkserver" if self._forks else "spawn")
-        self._pool = ProcessPoolExecutor(count, context, _start, (modules,))
+        # The pool starts multiprocessing's resource tracker, which undoes the mask of Ctrl-C.
+        self._pool = self._new_pool()
         with _starting_workers():
-            if self._forks:
-                context.set_forkserver_preload([_LIBRARIES])
-                forkserver.ensure_running()
-                context.set_forkserver_preload(["__main__"])  # as it is by default
-            else:
+            if self._forks and not _start_fork_server():
+                self._forks = False
+                self._pool.shutdown()
+                self._pool = self._new_pool()
+            if not self._forks:
                 self._pool.submit(int)  # a pool starts a process only for a job
+
+    def _new_pool(self) -> ProcessPoolExecutor:
+        context = multiprocessing.get_context("forkserver" if self._forks else "spawn")
+        start_method = multiprocessing.get_start_method(allow_none=True)
+        return ProcessPoolExecutor(self._count, context, _start, (self._modules, start_method))
 
     def __enter__(self) -> Self:
         return self
@@ -78,18 +101,72 @@ class Workers:
     def run(self, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
         """Yield each job's name and result as it finishes.
 
-        Raises what a job raises, and FederationError when a worker dies.
+        Jobs that cannot reach a worker run in this process. Raises what a job raises, and
+        FederationError when a worker dies.
         """
-        if self._pool is None:
-            yield from ((name, job()) for name, job in jobs.items())
-            return
+        left = dict(jobs)
+        if not self.in_process:
+            try:
+                for name, result in self._run_in_workers(jobs):
+                    del left[name]
+                    yield name, result
+            except _CannotTravelError as error:
+                warn_once(f"one core does the work, as it cannot be sent to workers: {error}")
+                self.in_process = True
+        yield from ((name, job()) for name, job in left.items())
+
+    def _run_in_workers(self, jobs: Mapping[str, Callable[[], Any]]) -> Iterator[tuple[str, Any]]:
+        assert self._pool is not None
+        room = psutil.virtual_memory().available // (_COPIES_IN_A_WORKER * self._count)
+        try:
+            # The jobs share their data, so one pickle of all is hardly larger than that of one.
+            content = pickled(dict(jobs), self._modules, room)
+        except Exception as error:
+            raise _CannotTravelError(first_line(error)) from error
+        path = search_path()
+        refusal = None
         try:
             with _starting_workers():
-                names = {self._pool.submit(job): name for name, job in jobs.items()}
+                names = {self._pool.submit(_work, content, name, path): name for name in jobs}
             for future in as_completed(names):
-                yield names[future], future.result()
+                try:
+                    yield names[future], unpickled(future.result())
+                except _CannotTravelError as error:
+                    refusal = error  # the others are awaited, so that no job runs twice
+        except _JobError as error:
+            raise unpickled(error.content) from error.__cause__
         except BrokenExecutor:
             raise FederationError("a worker process died, most likely for lack of memory") from None
+        if refusal is not None:
+            raise refusal
+
+
+def _work(content: bytes, name: str, path: Sequence[str]) -> bytes:
+    """Run one of the pickled jobs in a worker, and return the pickle of its result."""
+    # The program's search path may have grown since this worker began.
+    sys.path.extend(folder for folder in path if folder not in sys.path)
+    try:
+        job = unpickled(content)[name]
+    except (Exception, SystemExit) as error:
+        raise _CannotTravelError(first_line(error)) from None
+    try:
+        return pickled(job())
+    except Exception as error:
+        carrier = _JobError()
+        carrier.content = pickled(error)
+        raise carrier from error
+
+
+def _start_fork_server() -> bool:
+    """Tell whether the fork server has started. A long TMPDIR leaves no room for its socket."""
+    forkserver.set_forkserver_preload([_LIBRARIES])
+    try:
+        forkserver.ensure_running()
+    except OSError:
+        return False
+    finally:
+        forkserver.set_forkserver_preload(["__main__"])  # as it is by default
+    return True
 
 
 def _close_ends_of_workers(pool: Any) -> None:
@@ -134,7 +211,9 @@ def _without_program() -> Iterator[None]:
         sys.path = path
 
 
-def _start(modules: Sequence[str]) -> None:
+def _start(modules: Sequence[str], start_method: str | None) -> None:
+    # A DataLoader starts its own workers as it would in the program.
+    multiprocessing.set_start_method(start_method, force=True)
     logging.disable(logging.WARNING)  # the command has warned of plan and data already
     threading.Thread(target=_follow_parent, daemon=True).start()
     for module in modules:

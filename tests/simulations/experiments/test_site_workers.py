@@ -1,9 +1,14 @@
-"""The workers of `simulate sites` end, however much is on its way to them."""
+"""The workers of `simulate sites` run a program's own code, and end however much is on its way."""
 
+import os
 import subprocess
 import sys
 
+import numpy as np
 import pytest
+import torch
+
+from simulations.experiments.sites.pickling import pickled, unpickled
 
 PROGRAM = """
 from functools import partial
@@ -29,3 +34,68 @@ def test_large_jobs_that_wait_hold_up_no_end(ending, told):
     command = [sys.executable, "-c", PROGRAM.format(last=last)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert told in done.stderr.splitlines()[-1]
+
+
+WITHOUT_GUARD = """
+import os, sys, threading, types
+from simulations.experiments.sites import workers
+import beside
+
+workers.cores = lambda: 2
+beside.WIDTH = 64
+top = os.getpid()
+
+class Mine(Exception):
+    pass
+
+def late():
+    import imported_late
+    return imported_late.WIDTH
+
+def fail():
+    raise Mine
+
+sys.modules["no_file"] = no_file = types.ModuleType("no_file")
+lock = threading.Lock()
+with workers.Workers([]) as pool:
+    jobs = {"pid": lambda: os.getpid(), "own": Mine, "set": beside.width, "late": late}
+    found = dict(pool.run(jobs))
+    print(found["pid"] != top, type(found["own"]) is Mine, found["set"], found["late"])
+    try:
+        dict(pool.run({"fail": fail}))
+    except Mine:
+        print("raised")
+    held = globals()[sys.argv[1]]
+    print(dict(pool.run({"a": lambda: held and os.getpid() == top, "b": int})))
+"""
+
+
+@pytest.mark.parametrize(
+    ("held", "temporary"), [("lock", "t"), ("no_file", "t" * 110)], ids=["lock", "long TMPDIR"]
+)
+def test_a_script_without_a_guard_sends_its_code_or_runs_it_itself(tmp_path, held, temporary):
+    (tmp_path / "script.py").write_text(WITHOUT_GUARD)
+    (tmp_path / "beside.py").write_text("WIDTH = 1\ndef width(): return WIDTH")
+    (tmp_path / "imported_late.py").write_text("WIDTH = 2")
+    elsewhere = tmp_path / temporary
+    elsewhere.mkdir()
+    command = [sys.executable, tmp_path / "script.py", held]
+    variables = os.environ | {"TMPDIR": str(elsewhere)}
+    done = subprocess.run(
+        command, capture_output=True, text=True, cwd=elsewhere, env=variables, check=False
+    )
+    assert done.stdout == "True True 64 2\nraised\n{'a': True, 'b': 0}\n", done.stderr
+    assert "one core does the work" in done.stderr
+
+
+def test_the_rows_of_a_tensor_are_sent_once():
+    x = torch.randn(100, 500)
+    content = pickled(list(x))
+    assert len(content) < 2 * x.nbytes
+    assert torch.equal(torch.stack(unpickled(content)), x)
+
+
+@pytest.mark.parametrize("data", [np.broadcast_to(0.0, 10**12), torch.zeros(1000)])
+def test_data_without_room_are_not_sent(data):
+    with pytest.raises(MemoryError, match="no room"):
+        pickled(data, most_bytes=1000)
