@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -75,6 +75,13 @@ def bench(
     trees: Annotated[
         bool, typer.Option("--trees", help="Instead, compare the common trees with LightGBM.")
     ] = False,
+    own_module: Annotated[
+        bool,
+        typer.Option(
+            "--own-module",
+            help="Instead, compare simulate_sites on a 1-D CNN with a plain loop of FedAvg.",
+        ),
+    ] = False,
     relay: Annotated[
         bool, typer.Option("--relay", help="Instead, compare relayed with direct throughput.")
     ] = False,
@@ -117,11 +124,9 @@ def bench(
     modes = {
         "--tables": tables, "--relay": relay, "--images": images, "--large": large,
         "--ray": cluster.ray, "--live": live, "--whole": whole, "--sites": sites or label or site,
-        "--profile": profile, "--trees": trees,
+        "--profile": profile, "--trees": trees, "--own-module": own_module,
     }  # fmt: skip
-    asked = [flag for flag, given in modes.items() if given not in (None, False)]
-    if len(asked) > 1:
-        print(f"warning: measures {asked[0]} alone, not {asked[1]}", file=sys.stderr)
+    asked = _asked_modes(modes)
     if tables:
         rows = table_speed.run_tables(table_speed.SHAPES, repeats=repeats)
         print(table_speed.reading_table(_recorded(rows, table)))
@@ -147,6 +152,8 @@ def bench(
         names = _built_in(models)
         shares = _measured(lambda: {name: operations.shares_of(name) for name in names}, table)
         print(operations.shares_text(shares))
+    elif own_module:
+        _bench_module(repeats, table)
     elif trees:
         print(trees_table(_recorded(run_trees(), table)))
     else:
@@ -154,6 +161,14 @@ def bench(
             models, sizes, precisions,
             repeats=repeats, workers=workers, device=device, table=table, rules=rules,
         )  # fmt: skip
+
+
+def _asked_modes(modes: Mapping[str, object]) -> list[str]:
+    """Return the flags that are given, and warn if there are several."""
+    asked = [flag for flag, given in modes.items() if given not in (None, False)]
+    if len(asked) > 1:
+        print(f"warning: measures {asked[0]} alone, not {asked[1]}", file=sys.stderr)
+    return asked
 
 
 def _measured(measure: Callable[[], Result], file: Path | None) -> Result:
@@ -182,6 +197,12 @@ def _bench_images(images: int, models: list[str], table: Path | None) -> None:
 
     for row in _recorded(peer_needs.measure_images(images, models), table):
         print(peer_needs.images_line(row), flush=True)
+
+
+def _bench_module(repeats: int, table: Path | None) -> None:
+    from simulations.experiments.bench.module_speed import module_line, run_module
+
+    print(module_line(_measured(partial(run_module, repeats=repeats), table)))
 
 
 def _bench_engine(

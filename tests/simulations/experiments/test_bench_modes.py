@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from peer.errors import UserError
 from peer.plan import Plan
 from simulations.cli.main import app
-from simulations.experiments.bench import operations
+from simulations.experiments.bench import module_speed, operations
 from simulations.experiments.bench.live_speed import PARTS
 
 
@@ -68,3 +68,10 @@ def test_the_profile_tells_convolutions_from_products(
     assert min(found["cnn"].values()) > 0
     assert sum(found["cnn"].values()) == pytest.approx(1)
     assert said.startswith("mlp: convolutions 0 %")
+
+
+def test_an_own_module_beside_a_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for size in ("SITES", "ROUNDS", "STEPS"):
+        monkeypatch.setattr(module_speed, size, 3)
+    found, said = bench(tmp_path, "--own-module")
+    assert f"{found['auto_s'] / found['loop_s']:.2f} times as long" in said
