@@ -10,6 +10,7 @@ import random
 import signal
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -144,6 +145,17 @@ def _clock(request: pytest.FixtureRequest) -> Iterator[None]:
     else:
         with CLOCK.running():
             yield
+
+
+@pytest.fixture
+def gpu() -> Iterator[None]:
+    """Let "cuda" be this machine's GPU, or else a stand-in."""
+    import torch
+
+    from tests.support.gpu import stand_in_gpu
+
+    with nullcontext() if torch.cuda.is_available() else stand_in_gpu():
+        yield
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from peer.errors import UserError
 
 
 def resolved_device(name: str) -> str:
-    """Return a device's name; for auto, cuda where torch finds a GPU, else cpu."""
-    return name if name != "auto" else "cuda" if torch.cuda.device_count() else "cpu"
+    """Return a device's name; for auto, cuda where torch can use a GPU, else cpu."""
+    return name if name != "auto" else "cuda" if torch.cuda.is_available() else "cpu"
 
 
 def find_device(name: str) -> torch.device:
@@ -22,12 +22,30 @@ def find_device(name: str) -> torch.device:
     try:
         device = torch.device(resolved_device(name))
     except RuntimeError:
-        raise UserError(f"there is no device {name!r}", "use cpu or cuda") from None
+        raise UserError(
+            f"there is no device {name!r}", "use cpu or cuda", option="device"
+        ) from None
     if device.type not in ("cpu", "cuda"):
-        raise UserError(f"the device {name!r} is not supported", "use cpu or cuda")
-    if device.type == "cuda" and (device.index or 0) >= torch.cuda.device_count():
-        raise UserError(f"the device {name} is not there: torch finds no such GPU", "use cpu")
+        raise UserError(f"the device {name!r} is not supported", "use cpu or cuda", option="device")
     if device.type == "cuda":
+        _check_gpu(device)
         torch.backends.cuda.matmul.allow_tf32 = False
         torch.backends.cudnn.allow_tf32 = False
     return device
+
+
+def _check_gpu(device: torch.device) -> None:
+    """Raise UserError, with the reason, unless torch can use this GPU."""
+    # The count also has the cards whose driver is too old.
+    is_counted = (device.index or 0) < torch.cuda.device_count()
+    if is_counted and torch.cuda.is_available():
+        return
+    reason = "torch finds no such GPU"
+    hint = "use cpu"
+    if is_counted:
+        reason = "CUDA cannot use the GPU, whose driver may be too old for this torch"
+        hint += ", or update the driver"
+    elif not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
+        reason = "this torch was built without CUDA"
+        hint += ", or install torch's build for CUDA"
+    raise UserError(f"the device {device} is not there: {reason}", hint, option="device")

@@ -114,7 +114,7 @@ def test_a_test_that_hangs_ends_and_fails(tmp_path: Path, hang: str, workers: in
     [
         ("def test_it(): pytest.importorskip('no_such_package')", False),
         ("pytest.importorskip('no_such_package')", False),
-        ("def test_it(): pytest.skip('torch finds no GPU here')", True),
+        ("def test_it(): pytest.skip('nothing can be mounted here')", True),
     ],
 )
 def test_a_skip_for_what_can_be_installed_fails(tmp_path: Path, source: str, passes: bool) -> None:

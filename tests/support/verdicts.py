@@ -19,7 +19,7 @@ import pytest
 
 GRACE_SECONDS = 60.0
 """How long an overdue test may take to clean up, at most as long as its timeout."""
-NOT_INSTALLABLE = re.compile(r"no GPU|can be mounted")
+NOT_INSTALLABLE = re.compile(r"can be mounted")
 """Reasons for a skip that no package removes."""
 
 _STDERR = pytest.StashKey[int]()

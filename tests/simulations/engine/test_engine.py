@@ -34,7 +34,7 @@ from tests.support.notes import said
 HERE = 0
 """Workers: none but this process."""
 
-GPU = pytest.mark.skipif(not torch.cuda.is_available(), reason="torch finds no GPU here")
+GPU = pytest.mark.usefixtures("gpu")
 
 
 def make_plan(**changes: Any) -> Plan:
@@ -94,6 +94,7 @@ def test_built_in_models_agree_with_the_device(model: str, tolerance: float) -> 
 
 
 @GPU
+@needs_fashion
 @pytest.mark.parametrize(("model", "tolerance"), [("mlp", 1e-4), ("lenet", 3e-3), ("cnn", 3e-3)])
 def test_built_in_models_on_a_gpu_agree_with_the_cpu(model: str, tolerance: float) -> None:
     plan = make_plan(

@@ -7,7 +7,6 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import pytest
-import torch
 
 from peer.errors import UserError
 from peer.learning.learner import Entry, Manifest, Scores, Vector
@@ -183,7 +182,7 @@ def test_the_engine_and_learners_agree(method: str, fraction: float) -> None:
         assert np.array_equal(exact.models, reference.models)
 
 
-@pytest.mark.skipif(not torch.cuda.is_available(), reason="torch finds no GPU here")
+@pytest.mark.usefixtures("gpu")
 def test_the_engine_on_a_gpu_and_learners_agree() -> None:
     plan = small_plan()
     reference = CentralPopulation(plan, "ifca", LearnerClients(make_learners(plan)))

@@ -302,5 +302,5 @@ def test_what_cannot_be_trained_on_is_one_line(mine, make, cause):
 def test_the_device_auto_is_a_gpu_where_there_is_one(mine, monkeypatch, model):
     assert prepare(plan(model=model), 0, data=DATA, device="auto")[0].samples == 85
     for gpus, wanted in ((0, "cpu"), (1, "cuda")):
-        monkeypatch.setattr(torch.cuda, "device_count", lambda gpus=gpus: gpus)
+        monkeypatch.setattr(torch.cuda, "is_available", lambda gpus=gpus: gpus > 0)
         assert resolved_device("auto") == wanted

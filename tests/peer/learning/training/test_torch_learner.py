@@ -285,8 +285,7 @@ def test_modules_that_do_not_fit(module: nn.Module, message: str) -> None:
         TorchLearner(module, make_data(), make_plan(), 0)
 
 
-def test_products_on_a_gpu_are_in_float32(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
+def test_products_on_a_gpu_are_in_float32(gpu: None) -> None:
     with torch.backends.cudnn.flags(allow_tf32=True):  # as it was, behind the test
         torch.backends.cuda.matmul.allow_tf32 = True
         assert find_device("cpu") == torch.device("cpu")
