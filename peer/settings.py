@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal, Self
 
 from pydantic import (
     Field,
+    PrivateAttr,
     SecretStr,
     ValidationError,
     field_serializer,
@@ -38,6 +39,7 @@ from peer.base.files.user_files import (
     text_of,
     user_text,
 )
+from peer.base.sources import Sources, is_object
 from peer.errors import UserError
 from peer.network.security.ticket import Ticket, is_ticket, ticket_text
 from peer.network.wire.address import (
@@ -58,10 +60,14 @@ if TYPE_CHECKING:
 
 ANY_MEMBER = "any"
 """The value of `members` that lifts that floor."""
+_SOURCES = {"data": "data", "model": "model", "task": "task", "train": "step"}
+"""The settings that may be objects, and their names in `Sources`."""
 
 
 class PeerSettings(BaseSettings):
     """Settings of one `peer` process.
+
+    A program may give `data`, `model`, `task` and `train` as objects, as in `run`.
 
     Examples:
         >>> from panmesh import PeerSettings
@@ -142,6 +148,9 @@ class PeerSettings(BaseSettings):
     task: str | None = Field(
         default=None, description="module:name of the task, for plans with task.kind = custom"
     )
+    train: str | None = Field(
+        default=None, description="module:function of a training step of your own"
+    )
     imports: Annotated[list[str], NoDecode] = Field(
         default=[], description="modules with methods or metrics of your own; separated by commas"
     )
@@ -195,6 +204,26 @@ class PeerSettings(BaseSettings):
         description="whether the finished process waits for SIGTERM, so that a supervisor does "
         "not restart it",
     )
+
+    _objects: Sources = PrivateAttr(default_factory=Sources)
+
+    def __init__(self, *, sources: Sources | None = None, **values: Any) -> None:
+        """Keep the objects among the `values` or in `sources`; their settings get their texts."""
+        sources = sources or Sources()
+        for name, part in _SOURCES.items():
+            given = values.get(name)
+            if is_object(given) and not isinstance(given, Path):
+                sources = sources.changed(**{part: given})
+            if text := getattr(sources.texts, part):
+                values[name] = text
+        super().__init__(**values)
+        self._objects = sources
+
+    @property
+    def sources(self) -> Sources:
+        """The data, model, task and training step, as objects where they were given so."""
+        texts = {part: getattr(self, name) for name, part in _SOURCES.items()}
+        return self._objects.changed(**texts)
 
     @model_validator(mode="before")
     @classmethod

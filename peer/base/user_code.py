@@ -5,15 +5,12 @@ Import paths come only from a command line or a local file: a plan cannot carry 
 
 from __future__ import annotations
 
-import copy
 import importlib
 import inspect
 import sys
-import uuid
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -21,10 +18,9 @@ from typing import Any
 from peer.errors import PanmeshError, UserError
 
 HELD = "python-object:"
-"""Begins the path of a callable that has no import path, and that only this process holds."""
+"""Begins the stored name of an object without an import path, which only its program holds."""
 BARE = "()"
 """Ends the path of a model's factory that is called without arguments."""
-_held: dict[str, Callable[..., Any]] = {}
 
 
 @contextmanager
@@ -54,16 +50,7 @@ def import_callable(path: str, what: str) -> Callable[..., Any]:
     Raises UserError when the text is not of that form, the module cannot be imported, or it has no
     such callable.
     """
-    if path in _held:
-        return _held[path]
-    is_of_program = path.startswith("__main__:")
-    if path.startswith(HELD) or (
-        is_of_program and not hasattr(sys.modules["__main__"], path.partition(":")[2])
-    ):
-        raise UserError(
-            f"{what}: it was defined in another Python program",
-            f"give it again, or put it into a file and name it: --{what} MODULE:NAME",
-        )
+    check_importable(path, what)
     module_name, _, name = path.partition(":")
     if not module_name or not name.isidentifier():
         raise UserError(f"{what}: {path!r} is not an import path", "write it as module:function")
@@ -75,19 +62,16 @@ def import_callable(path: str, what: str) -> Callable[..., Any]:
     return function  # type: ignore[no-any-return]
 
 
-def hold(function: Callable[..., Any], name: str) -> str:
-    """Return a path by which `import_callable` finds a function, until its `release`.
-
-    No path comes twice, so that neither a cache nor a stored one can lead to another object.
-    """
-    path = f"{HELD}{name}_{uuid.uuid4().hex[:12]}"
-    _held[path] = function
-    return path
-
-
-def release(path: str) -> None:
-    """Forget what `hold` has kept."""
-    del _held[path]
+def check_importable(path: str, what: str) -> None:
+    """Raise UserError if a stored path names an object that only another program had."""
+    is_of_program = path.startswith("__main__:")
+    if path.startswith(HELD) or (
+        is_of_program and not hasattr(sys.modules["__main__"], path.partition(":")[2])
+    ):
+        raise UserError(
+            f"{what}: it was defined in another Python program",
+            f"give it again, or put it into a file and name it: --{what} MODULE:NAME",
+        )
 
 
 def takes(function: Callable[..., Any], count: int) -> bool:
@@ -99,36 +83,6 @@ def takes(function: Callable[..., Any], count: int) -> bool:
     except ValueError:  # it has no signature, so only a call can tell
         pass
     return True
-
-
-def factory_path(model: Any) -> str:
-    """Return the path of a callable that returns a module: its import path, if it has one.
-
-    It will be called without arguments if it can be, and otherwise with the shape of one input and
-    the number of outputs. A module stands for its copies. Raises UserError for anything else.
-    """
-    torch = sys.modules.get("torch")
-    if torch is not None and isinstance(model, torch.nn.Module):
-        with user_code_errors("model: the module cannot be copied", "give its class"):
-            model = partial(copy.deepcopy, copy.deepcopy(model))
-    if not callable(model):
-        raise UserError(
-            f"model cannot be of type {type(model).__name__}",
-            "give a class or a function that returns a torch module",
-        )
-    if not (takes(model, 0) or takes(model, 2)):
-        raise UserError(
-            f"model needs the arguments {inspect.signature(model)}",
-            "give a callable of no arguments, such as lambda: Net(64), or of (shape, outputs)",
-        )
-    module = getattr(model, "__module__", "")
-    name = getattr(model, "__qualname__", "")
-    if getattr(sys.modules.get(module), name, None) is model:
-        path = f"{module}:{name}"
-    else:
-        known = [path for path, held in _held.copy().items() if held is model]
-        path = known[0] if known else hold(model, "model")
-    return path + BARE * takes(model, 0)
 
 
 def import_module(name: str, what: str) -> ModuleType:

@@ -40,6 +40,7 @@ _HELP = {
         "--model MODEL": "The plan's pretrained model as hf:NAME (may download it) or hf:FOLDER; "
         "or MODULE:FUNCTION that makes a custom one.",
         "--task MODULE:NAME": "Loss and metrics of a custom task.",
+        "--train MODULE:FUNCTION": "Your own training step: step(module, batches, t).",
         "--import MODULE": "Module with methods or metrics of your own; repeatable.",
         "--device": "Where to train: cpu, cuda or auto.",
         "--threads": "Threads of one training step.",

@@ -53,8 +53,9 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
     if len(labels) == len(plan.table.labels) and not is_by_place:
         labels = plan.table.labels  # the site may have a heading of its own for the label
     shared = card_for_others(replace(learned.card, labels=labels), with_folder=True)
+    shared = replace(shared, code=learned.card.code)  # which no file holds
     card = replace(shared, factory=learned.card.factory)  # only to build the network here
-    blank = rebuild(card)
+    blank = rebuild(card, device=learned.device)
     model, tensors = blank.initial(), local_state(blank) | frozen_tensors(blank)
     remark = ""
     if (common := _from_sums(learned, state, plan)) is not None:
@@ -77,7 +78,7 @@ def common_model(learned: LearnedModel, state: Path) -> tuple[LearnedModel, str]
         risk = "a network can reveal rows that it was trained on"
     tensors |= blank.manifest.unflatten(model)
     said = _private(plan) if plan.has_noise else f"it has no noise, and is not private: {risk}"
-    found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t)
+    found = model_of_tensors(card, tensors, checkpoint.plan, checkpoint.t, device=learned.device)
     found.card = shared
     if shared.base is not None and shared.base.folder is not None:
         remark += f"; it names the folder of its pretrained model, {shared.base.folder}"
@@ -115,7 +116,7 @@ def _from_sums(learned: LearnedModel, state: Path, plan: Plan) -> Common | None:
 
 
 def _outputs(learned: LearnedModel) -> int:
-    return output_count(task_of(learned.card.task), learned.card.schema.classes)
+    return output_count(task_of(learned.card.sources.task), learned.card.schema.classes)
 
 
 def _directory_of(learned: LearnedModel, state: Path) -> Path:

@@ -52,7 +52,9 @@ class HeldOut(NamedTuple):
     columns: dict[str, Array] | None = None
 
 
-def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, Any]:
+def held_out(
+    state: Path | str, data: Path | str | None = None, *, device: str = "cpu"
+) -> tuple[Any, Any]:
     """Return the rows that a peer has never trained on, and their labels, for scikit-learn.
 
     The rows are a pandas data frame [m, columns] with the names, order and units of the site's own
@@ -61,6 +63,7 @@ def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, An
 
     `data` is what `--data` takes; by default, the data that the peer was last started with. Rows
     that were added or changed since the peer read them are left out. The peer may be running.
+    `device` is that of `load_model`.
 
     Raises UserError without pandas, without a model, for other data than a table, and when the
     table has none of the held-out rows.
@@ -77,7 +80,7 @@ def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, An
     except ImportError:
         raise UserError("held_out returns a data frame of pandas", "pip install pandas") from None
     folder = model_directory(user_path(state))
-    model = load_model(folder)
+    model = load_model(folder, device=device)
     card = model.card
     if data is None and Remembered.of(folder).data is None and stored_sides(folder) is not None:
         raise UserError(f"{folder} does not remember its data", 'name them with data="FILE"')
@@ -87,7 +90,7 @@ def held_out(state: Path | str, data: Path | str | None = None) -> tuple[Any, An
     if found.gone:
         warn_once(f"{found.gone:,} of the held-out rows are no longer in the table")
     rows = found.site.test
-    if task_of(card.task).targets == "classes":
+    if task_of(card.sources.task).targets == "classes":
         labels = class_labels(card)[found.dataset.test_y]
     else:
         labels = found.site.labels.values[rows, 0]
@@ -107,10 +110,18 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
         )
     if (spec := data or Remembered.of(folder).data) is None:
         raise UserError(f"{folder} does not remember its data", "name them with --data")
+    sources = card.sources.changed(data=spec)
+    if card.base is not None:
+        sources = sources.changed(model=f"hf:{card.base.folder or card.base.name}")
     local = read_data(
-        spec, read_plan(folder), task_of(card.task).targets, index=model.checkpoint.index,
-        card=card, model=f"hf:{card.base.folder or card.base.name}" if card.base else None,
-    )  # fmt: skip
+        spec,
+        read_plan(folder),
+        task_of(sources.task).targets,
+        index=model.checkpoint.index,
+        card=card,
+        sources=sources,
+        device=model.device,
+    )
     fresh = local.dataset()
     keys = np.concatenate([hashes(fresh.train_x), hashes(fresh.test_x)])
     # The peer's own rule sorts the samples to their sides, and carries their places along.

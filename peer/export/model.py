@@ -24,7 +24,8 @@ from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import user_path, write_output
 from peer.base.logs import collected_warnings
 from peer.base.progress import counted
-from peer.base.user_code import BARE, factory_path, user_code_errors
+from peer.base.sources import is_object
+from peer.base.user_code import BARE, HELD, check_importable, user_code_errors
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.rules import FORMS
@@ -33,6 +34,7 @@ from peer.errors import PanmeshWarning, UserError
 from peer.export import programs
 from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
+from peer.export.own_code import pickled_code, with_code
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs, without_tensors
 from peer.export.printing import beside_network, described, digits_for, prediction_cells
 from peer.export.programs import first_line
@@ -52,7 +54,7 @@ from peer.learning.learner import (
 )
 from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import TASK_METRICS
-from peer.learning.training.tasks import task_of
+from peer.learning.training.tasks import Task, task_of
 from peer.plan.catalog import HUB, LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
 from peer.storage.generations import model_directory, warn_if_unfinished
@@ -78,7 +80,9 @@ class LearnedModel:
     Threads may share it, and pickle, joblib and `copy.deepcopy` give a model with the same answers.
     """
 
-    def __init__(self, learner: Learner, card: ModelCard, checkpoint: Checkpoint) -> None:
+    def __init__(
+        self, learner: Learner, card: ModelCard, checkpoint: Checkpoint, device: str = "cpu"
+    ) -> None:
         own, dialect = own_encoding_in(checkpoint.local), card.dialect
         if own is not None and dialect is not None:
             # A restart may have put newer rules on the card than this model was trained with.
@@ -88,6 +92,7 @@ class LearnedModel:
             checked_threshold(card.threshold, card)
         self.card = replace(card, own=own, dialect=dialect)
         self.checkpoint = checkpoint
+        self.device = device
         self._learner = learner
         # A learner loads each network's weights into one module, so it serves one call at a time.
         self._lock = threading.RLock() if card.base is None else _BASES
@@ -105,6 +110,9 @@ class LearnedModel:
             "index": checkpoint.index,
             "frozen": manifest.frozen_digest,
             "is_made_alone": self.is_made_alone,
+            "code": pickled_code(self.card),
+            # The machine that loads the pickle may have no GPU.
+            "device": "cpu" if self.device == "cpu" else "auto",
         }
         return _unpickled, (tensors, export_marks(self.card, checkpoint.plan, checkpoint.t), facts)
 
@@ -117,7 +125,7 @@ class LearnedModel:
         if threshold is None:
             return self
         card = replace(self.card, threshold=checked_threshold(threshold, self.card))
-        chosen = LearnedModel(self._learner, card, self.checkpoint)
+        chosen = LearnedModel(self._learner, card, self.checkpoint, self.device)
         chosen._lock = self._lock
         return chosen
 
@@ -263,7 +271,7 @@ class LearnedModel:
         if self.card.task == LANGUAGE_MODEL:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         with user_code_errors("the task's scores failed"):
-            return task_of(self.card.task).scores(outputs, self.card.target)
+            return task_of(self.card.sources.task).scores(outputs, self.card.target)
 
     def interval(self, inputs: Any, level: float = LEVEL) -> npt.NDArray[Any]:
         """Return the lower and upper bound [m, 2] of a regression's label, in its unit, for inputs
@@ -420,9 +428,10 @@ def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:
 def load_model(
     state: Path | str,
     *,
-    task: str | None = None,
+    task: str | Task | type[Task] | None = None,
     model: str | Callable[..., Any] | None = None,
     threshold: float | None = None,
+    device: str = "cpu",
 ) -> LearnedModel:
     """Return the model that a state directory has in use, or that of a safetensors export.
 
@@ -431,6 +440,9 @@ def load_model(
     to allow its download. For a network of your own, it is the class or function that made it,
     which an export cannot be loaded without. Of two classes, the second one is the answer from the
     probability `threshold` on, which replaces the one that an export has stored.
+
+    A `task` of your own may be given as its object or class. The network computes on `device`,
+    which is cpu, cuda or auto.
 
     Raises UserError when there is no model or the threshold does not fit it, and StateError when
     the model is damaged.
@@ -443,22 +455,23 @@ def load_model(
         (5, 2)
     """
     with in_python_terms():
-        return read_model(state, task=task, model=model, threshold=threshold)
+        return read_model(state, task=task, model=model, threshold=threshold, device=device)
 
 
 def read_model(
     state: Path | str,
     *,
-    task: str | None = None,
+    task: str | Task | type[Task] | None = None,
     model: str | Callable[..., Any] | None = None,
     threshold: float | None = None,
+    device: str = "cpu",
 ) -> LearnedModel:
     """Do what `load_model` does for a command, whose errors name its flags."""
     from peer.learning.build import rebuild
 
     state = user_path(state)
     if state.is_file():
-        return _load_export(state, task, model).with_threshold(threshold)
+        return _load_export(state, task, model, device).with_threshold(threshold)
     state = model_directory(state, says_so=True)
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
@@ -483,8 +496,8 @@ def read_model(
         raise UserError(
             f"{state / MODEL_CARD} does not say what the model is: {first_line(error)}"
         ) from None
-    card = _with_model(card, model)
-    learner = rebuild(card, checkpoint.local)
+    card = _with_task(_with_model(with_code(card), model), task)
+    learner = rebuild(card, checkpoint.local, device)
     follow_layout(learner, checkpoint)
     checkpoint = completed(checkpoint, learner)
     if personal := {entry.name for entry in learner.manifest.entries} & checkpoint.local.keys():
@@ -497,7 +510,7 @@ def read_model(
     if not fits:
         raise UserError(f"the model of {state} has changed: its factory makes another layout now")
     checkpoint.check_frozen(learner.manifest, state)
-    learned = LearnedModel(learner, card, checkpoint)
+    learned = LearnedModel(learner, card, checkpoint, device)
     if not learned.is_made_alone:
         warn_if_unfinished(state, checkpoint.t)
     return learned.with_threshold(threshold)
@@ -509,7 +522,8 @@ def _with_model(card: ModelCard, model: str | Callable[..., Any] | None) -> Mode
     if model is not None and not isinstance(model, str):
         if card.factory is None:
             raise UserError("this model has no network of your own", "leave out the argument model")
-        return replace(card, factory=factory_path(model))
+        code = card.sources.changed(model=model)
+        return replace(card, factory=code.texts.model, code=code)
     if card.factory is not None and _names_factory(model):
         # The same class in another place is called as it was.
         path = str(model).removesuffix(BARE) + BARE * card.factory.endswith(BARE)
@@ -519,21 +533,35 @@ def _with_model(card: ModelCard, model: str | Callable[..., Any] | None) -> Mode
     return replace(card, base=Base.of_card(card.base, model).card)
 
 
+def _with_task(card: ModelCard, task: object) -> ModelCard:
+    """Return the card with the caller's own `task`. An import path replaces only a task that had
+    none outside its program. Raises UserError."""
+    if is_object(task):
+        if card.task in TASK_METRICS:
+            raise UserError(f"this model has the task {card.task}", "leave out the argument task")
+    elif task is None or task in TASK_METRICS or not card.task.startswith((HELD, "__main__:")):
+        return card
+    code = card.sources.changed(task=task)
+    return replace(card, task=str(code.texts.task), code=code)
+
+
 def _names_factory(model: object) -> bool:
     return model is not None and not (isinstance(model, str) and model.startswith(HUB))
 
 
 def _load_export(
-    path: Path, task: str | None, model: str | Callable[..., Any] | None
+    path: Path, task: object, model: str | Callable[..., Any] | None, device: str
 ) -> LearnedModel:
     try:
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
             arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
-        card = read_card(metadata["card"], path)
+        card = _with_task(read_card(metadata["card"], path), task)
         # An export may come from anybody, so it must not choose what is imported.
         lacks_factory = card.factory is not None and not _names_factory(model)
-        if lacks_factory or card.task not in (*TASK_METRICS, task):
+        if card.task.startswith(HELD) and not is_object(task):
+            check_importable(card.task, "task")
+        if lacks_factory or card.sources.task not in (*TASK_METRICS, task):
             raise UserError(
                 f"{path} names code of its own, which a file may not run",
                 "use the state directory, or give its class to load_model as the argument model"
@@ -541,7 +569,13 @@ def _load_export(
                 else f"if you trust it: peer predict --task {card.task!r}",
             )
         build = model_of_tensors if card.factory is None else _own_model_of_tensors
-        return build(_with_model(card, model), arrays, metadata["plan"], int(metadata["round"]))
+        return build(
+            _with_model(card, model),
+            arrays,
+            metadata["plan"],
+            int(metadata["round"]),
+            device=device,
+        )
     except (OSError, SafetensorError, KeyError, TypeError, ValueError):
         hint = "give one, or a state directory"
         if opener := _OPENERS.get(path.suffix):
@@ -549,11 +583,13 @@ def _load_export(
         raise UserError(f"{path} is not a safetensors file of peer export", hint) from None
 
 
-def _own_model_of_tensors(card: ModelCard, tensors: LocalState, plan: str, t: int) -> LearnedModel:
+def _own_model_of_tensors(
+    card: ModelCard, tensors: LocalState, plan: str, t: int, *, device: str
+) -> LearnedModel:
     """Return the `model_of_tensors` of a factory that the caller has chosen. Raises UserError
     unless it has all of these tensors: its frozen weights come from the factory."""
     with suppress(ValueError):
-        learned = model_of_tensors(card, tensors, plan, t)
+        learned = model_of_tensors(card, tensors, plan, t, device=device)
         frozen = frozen_tensors(learned._learner)
         if learned.arrays.keys() == tensors.keys() and all(
             np.array_equal(weights, tensors[name]) for name, weights in frozen.items()
@@ -566,7 +602,13 @@ def _own_model_of_tensors(card: ModelCard, tensors: LocalState, plan: str, t: in
 
 
 def model_of_tensors(
-    card: ModelCard, tensors: LocalState, plan: str, t: int, *, with_frozen: bool = False
+    card: ModelCard,
+    tensors: LocalState,
+    plan: str,
+    t: int,
+    *,
+    with_frozen: bool = False,
+    device: str = "cpu",
 ) -> LearnedModel:
     """Return the model of its named tensors, made in round t of the plan of a digest.
     `with_frozen`: its frozen weights are those among the tensors, not those that its factory makes.
@@ -575,24 +617,29 @@ def model_of_tensors(
     """
     from peer.learning.build import rebuild
 
-    learner = rebuild(card, tensors)
+    learner = rebuild(card, tensors, device)
     follow_layout(learner, None, asked=with_frozen)
     model = take_tensors(learner, tensors)
     checkpoint = Checkpoint(plan, 0, t, model, model, {}, {}, local=local_state(learner))
-    return LearnedModel(learner, card, checkpoint)
+    return LearnedModel(learner, card, checkpoint, device)
 
 
 def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> LearnedModel:
     """Return the model of `LearnedModel.__reduce__`. Stored pickles name this function and give it
     these arguments. Raises UserError when the model's own code makes another model now."""
-    card = read_card(marks["card"], Path("the pickle"))
+    card = with_code(read_card(marks["card"], Path("the pickle")), facts.get("code"))
     changed = UserError(
         "the pickled model does not fit what its factory makes now",
         "restore the factory's code and its frozen weights as they were",
     )
     try:
         model = model_of_tensors(
-            card, load(tensors), marks["plan"], int(marks["round"]), with_frozen=not facts["frozen"]
+            card,
+            load(tensors),
+            marks["plan"],
+            int(marks["round"]),
+            with_frozen=not facts["frozen"],
+            device=facts.get("device", "cpu"),
         )
     except ValueError as error:
         raise changed from error
@@ -603,27 +650,29 @@ def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> 
     return model
 
 
-def export_model(state: Path | str, out: Path | str, form: str | None = None) -> str:
+def export_model(
+    state: Path | str, out: Path | str, form: str | None = None, *, device: str = "cpu"
+) -> str:
     """Write the model of a state directory to `out`; return the format, by the ending if not given.
 
-    Raises UserError.
+    The network is built on `device`. Raises UserError.
 
     Examples:
         >>> from panmesh import export_model
         >>> export_model("state", "model.safetensors")
         'safetensors'
     """
-    return write_export(state, user_path(out), form)[1]
+    return write_export(state, user_path(out), form, device=device)[1]
 
 
 def write_export(
-    state: Path | str, out: Path, form: str | None, model: str | None = None
+    state: Path | str, out: Path, form: str | None, model: str | None = None, device: str = "cpu"
 ) -> tuple[LearnedModel, str]:
     """Do what `export_model` does, with `model` as in `load_model`; return the model and the
     format. Raises UserError."""
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
-    learned = load_model(state, model=model)
+    learned = load_model(state, model=model, device=device)
     chosen = format_of(out, form, adapter=learned.has_adapter)
     learned.export(out, chosen)
     return learned, chosen
@@ -649,6 +698,7 @@ def predict_file(
     separator: str | None = None,
     dialect: Dialect | None = None,
     task: str | None = None,
+    device: str = "cpu",
 ) -> list[str]:
     """Return the predicted class of each sample in a file; what files there are: see
     `peer.export.prediction.read_inputs`.
@@ -656,7 +706,7 @@ def predict_file(
     Of a table, `label` and `omit` are columns to leave out, beside those that the training left
     out; `separator` and `dialect` are found out if not given. Raises UserError.
     """
-    model = load_model(state, task=task)
+    model = load_model(state, task=task, device=device)
     dialect = dialect or Dialect()
     given = Given(label, omit, replace(dialect, separator=separator or dialect.separator))
     return model.labels(model.classes_of(read_inputs(user_path(file), model.card, given)))

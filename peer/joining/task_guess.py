@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, NoReturn
 
+from peer.base.sources import Sources, as_sources
 from peer.errors import ProtocolError, RefusedError, UnreachableError, UserError
 from peer.learning.task_check import check_learning
 from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
@@ -44,19 +45,19 @@ def awaits_task(plan: Plan) -> bool:
     return True
 
 
-def guess_task(spec: str | None, plan: Plan) -> Guess:
+def guess_task(data: Sources | str | None, plan: Plan) -> Guess:
     """Return what a device's labels suggest; data that are no table suggest classes.
 
     Raises UserError for a table that cannot be read.
     """
-    from peer.data.dataset.classes import ClassPlan
     from peer.data.loading.labels import task_of_labels
     from peer.data.sources.functions import read_import
     from peer.data.sources.objects import read_object
-    from peer.data.sources.registry import parse_spec
+    from peer.data.sources.registry import reader_of
     from peer.data.sources.tables import Tables, column_of, read_tables
 
-    read, request = parse_spec(spec, ClassPlan()) if spec else (None, None)
+    sources = as_sources(data)
+    read, request = reader_of(sources) if sources.texts.data else (None, None)
     if read is None or request is None or read not in (read_tables, read_import, read_object):
         return Guess()
     request = replace(request, roles=plan.table, targets="number", pretrained=True)

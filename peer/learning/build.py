@@ -4,13 +4,14 @@ builds it again, without the data, to use what was learned.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
 
+from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard, Preprocessing
 from peer.data.dataset.dataset import Dataset, is_text
 from peer.data.dataset.partition import PeerData, Poison, blank_inputs, deal
@@ -68,6 +69,7 @@ def prepare(
     dataset: Dataset | None = None,
     verdict: bool = False,
     start: LocalState | None = None,
+    sources: Sources | None = None,
 ) -> tuple[Learner, ModelCard]:
     """Return the learner of peer `index`, and what is needed to build its model again.
 
@@ -78,24 +80,25 @@ def prepare(
     what --task says. `dataset`: what `data` names, if it is loaded already. `verdict`: make one
     where the plan says nothing, unless the model is large. `start`: the tensors of w_0 by name, if
     the plan names a model to start from. Raises UserError when something is missing or does not
-    fit, or a trial step fails.
+    fit, or a trial step fails. `sources` replace `data`, `model` and `task`.
 
     [choice] One thread by default: small models gain little from a second, lose tenfold when peers
     share the cores, and one thread repeats bit by bit.
     """
-    check_model(plan, model)
-    task_for(plan, task)
+    sources = sources or Sources(data, model, task)
+    check_sources(plan, sources)
+    data = sources.texts.data
     if data is None and dataset is None and plan.data == "own":
         raise UserError("the plan wants each peer's own data", "name them: --data SPEC")
     own = (data is not None or plan.data == "own") and not dealt
     if dataset is None:
-        dataset = load_data(
-            plan, data, shared=not own, task=task, index=index, model=model, device=device
-        )
+        dataset = load_data(plan, sources, shared=not own, index=index, device=device)
     check_inputs(plan.model, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
-    card = replace(card_of(plan, dataset, model, task), site=dataset.site_table_of(index))
-    make = partial(_learner, card, index, device=device, threads=threads, start=start)
+    card = replace(card_of(plan, dataset, sources), site=dataset.site_table_of(index))
+    make = partial(
+        _learner, card, index, device=device, threads=threads, start=start, step=sources.load_step()
+    )
     learner: Learner = (whole := make(plan, share, budget=budget))
     if start is None:
         _check_factory(card, learner)
@@ -104,7 +107,7 @@ def prepare(
         plan = with_verdict(plan)
     tell_of_limits(plan, dataset, len(share.train_y), card.task)
     if plan.blends or plan.has_verdict:
-        learner = Finishing(whole, plan, index, share, task=task_of(card.task), make=make)
+        learner = Finishing(whole, plan, index, share, task=task_of(card.sources.task), make=make)
     return with_personal(learner, plan), card
 
 
@@ -116,9 +119,9 @@ def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
         warn_of_limits(plan, dataset.shape[0], outputs, rows, pretrained=dataset.base is not None)
 
 
-def card_of(plan: Plan, dataset: Dataset, model: str | None, task: str | None) -> ModelCard:
-    """Return the card of the plan's model of a data set; `model` and `task` as in `prepare`."""
-    factory = model if dataset.base is None else None
+def card_of(plan: Plan, dataset: Dataset, sources: Sources) -> ModelCard:
+    """Return the card of the plan's model of a data set."""
+    factory = sources.texts.model if dataset.base is None else None
     prepared = {name: getattr(dataset, name) for name in Preprocessing.__annotations__}
     return ModelCard(
         plan.model,
@@ -126,7 +129,8 @@ def card_of(plan: Plan, dataset: Dataset, model: str | None, task: str | None) -
         plan.seed,
         dataset.schema,
         dataset.left_out,
-        task=task or plan.task.kind,
+        task=sources.texts.task or plan.task.kind,
+        code=sources.code(),
         **prepared,
     )
 
@@ -159,7 +163,7 @@ def _check_factory(card: ModelCard, learner: Learner) -> None:
 
 def load_data(
     plan: Plan,
-    data: str | None,
+    data: Sources | str | None,
     *,
     shared: bool = False,
     dealt: bool = False,
@@ -172,18 +176,23 @@ def load_data(
 
     `dealt`: they are all peers' data, not those of peer `index`. `shared`: they are dealt, and one
     copy serves all callers in this process. `model`, `device`: as in `prepare`. Raises UserError.
+    Sources in place of the spec bring their own model and task.
     """
-    spec, targets = data or plan.data, task_for(plan, task).targets
-    read = partial(read_data, spec, plan, targets, model=model, device=device)
-    if not (shared or dealt or data is None):
+    sources = data if isinstance(data, Sources) else Sources(data, model, task)
+    spec = sources.texts.data or plan.data
+    targets = task_for(plan, sources.task).targets
+    read = partial(read_data, spec, plan, targets, sources=sources, device=device)
+    if not (shared or dealt or sources.data is None):
         return read(index=index).dataset()
-    key = data_key(spec, plan, targets, model)
-    dataset = _provided.get(key) or (_shared.get(key) if shared else None)
+    key = data_key(sources, plan, targets)
+    # What was read of a program's objects must not outlive its call.
+    kept = sources.scans.setdefault("dealt", {}) if sources.has_objects else _shared
+    dataset = _provided.get(key) or (kept.get(key) if shared else None)
     if dataset is None:
         dataset = read(dealt=True).dataset()
         if shared:
-            _shared.clear()
-            _shared[key] = dataset
+            kept.clear()
+            kept[key] = dataset
     return dataset
 
 
@@ -194,11 +203,19 @@ def provide(key: tuple[object, ...], dataset: Dataset) -> None:
     _provided[key] = dataset
 
 
-def forget_data(source: str) -> None:
-    """Free the data sets of the specs that begin with `source`."""
-    for kept in (_shared, _provided):
-        if any(str(key[0]).startswith(source) for key in kept.copy()):
-            kept.clear()
+def check_sources(plan: Plan, sources: Sources) -> None:
+    """Raise UserError unless the user's model, task and step fit the plan."""
+    check_model(plan, sources.texts.model)
+    task_for(plan, sources.task)
+    check_step(plan, sources)
+
+
+def check_step(plan: Plan, sources: Sources) -> None:
+    """Raise UserError for a training step that cannot be loaded, or has no module to train."""
+    if sources.load_step() is not None and model_of(plan.model).library == "sklearn":
+        raise UserError(
+            f"train: the model {plan.model} is no torch module", "take mlp, or a module of your own"
+        )
 
 
 def check_model(plan: Plan, model: str | None) -> None:
@@ -226,7 +243,7 @@ def check_inputs(model: str, dataset: Dataset) -> None:
     raise UserError(f"the model {model} takes text, not numbers", "give it --data text:FILE")
 
 
-def rebuild(card: ModelCard, state: Iterable[str] = ()) -> Learner:
+def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> Learner:
     """Return a learner of the card's model without data: it applies any vector of its manifest, and
     takes a local `state` of these names. Raises UserError when it cannot be built."""
     schema = card.schema
@@ -242,9 +259,11 @@ def rebuild(card: ModelCard, state: Iterable[str] = ()) -> Learner:
         target=card.target,
         coded=card.is_coded,
     )
-    plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0)
+    plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0, device=device)
     if any(name.startswith((FINAL, MAKING)) for name in state):
-        return Finishing(make(plan, data), plan, 0, data, task=task_of(card.task), make=make)
+        return Finishing(
+            make(plan, data), plan, 0, data, task=task_of(card.sources.task), make=make
+        )
     return make(plan, data)
 
 
@@ -258,9 +277,12 @@ def _learner(
     threads: int = 1,
     budget: Budget | None = None,
     start: LocalState | None = None,
+    step: Callable[..., object] | None = None,
 ) -> TorchLearner | sklearn_learner.EstimatorLearner:
     if start is not None:
-        learner = _learner(card, index, plan, data, device=device, threads=threads, budget=budget)
+        learner = _learner(
+            card, index, plan, data, device=device, threads=threads, budget=budget, step=step
+        )
         try:
             learner.start_from(learner.manifest.flatten(start))
         except ValueError as error:
@@ -269,7 +291,7 @@ def _learner(
                 "give the --model that it was trained with",
             ) from None
         return learner
-    task = task_of(card.task)
+    task = task_of(card.sources.task)
     if model_of(card.model).library == "sklearn":
         if device not in ("cpu", "auto"):
             raise UserError(f"the model {card.model} runs on the cpu only, not on {device}")
@@ -281,7 +303,9 @@ def _learner(
 
     torch.set_num_threads(threads)
     module = module_of(card, data.shape)
-    return TorchLearner(module, data, plan, index, device=device, budget=budget, task=task)
+    return TorchLearner(
+        module, data, plan, index, device=device, budget=budget, task=task, step=step
+    )
 
 
 def module_of(card: ModelCard, shape: tuple[int, ...] | None = None) -> nn.Module:
@@ -291,7 +315,7 @@ def module_of(card: ModelCard, shape: tuple[int, ...] | None = None) -> nn.Modul
     from peer.learning.modules import calling, models
 
     shape = shape or card.schema.shape
-    outputs = output_count(task_of(card.task), card.schema.classes)
+    outputs = output_count(task_of(card.sources.task), card.schema.classes)
     if card.base is not None and card.base.lora is not None:
         from peer.learning.modules.lora import Adapted
 
@@ -300,5 +324,5 @@ def module_of(card: ModelCard, shape: tuple[int, ...] | None = None) -> nn.Modul
     if card.base is not None:
         return models.instantiate(head, shape, outputs, card.seed)
     shape = calling.factory_shape(card.fields) if card.fields else shape
-    module = models.build_model(card.model, shape, outputs, card.seed, factory=card.factory)
+    module = models.build_model(card.model, shape, outputs, card.seed, factory=card.sources.model)
     return calling.unpacking(module, card.fields) if card.fields else module

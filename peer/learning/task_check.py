@@ -18,8 +18,8 @@ TASK_METRICS = {
 """The built-in tasks, and the names of their metrics."""
 
 
-def check_task(plan: Plan, task: str | None) -> None:
-    """Raise UserError unless `task`, what --task says, fits the plan, and the plan its own task."""
+def check_task(plan: Plan, task: object) -> None:
+    """Raise UserError unless `task`, as in `Sources`, fits the plan, and the plan its own task."""
     kind = plan.task.kind
     if task is None and kind == CUSTOM:
         raise UserError("the plan's task is custom", "name it: --task module:name")
@@ -32,8 +32,10 @@ def check_task(plan: Plan, task: str | None) -> None:
     check_learning(plan)
 
 
-def task_kind(task: str) -> str:
-    """Return the task.kind that goes with what --task says. Raises UserError for no task."""
+def task_kind(task: object) -> str:
+    """Return the task.kind that goes with `Sources.task`. Raises UserError for a wrong name."""
+    if not isinstance(task, str):
+        return CUSTOM
     if task in TASK_METRICS:
         return task
     module, _, name = task.partition(":")

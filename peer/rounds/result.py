@@ -23,7 +23,7 @@ class Result:
 
     `site` is its name, if the sites have names. `bag` has the peers that it learns with, `state` is
     its directory, and `headline` is the plan's metric. Training `diverged` in so many rounds, and a
-    peer is `untrained` if it did in all. `keeps` is internal.
+    peer is `untrained` if it did in all. It predicts on `device`. `keeps` is internal.
 
     Examples:
         >>> from panmesh import Plan, run
@@ -44,6 +44,7 @@ class Result:
     untrained: bool = False
     headline: Headline = ACCURACY
     site: str | None = None
+    device: str = field(default="cpu", repr=False)
 
     @property
     def score(self) -> float | None:
@@ -59,13 +60,13 @@ class Result:
         """
         from peer.export.model import load_model
 
-        return load_model(self.state).predict(inputs)
+        return load_model(self.state, device=self.device).predict(inputs)
 
     def export(self, out: Path | str, form: str | None = None) -> None:
         """Write the model for use elsewhere: .safetensors, .pt2 (torch.export) or .onnx."""
         from peer.export.model import export_model
 
-        export_model(self.state, user_path(out), form)
+        export_model(self.state, user_path(out), form, device=self.device)
 
 
 def check_trained(results: Sequence[Result]) -> None:

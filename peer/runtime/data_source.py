@@ -106,12 +106,10 @@ class DataSource:
         Raises StateError when the encoding of the checkpoint's model is lost.
         """
         from peer.data.loading.mended_sides import mended_sides
-        from peer.learning.build import check_model
-        from peer.learning.training.tasks import task_for
+        from peer.learning.build import check_sources
 
         plan, settings = self._plan, self._settings
-        check_model(plan, settings.model)
-        task_for(plan, settings.task)
+        check_sources(plan, settings.sources)
         card = self._card_of_version_1() if checkpoint is None else self._stored_card(checkpoint)
         card = card or self._start
         spec = settings.data or plan.data
@@ -154,7 +152,7 @@ class DataSource:
         from peer.data.loading.loading import read_data
         from peer.learning.training.tasks import task_for
 
-        targets = task_for(self._plan, self._settings.task).targets
+        targets = task_for(self._plan, self._settings.sources.task).targets
         with blaming_data():
             local = read_data(
                 spec,
@@ -163,7 +161,7 @@ class DataSource:
                 dealt=not self.is_own,
                 index=index,
                 card=card,
-                model=self._settings.model,
+                sources=self._settings.sources,
                 device=self._settings.device,
                 is_new=is_new,
             )

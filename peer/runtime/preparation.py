@@ -14,6 +14,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.errors import UserError
 from peer.export.columns import with_order_of
+from peer.export.own_code import remember_code
 from peer.joining.agreement.contacts import Contacts
 from peer.joining.agreement.protocol import Agreement
 from peer.joining.errands import fetch_start
@@ -144,6 +145,7 @@ class Preparation:
         if card is not None:
             card = self._in_known_order(card, checkpoint)
             state.keep_card(card)
+            remember_code(card)
         self._card = card
         if sides is not None:
             source.store_sides(sides)
@@ -193,7 +195,7 @@ class Preparation:
     def _guess(self) -> tuple[Guess, DataSource]:
         """Return this device's guess of the task, and its data as that task reads them."""
         with blaming_data():
-            guess = guess_task(self._settings.data, self._plan)
+            guess = guess_task(self._settings.sources, self._plan)
         source = self._source(with_task(self._plan, decided_task([guess])))
         if self._make_learner is None and Floors.stored(self._state.path) != Floors():
             # Even the guess tells something of the label, so the owner's consent comes first.
@@ -251,6 +253,7 @@ class Preparation:
         learner, card = build_learner(
             plan, self._index, self._settings, dataset, budget=None, start=self._start
         )
+        remember_code(card)
         return learner, self._in_known_order(card, None)
 
     def _learner(self, dataset: Dataset | None) -> tuple[Learner, ModelCard | None]:
@@ -265,6 +268,8 @@ class Preparation:
             learner = self._make_learner(plan, index)
             if not isinstance(learner, Proxy):  # which stands for a built-in one, in a scenario
                 check_own_learner(plan)
+                if self._settings.train is not None:
+                    raise UserError("train and make_learner exclude each other", "leave one out")
             try_learner(learner, plan)
             return with_personal(learner, plan), None
         own = budget if isinstance(budget, Budget) else None
@@ -286,12 +291,10 @@ def build_learner(
     return prepare(
         plan,
         index,
-        data=settings.data,
+        sources=settings.sources,
         dealt=settings.dealt,
-        model=settings.model,
         device=settings.device,
         threads=settings.threads,
-        task=settings.task,
         dataset=dataset,
         budget=budget,
         verdict=settings.data is not None and not settings.dealt,

@@ -60,7 +60,7 @@ def rehearse(
         if (settings.state / PLAN).exists():
             plan = continued(plan, Plan.load(settings.state / PLAN), checkpoint.t)
     if settings.is_invited and awaits_task(plan):
-        plan = with_task(plan, decided_task([guess_task(settings.data, plan)]))
+        plan = with_task(plan, decided_task([guess_task(settings.sources, plan)]))
         unchecked = "the task, columns and classes, on which the first devices have yet to agree"
     if settings.plan is not None:
         check_plan(plan, data=settings.data)

@@ -131,9 +131,9 @@ def run(
     alone it runs the whole federation here over real sockets, with a coordinator if the method has
     one. With a `plan`, `index` and `peer` it runs one peer of it.
 
-    `settings` are those of `PeerSettings`. `data` and `model` may be objects, with `label`, `site`
-    and the other options, as in `simulate_sites`; notes are a `PanmeshWarning`. Without `state` a
-    temporary directory holds the state, until no result is used any more.
+    `settings` are those of `PeerSettings`. `data`, `model`, `task` and `train` may be objects, with
+    `label`, `site` and the other options, as in `simulate_sites`; notes are a `PanmeshWarning`.
+    Without `state` a temporary directory holds the state, until no result is used any more.
 
     Ctrl-C ends the peers cleanly and frees their ports and locks before KeyboardInterrupt is
     raised, after the current training step (at once when Ctrl-C comes again). Raises UserError and
@@ -168,7 +168,12 @@ def run(
     finally:
         if threads is not None:
             sys.modules["torch"].set_num_threads(threads)
-    return [replace(result, keeps=scratch, site=hosted.site_of(result.index)) for result in results]
+    return [
+        replace(
+            result, keeps=scratch, site=hosted.site_of(result.index), device=hosted.settings.device
+        )
+        for result in results
+    ]
 
 
 def offer_coordinator(start: StartCoordinator) -> None:

@@ -89,6 +89,12 @@ TaskSpec = Annotated[
         help="classification, regression, language-model or MODULE:NAME, instead of the plan's."
     ),
 ]
+StepSpec = Annotated[
+    str | None,
+    typer.Option(
+        help="Your own training step: step(module, batches, t).", metavar="MODULE:FUNCTION"
+    ),
+]
 Exact = Annotated[
     bool,
     typer.Option("--exact", help="Train one peer at a time: slower, but identical to live peers."),
@@ -166,6 +172,7 @@ class ComputeFlags:
     data: DataSpec = None
     model: ModelSpec = None
     task: TaskSpec = None
+    train: StepSpec = None
     exact: Exact = False
     device: OnDevice = ComputeDevice.CPU
     precision: InPrecision = Precision.FLOAT32
@@ -184,7 +191,7 @@ class ComputeFlags:
         kind = None if self.task is None else task_kind(self.task)
         compute = ComputeOptions(
             False, self.exact, self.device.resolved, self.data, self.model, threat,
-            self.precision.value, self.task if kind == "custom" else None,
+            self.precision.value, self.task if kind == "custom" else None, self.train,
         )  # fmt: skip
         data = None if self.data is None else OWN  # no run says that it had the plan's
         return compute, {"task.kind": kind, "model": model_option(self.model), "data": data}
@@ -222,7 +229,11 @@ class RayFlags:
             return None
         imports, gpus = [*(modules or [])], 0
         if compute is not None:
-            paths = (None if model_option(compute.model) else compute.model, compute.task)
+            paths = (
+                None if model_option(compute.model) else compute.model,
+                compute.task,
+                compute.step,
+            )
             imports += [path.partition(":")[0] for path in paths if path]
             gpus = int(compute.device == "cuda")
         return RayOptions(self.ray, self.ray_cores, gpus, tuple(imports), wait=self.ray_wait)

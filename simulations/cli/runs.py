@@ -63,13 +63,13 @@ class RunRequest:
     def inputs(self) -> ProcessInputs:
         """What live peers get beside the plan."""
         own = self.compute
-        return ProcessInputs(own.data, own.model, tuple(self.modules), own.task)
+        return ProcessInputs(own.data, own.model, tuple(self.modules), own.task, own.step)
 
     @property
     def suits_live_peers(self) -> bool:
         """Whether `compute` names nothing but what live peers can be given, too."""
         own = self.compute
-        return own == ComputeOptions(data=own.data, model=own.model, task=own.task)
+        return own == ComputeOptions.of(own.sources)
 
     def refuse_models(self) -> None:
         """Raise UserError if --models or --no-models is given, which live peers do not take."""

@@ -19,6 +19,7 @@ from simulations.cli.options import (
     RayFlags,
     Rounds,
     ScenarioFile,
+    StepSpec,
     TaskSpec,
     app,
 )
@@ -99,6 +100,7 @@ def sweep(
     data: DataSpec = None,
     model: ModelSpec = None,
     task: TaskSpec = None,
+    train: StepSpec = None,
     modules: Modules = None,
     processes: Annotated[
         int | None, typer.Option(min=1, help="Runs at a time; one per core if not given.")
@@ -114,7 +116,7 @@ def sweep(
     from simulations.experiments.sweep_process import CellOptions
     from simulations.scenarios.spec.scenario import find
 
-    flags = ComputeFlags(data=data, model=model, task=task, modules=modules)
+    flags = ComputeFlags(data=data, model=model, task=task, train=train, modules=modules)
     compute, changes = flags.resolve(AttackFlags())
     changes["rounds"] = rounds
     runs.sweep(

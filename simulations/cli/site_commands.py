@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from peer.base.files.user_files import user_path
+from peer.base.sources import Sources
 from peer.cli import table_options as table
 from peer.cli.process import harmless
 from peer.errors import UserError
@@ -19,6 +20,7 @@ from simulations.cli.options import (
     Overrides,
     Overwrite,
     Seeds,
+    StepSpec,
     app,
     import_methods,
     model_option,
@@ -52,6 +54,7 @@ def sites(
             help="A pretrained model for texts or images: hf:NAME (may download it) or hf:FOLDER."
         ),
     ] = None,
+    train: StepSpec = None,
     text: table.Texts = None,
     device: OnDevice = ComputeDevice.CPU,
     columns: table.ColumnFlags,
@@ -106,13 +109,11 @@ def sites(
             from simulations.experiments.sites.experiment import Experiment
 
             experiment = Experiment(
-                spec,
+                Sources(spec, model, task, train),
                 roles,
-                task=task,
                 methods=None if methods == _METHODS else names,
                 seeds=numbers,
                 changes=changes,
-                model=model,
                 device=device.resolved,
             )
             _run_and_print(experiment, out, workers, notes)

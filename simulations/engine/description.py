@@ -8,6 +8,7 @@ from typing import NamedTuple
 from torch import nn
 
 from peer.base.logs import warn_once
+from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.partition import deal
@@ -16,7 +17,7 @@ from peer.learning.build import check_inputs, module_of
 from peer.learning.learner import Manifest, Vector, digest
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
-from peer.learning.training.tasks import Task
+from peer.learning.training.tasks import task_for
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan import Plan
 from peer.plan.catalog import model_of
@@ -41,7 +42,7 @@ def describe(
     counts: Sequence[int],
     *,
     mixed: bool,
-    task: Task,
+    sources: Sources,
 ) -> Described:
     """Return what the model is, by way of peer 0's learner, on which one step is tried.
 
@@ -59,12 +60,17 @@ def describe(
         learner = with_personal(estimator, plan)
         return Described(learner.manifest, learner.initial(), digest(learner), None)
     module = module_of(card)
-    torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task)
+    task = task_for(plan, sources.task)
+    step = sources.load_step()
+    torch_learner = TorchLearner(module, data, plan, 0, device=device, task=task, step=step)
     torch_learner.try_step(counts)
     learner = with_personal(torch_learner, plan)
     manifest = learner.manifest
     stack = None
-    if plan.task.kind in TASKS and plan.adapter is None:
+    if step is not None or hasattr(module, "training_step"):
+        if mixed:
+            raise UserError("a training step chooses its own precision", "leave out --precision")
+    elif plan.task.kind in TASKS and plan.adapter is None:
         stack = stackable(module, manifest, dataset.shape, mixed=mixed)
     elif mixed:
         raise UserError("bfloat16 is for classification and regression", "leave out --precision")

@@ -15,12 +15,12 @@ from typing import Any, Self, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from peer.base.sources import Sources
 from peer.errors import UserError
 from peer.learning.build import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
 from peer.learning.training.budget import spent_by
 from peer.learning.training.schedule import samples_per_round
-from peer.learning.training.tasks import task_for
 from peer.learning.trial import check_samples
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
@@ -108,6 +108,7 @@ class Engine(Commands):
         shard: range | None = None,
         task: str | None = None,
         most: int | None = None,
+        sources: Sources | None = None,
     ) -> None:
         """Load and deal the data, and start the workers.
 
@@ -117,18 +118,16 @@ class Engine(Commands):
         operands where models are stacked, float32 or bfloat16. `holdings` say what each peer
         holds, and what else some may `hold` later. `shard`: the peers of the plan that this engine
         has, with what they deal; all other methods count from its first. `task`: what --task says.
-        `most`: see `Shares.check_held`. Raises UserError.
+        `most`: see `Shares.check_held`. `sources` replace `data`, `model` and `task`; objects among
+        them need 0 workers. Raises UserError.
         """
         self.plan = plan
         self.peers = range(plan.n) if shard is None else shard
         if shard is not None:
             holdings = [Holding(i, plan.cluster_of(i)) for i in shard]
-        learned = task_for(plan, task)
-        dataset = load_data(plan, data, dealt=True, task=task, model=model, device=device)
-        self.card, shares = (
-            card_of(plan, dataset, model, task),
-            Shares.deal(dataset, plan, holdings),
-        )
+        sources = sources or Sources(data, model, task)
+        dataset = load_data(plan, sources, dealt=True, device=device)
+        self.card, shares = (card_of(plan, dataset, sources), Shares.deal(dataset, plan, holdings))
         shares.check_held(most)
         mixed = precision == "bfloat16"
         if mixed and plan.privacy.enabled:
@@ -136,7 +135,7 @@ class Engine(Commands):
         counts = [len(own) for own in shares.train.rows]
         for samples in counts:
             check_samples(plan, samples)
-        described = describe(plan, dataset, self.card, device, counts, mixed=mixed, task=learned)
+        described = describe(plan, dataset, self.card, device, counts, mixed=mixed, sources=sources)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
         # Gradients by sample are the device's own affair.
         self.stacked = stack is not None and not exact and not plan.privacy.enabled
@@ -177,12 +176,12 @@ class Engine(Commands):
             Job(
                 plan, self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
-                self.peers.start, own, part, modules, task, dataset.target,
+                self.peers.start, own, part, modules, sources, dataset.target,
                 {i: dataset.own_of(i) for i in self.peers[slice(*own)]},
             )
             for own, part in zip(peers, self._columns, strict=True)
         ]  # fmt: skip
-        if workers and "__main__" in (*modules, (task or "").partition(":")[0]):
+        if workers and "__main__" in (*modules, (sources.texts.task or "").partition(":")[0]):
             raise UserError(
                 "a task or a metric is defined in the program itself, where other processes "
                 "cannot find it",

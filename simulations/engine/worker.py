@@ -17,6 +17,7 @@ import torch
 from torch import Tensor, nn
 
 from peer.aggregation.mean import average
+from peer.base.sources import Sources
 from peer.compute.device import find_device
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import is_text
@@ -103,7 +104,7 @@ class Job:
     """The same of the columns that it compares."""
     modules: tuple[str, ...]
     """Those that register metrics of one's own."""
-    task: str | None
+    sources: Sources
     target: Scale | None
     own: dict[int, OwnEncoding | None]
     """The own encodings of this worker's peers, by the plan's index."""
@@ -154,7 +155,8 @@ class Worker(Gauges):
         super().__init__(find_device(job.device), mixed=job.mixed)
         self._job = job
         self._plan = job.plan
-        self._task = task_for(job.plan, job.task)
+        self._task = task_for(job.plan, job.sources.task)
+        self._own_step = job.sources.load_step()
         self._arena = arena
         self._models, self._trained, self._initial = (
             self._matrix(name) for name in ("models", "trained", "initial")
@@ -641,12 +643,14 @@ class Worker(Gauges):
         if model_of(plan.model).library == "sklearn":
             return EstimatorLearner(plan.model, data, plan, index)
         module = module_of(self._job.card, data.shape)
-        return TorchLearner(module, data, plan, index, device=self._job.device, task=self._task)
+        return TorchLearner(
+            module, data, plan, index, device=self._job.device, task=self._task, step=self._own_step
+        )
 
     def _module(self) -> nn.Module:
         """Return a module with all that lazy layers lack at first."""
         job = self._job
-        module = module_of(job.card).to(torch.float32)
+        module = module_of(job.card).cpu().to(torch.float32)
         with torch.random.fork_rng(devices=[]), torch.no_grad():
             blank = blank_inputs(2, job.card.schema.shape, text=is_text(self._arena["train_x"]))
             module.eval()(torch.from_numpy(blank))  # creates what lazy layers lack

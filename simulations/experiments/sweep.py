@@ -90,7 +90,7 @@ class SweepCell:
         work = partial(_run_there, self.scenario.to_toml(), self.options)
         compute = self.options.compute
         plan = self.scenario.plan
-        return RemoteRun(name, self.folder, work, plan, compute.data, compute.task, compute.model)
+        return RemoteRun(name, self.folder, work, plan, compute.sources)
 
 
 def make_cells(

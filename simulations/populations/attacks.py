@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from peer.aggregation.robust import norm
 from peer.base.rng import Purpose, generator
+from peer.base.sources import Sources
 from peer.data.dataset.dataset import Array, Labels
 from peer.data.dataset.partition import Poison
 from peer.errors import UserError
@@ -418,9 +419,8 @@ def backdoor_success(
     models: Models,
     peers: Sequence[int],
     *,
-    data: str | None = None,
-    model: str | None = None,
-    task: str | None = None,
+    sources: Sources | None = None,
+    device: str = "cpu",
     tensors: Callable[[int, Vector], LocalState] | None = None,
 ) -> float:
     """Return the share of triggered test images that `peers` classify as the backdoor's target.
@@ -431,8 +431,8 @@ def backdoor_success(
     from peer.data.dataset.partition import deal
     from peer.learning.build import load_data, prepare
 
-    dataset = load_data(plan, data, dealt=True, task=task, model=model)
-    learner, _ = prepare(plan, peers[0], data=data, dealt=True, model=model, task=task)
+    dataset = load_data(plan, sources, dealt=True)
+    learner, _ = prepare(plan, peers[0], sources=sources, dealt=True, device=device)
     rates: list[Any] = []
     for i in peers:
         own = deal(dataset, plan, i, own=False)

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from peer.base.sources import Sources
+from peer.data.dataset.dataset import Dataset
 from peer.learning.blend.access import summary_of
 from peer.learning.learner import Learner, LocalState, Scores, Vector, digest, tensors_of
 from peer.learning.sums.rows import in_one_place
@@ -36,11 +38,14 @@ def make_learners(
     threat: Threat | None = None,
     task: str | None = None,
     device: str = "cpu",
+    sources: Sources | None = None,
+    dataset: Dataset | None = None,
 ) -> list[Learner]:
     """Return every peer's learner.
 
     `data`: a data set instead of the plan's. `model`: import path of the factory of a custom model.
-    `threat` may poison the data of some. `task`: what --task says. Raises UserError.
+    `threat` may poison the data of some. `task`: what --task says. `sources` and `dataset` are as
+    in `prepare`. Raises UserError.
     """
     from peer.learning.build import prepare
 
@@ -53,6 +58,8 @@ def make_learners(
             dealt=True,
             model=model,
             task=task,
+            sources=sources,
+            dataset=dataset,
             device=device,
             poison=poisons.get(i),
         )[0]

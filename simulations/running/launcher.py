@@ -25,6 +25,7 @@ import psutil
 
 from bootstrap.methods.tree_store import TREE
 from peer.base.files.atomic import write_atomically
+from peer.base.sources import Sources
 from peer.cli.process import ERROR, HINT, USER_ERROR
 from peer.errors import FederationError, UserError
 from peer.metrics.rows import MetricRow, TopologyRow
@@ -57,12 +58,13 @@ OnRow = Callable[[int, MetricRow], None]
 class ProcessInputs:
     """What processes get beside the plan: `data`, a data set instead of the plan's, `model`, the
     factory of a custom model, and `modules` to import, for methods of one's own. `task` is what
-    --task says."""
+    --task says, and `step` what --train says."""
 
     data: str | None = None
     model: str | None = None
     modules: tuple[str, ...] = ()
     task: str | None = None
+    step: str | None = None
 
     @property
     def peer_flags(self) -> list[str]:
@@ -70,7 +72,8 @@ class ProcessInputs:
         data = [] if self.data is None else ["--data", self.data, "--dealt"]
         model = [] if self.model is None else ["--model", self.model]
         task = [] if self.task is None else ["--task", self.task]
-        return [*data, *model, *task, *self.bootstrap_flags]
+        step = [] if self.step is None else ["--train", self.step]
+        return [*data, *model, *task, *step, *self.bootstrap_flags]
 
     @property
     def bootstrap_flags(self) -> list[str]:
@@ -81,18 +84,18 @@ class ProcessInputs:
         """Raise UserError when peers with these could not run the plan."""
         from peer.data.dataset.partition import deal
         from peer.data.pretrained.base import uses_base
-        from peer.learning.build import check_model, load_data, task_for
+        from peer.learning.build import check_sources, load_data
 
         check_plan(plan, central=True, data=self.data)
-        check_model(plan, self.model)
-        task_for(plan, self.task)
+        sources = Sources(self.data, self.model, self.task, self.step)
+        check_sources(plan, sources)
         if plan.data == OWN and self.data is None:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: --data SPEC"
             )
         if uses_base(plan, self.model):
             # Else every process would download the base, and compute the common test features.
-            data = load_data(plan, self.data, shared=True, task=self.task, model=self.model)
+            data = load_data(plan, sources, shared=True)
             for index in range(plan.n if plan.adapter is None else 0):
                 deal(data, plan, index, own=False)
 

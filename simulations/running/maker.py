@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Self
 
 from peer.base.logs import warn_once
+from peer.base.sources import Sources
+from peer.data.dataset.dataset import Dataset
 from peer.errors import StreamedDataError, UserError
 from peer.learning.training.tasks import task_for
 from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan, Plan
@@ -36,12 +38,12 @@ MOST_SHARED = 1 << 28
 class ComputeOptions:
     """What populations are computed with, beside their plans.
 
-    `reference`: one learner after another in this process. Else the engine works, on `device`.
+    `reference`: one learner after another in this process. Else the engine; both on `device`.
     `exact`: it trains one peer at a time as a device does: results equal those of live peers in
     lockstep bit by bit. `data`: a data set instead of the plan's. `model`: import path of the
     factory of a custom model. `threat`: which peers attack, and how (not with `local`, which
     exchanges nothing). `precision`: of the engine's products, float32 or bfloat16. `task`: import
-    path of a custom task.
+    path of a custom task. `step`: that of a training step. `objects`: see `of`.
     """
 
     reference: bool = False
@@ -52,11 +54,27 @@ class ComputeOptions:
     threat: Threat | None = None
     precision: str = "float32"
     task: str | None = None
+    step: str | None = None
+    objects: Sources | None = field(default=None, compare=False, repr=False)
+
+    @classmethod
+    def of(cls, sources: Sources, **options: Any) -> Self:
+        """Return the options for sources that may be objects."""
+        return cls(**sources.texts._asdict(), objects=sources, **options)
+
+    @property
+    def sources(self) -> Sources:
+        """The data, model, task and step, as objects where they were given so."""
+        objects = self.objects or Sources()
+        return objects.changed(data=self.data, model=self.model, task=self.task, step=self.step)
 
     def check(self, plan: Plan) -> None:
         """Raise UserError when `plan` cannot be run with it, before anything is."""
+        from peer.learning.build import check_step
+
         check_plan(simulated(plan), central=True, data=self.data)
-        task_for(plan, self.task)
+        task_for(plan, self.sources.task)
+        check_step(plan, self.sources)
         if plan.data == OWN and self.data is None:
             raise UserError(
                 "the plan wants each peer's own data", "name data to split: --data SPEC"
@@ -80,8 +98,8 @@ class ComputeOptions:
 
     @property
     def inputs_digest(self) -> str:
-        """Eight hex digits of the names of data, model and task; empty if none is given."""
-        local = f"{self.data or ''} {self.model or ''} {self.task or ''}".strip()
+        """Eight hex digits of the names of the sources; empty if none is given."""
+        local = " ".join(text or "" for text in self.sources.texts).strip()
         return local and hashlib.sha256(local.encode()).hexdigest()[:8]
 
     def label(self, plan: Plan) -> str:
@@ -112,9 +130,12 @@ class PopulationMaker:
         *,
         workers: int | None = None,
         sharded: Callable[[Plan], ShardedEngine] | None = None,
+        dataset: Dataset | None = None,
     ) -> None:
         """`workers`: processes of the engine, one a core if not given; 0 for this process.
-        `sharded`: starts an engine on several nodes instead."""
+        `sharded`: starts an engine on several nodes instead. `dataset`: the data of a `reference`
+        run, if they are read already."""
+        self._dataset = dataset
         self.compute = compute
         self._sharded = sharded
         self._workers = workers
@@ -129,7 +150,7 @@ class PopulationMaker:
         plan = simulated(plan)
         threat = self.compute.threat_to(plan)
         if self.compute.reference:
-            return self._of_learners(plan, threat, "cpu")
+            return self._of_learners(plan, threat)
         from simulations.engine.estimate import check_memory
         from simulations.populations.stacked import StackedPopulation
 
@@ -143,7 +164,7 @@ class PopulationMaker:
             if self.compute.precision != "float32":
                 raise UserError(error.message, "leave out --precision") from None
             warn_once(f"{error.message}: one peer is trained at a time, in this process")
-            return self._of_learners(plan, threat, self.compute.device)
+            return self._of_learners(plan, threat)
         check_memory(plan, engine.manifest.size, 0, 0)  # its matrices are there already
         if plan.traits.is_central:
             return _coordinated(plan, EngineClients(engine), threat)
@@ -151,12 +172,12 @@ class PopulationMaker:
             plan, plan.method, exact=self.compute.exact, engine=engine, threat=threat
         )
 
-    def _of_learners(self, plan: Plan, threat: Threat | None, device: str) -> Population:
+    def _of_learners(self, plan: Plan, threat: Threat | None) -> Population:
         from simulations.populations.reference import ReferencePopulation, make_learners
 
         own = self.compute
         learners = make_learners(
-            plan, data=own.data, model=own.model, task=own.task, threat=threat, device=device
+            plan, sources=own.sources, dataset=self._dataset, threat=threat, device=own.device
         )
         if plan.traits.is_central:
             return _coordinated(plan, LearnerClients(learners), threat)
@@ -176,8 +197,8 @@ class PopulationMaker:
         if isinstance(self._engine, Engine):
             card = self._engine.card
         else:  # the learners, or the nodes, have got these data already
-            data = load_data(plan, own.data, shared=True, task=own.task, model=own.model)
-            card = card_of(plan, data, own.model, own.task)
+            data = self._dataset or load_data(plan, own.sources, shared=True)
+            card = card_of(plan, data, own.sources)
         return export_marks(card, plan.digest, plan.rounds)
 
     @property
@@ -247,9 +268,7 @@ class PopulationMaker:
             self.close()
             self._engine = Engine(
                 common,
-                data=self.compute.data,
-                model=self.compute.model,
-                task=self.compute.task,
+                sources=self.compute.sources,
                 workers=self._workers,
                 exact=self.compute.exact,
                 device=self.compute.device,

@@ -26,6 +26,7 @@ from typing import Any, NamedTuple, Self
 import numpy as np
 
 from peer.base.files.atomic import write_atomically
+from peer.base.sources import Sources
 from peer.base.user_code import first_line, import_module
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.lazy_rows import unread
@@ -74,16 +75,14 @@ class RemoteRun:
     """A run on a cluster.
 
     `name`: unique, for progress. `work` makes the run in a directory of a node; it must be
-    importable there. `plan`, `data`, `task` and `model` name the data set to send.
+    importable there. `plan` and `sources` name the data set to send.
     """
 
     name: str
     folder: Path
     work: Callable[[Path, Told], None]
     plan: Plan
-    data: str | None = None
-    task: str | None = None
-    model: str | None = None
+    sources: Sources = Sources()  # noqa: RUF009 - it is frozen
 
 
 class Failure(NamedTuple):
@@ -232,16 +231,14 @@ class RayCluster:
 
     def _submit(self, run: RemoteRun, counter: Any, options: Mapping[str, Any]) -> Any:
         remote = self.ray.remote(_make).options(**options)
-        dataset = self.send(run.plan, run.data, run.task, run.model)
+        dataset = self.send(run.plan, run.sources)
         return remote.remote(run, dataset, self.options.modules, versions(), counter)
 
-    def send(
-        self, plan: Plan, data: str | None, task: str | None = None, model: str | None = None
-    ) -> Any:
+    def send(self, plan: Plan, sources: Sources) -> Any:
         """Put the data set of a run into the cluster's store, equal ones once."""
-        key = repr(key_of(plan, data, task, model))
+        key = repr(key_of(plan, sources))
         if key not in self._sent:
-            dataset = load_data(plan, data, shared=True, task=task, model=model)
+            dataset = load_data(plan, sources, shared=True)
             if (rows := unread(dataset.train_x)) and rows.source.draws:
                 raise UserError("inputs that change at random cannot be sent", "leave out --ray")
             dataset = dataset.in_memory()
@@ -305,7 +302,7 @@ def _make(
 ) -> dict[str, bytes] | Failure:
     """Make a run on a node, and return its files by their paths in the run directory."""
     try:
-        prepare_node(run.plan, run.data, dataset, modules, expected, task=run.task, model=run.model)
+        prepare_node(run.plan, run.sources, dataset, modules, expected)
         with tempfile.TemporaryDirectory(prefix="panmesh-run-") as directory:
             folder = Path(directory) / "run"
             run.work(folder, lambda rows: counter.report.remote(run.name, rows))
@@ -317,13 +314,10 @@ def _make(
 
 def prepare_node(
     plan: Plan,
-    data: str | None,
+    sources: Sources,
     dataset: Dataset,
     modules: Sequence[str],
     expected: Mapping[str, str],
-    *,
-    task: str | None = None,
-    model: str | None = None,
 ) -> None:
     """Give this process of a node the modules and the data set of a run. Raises UserError when its
     versions are not those `expected`."""
@@ -331,14 +325,12 @@ def prepare_node(
         raise UserError(f"a node of the cluster has {here}, this machine {dict(expected)}")
     for module in modules:
         import_module(module, "--import")
-    provide(key_of(plan, data, task, model), dataset)
+    provide(key_of(plan, sources), dataset)
 
 
-def key_of(
-    plan: Plan, data: str | None, task: str | None = None, model: str | None = None
-) -> tuple[Any, ...]:
-    """Return the key of a plan's data set, or of that of the spec `data`."""
-    return data_key(data or plan.data, plan, task_for(plan, task).targets, model)
+def key_of(plan: Plan, sources: Sources) -> tuple[Any, ...]:
+    """Return the key of a plan's data set, or of that of the sources."""
+    return data_key(sources, plan, task_for(plan, sources.task).targets)
 
 
 def versions() -> dict[str, str]:

@@ -53,11 +53,9 @@ class RayShards:
         self.count = count
         self._ray, options = cluster.ray, cluster.options
         cluster.check_resources(count)
-        dataset = cluster.send(plan, compute.data, compute.task, compute.model)
+        dataset = cluster.send(plan, compute.sources)
         engine = {
-            "data": compute.data,
-            "model": compute.model,
-            "task": compute.task,
+            "sources": compute.sources,
             "workers": options.workers,
             "exact": compute.exact,
             "device": compute.device,
@@ -119,15 +117,7 @@ class _Actor:
         expected: Mapping[str, str],
     ) -> Failure | None:
         try:
-            prepare_node(
-                plan,
-                options["data"],
-                dataset,
-                modules,
-                expected,
-                task=options["task"],
-                model=options["model"],
-            )
+            prepare_node(plan, options["sources"], dataset, modules, expected)
             self._shard = Shard(plan, peers, options)
         except UserError as error:
             return Failure(error.message, error.hint)

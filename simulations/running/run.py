@@ -279,7 +279,7 @@ def _harm(
     honest = [i for i in range(plan.n) if i not in attackers]
     rate = backdoor_success(
         plan, population.exported, honest,
-        data=compute.data, model=compute.model, task=compute.task, tensors=population.tensors,
+        sources=compute.sources, device=compute.device, tensors=population.tensors,
     )  # fmt: skip
     return {"backdoor": rate}
 

@@ -58,7 +58,7 @@ class RunTask:
         from simulations.running.ray_cluster import RemoteRun
 
         work, own = partial(_run_there, self, ray.workers), self.compute
-        return RemoteRun(name, self.folder, work, self.plan, own.data, own.task, own.model)
+        return RemoteRun(name, self.folder, work, self.plan, own.sources)
 
     def run(self, maker: PopulationMaker, on_rows: Callable[[int], None] = lambda _: None) -> None:
         """Make the run; `on_rows` gets the number of rows so far."""

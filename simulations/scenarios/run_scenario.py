@@ -61,8 +61,8 @@ def run_scenario(
 ) -> dict[str, Any]:
     """Run `scenario` on the virtual network; return the summary of the run in `out`.
 
-    `compute` and `workers` say what the learning is computed with, as for the laboratory, on the
-    CPU; `models` and `overwrite` are those of `run_population`. Rows have virtual seconds since the
+    `compute` and `workers` say what the learning is computed with, as for the laboratory;
+    `models` and `overwrite` are those of `run_population`. Rows have virtual seconds since the
     beginning as their time. Beside the usual figures the summary has `virtual_s`, the end of the
     last round; `bytes_lost`, payload that was sent and did not arrive; where peers lie, the
     accuracies of those that do not. Raises UserError before anything runs when it cannot be run, or
@@ -116,8 +116,8 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
     compute.check(plan)
     if scenario.has_nat:
         raise UserError("the virtual network has no NAT", _NAT_HINT)
-    if compute.reference or compute.device != "cpu":
-        raise UserError("the virtual network computes with the engine, on the cpu")
+    if compute.reference:
+        raise UserError("the virtual network computes with the engine")
     if scenario.topology.kind == "complete" and not scenario.rewires:
         return
     if plan.traits.is_central:

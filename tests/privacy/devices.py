@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from panmesh import PeerSettings
+from peer.base.sources import as_sources
 from peer.data.dataset.partition import deal
 from peer.data.encoding.summary import merge
 from peer.runtime.data_source import DataSource
@@ -55,7 +56,7 @@ def sent_by(tap, names):
 
 def read(plan, data, state="state", **floors):
     """Return the summary and the data of a device that starts by a plan. Raises UserError."""
-    settings = PeerSettings(state=Path(state), data=data, **floors)
+    settings = PeerSettings(state=Path(state), sources=as_sources(data), **floors)
     with StateDirectory(settings.state) as held:
         Floors.of(settings).keep(held.path)
         Floors.of(settings).check(plan)

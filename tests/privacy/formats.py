@@ -3,7 +3,6 @@
 import json
 import shutil
 import zipfile
-from contextlib import contextmanager
 from datetime import date, time
 from functools import partial
 from pathlib import Path
@@ -15,7 +14,7 @@ import polars
 import pyarrow as pa
 import pyreadstat
 
-from peer.runtime.python.objects import specs_of
+from peer.base.sources import Sources
 
 SHEET = "private-sheet"
 CODES = {"yes": 1, "no": 2}
@@ -116,12 +115,9 @@ READ_ALIKE = {
 """The suffixes that are not written here, by a format that has the same reader."""
 
 
-@contextmanager
-def given_as(form, table, name="site"):
-    """Yield the value of --data for a table in one of the `FORMATS`."""
+def given_as(form, table, name="site", options=""):
+    """Return the sources of a table in one of the `FORMATS`; `options` begin with #."""
     if form in FILES:
         FILES[form](table, f"{name}.{form}")
-        yield f"{name}.{form}"
-    else:
-        with specs_of(FRAMES[form](table)) as specs:
-            yield specs.data
+        return Sources(f"{name}.{form}{options}")
+    return Sources(FRAMES[form](table), options=options.removeprefix("#"))

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from bootstrap.cli.main import app as bootstrap_app
 from panmesh import PeerSettings, load_model
+from peer.base.sources import Sources
 from peer.cli.doctor import doctor
 from peer.cli.main import app
 from peer.data.loading.loading import read_data
@@ -71,7 +72,7 @@ def test_the_two_lists_add_up():
 def test_a_stored_model_keeps_a_column_that_only_the_plan_omits(caplog):
     plan = first_plan(1, **{"table.omit": []})
     before = read_data("site.csv#omit=name", plan).dataset()
-    card = card_of(plan, before, None, None)
+    card = card_of(plan, before, Sources())
     now = read_data("site.csv#omit=name", first_plan(1), card=card).dataset()
     assert np.array_equal(now.train_x, before.train_x)
     assert "the stored model reads nurse" in caplog.text

@@ -4,7 +4,6 @@ import asyncio
 import random
 import re
 import shlex
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -140,25 +139,24 @@ async def test_no_canary_leaves_after_a_new_label_by_the_hint(seed, tmp_path, mo
     level = LEVELS[(seed + 1) % 3]
     first = init(f"{rng.choice(FIRST)} {level} --min-peers 3", "first").plan()
     quick = {"rounds": 2, "until": "open", "training.steps": 2}
-    with ExitStack() as held:
-        async with federation(tmp_path, Plan.from_toml(edited(first.to_toml(), quick))) as made:
-            for name, form in zip("abc", rng.sample(TABLES, 3), strict=True):
-                table = patients(ord(name)).assign(private_heading="private-cell")
-                data = held.enter_context(given_as(form, table, f"private-file-{name}"))
-                WHO.set(name)
-                made.peer(name, data=f"{data}#omit=private_heading")
-            WHO.set(None)
-            await learned(made, "abc")
-            await asyncio.sleep(30)  # the node hears of the rounds
-            await made.stop("node")
-            command = "change --state node --label weight --task regression"
-            command += " --epsilon 8 --example example.csv" * first.has_noise
-            bootstrap(f"{command} {hinted(bootstrap(command))}")
-            plan = made.directory.plan()
-            assert "diagnosis" in plan.table.omit
-            made.directory.clear_for(plan)
-            await made.serve()
-            await learned(made, "abc", 2)
+    async with federation(tmp_path, Plan.from_toml(edited(first.to_toml(), quick))) as made:
+        for name, form in zip("abc", rng.sample(TABLES, 3), strict=True):
+            table = patients(ord(name)).assign(private_heading="private-cell")
+            data = given_as(form, table, f"private-file-{name}", "#omit=private_heading")
+            WHO.set(name)
+            made.peer(name, sources=data)
+        WHO.set(None)
+        await learned(made, "abc")
+        await asyncio.sleep(30)  # the node hears of the rounds
+        await made.stop("node")
+        command = "change --state node --label weight --task regression"
+        command += " --epsilon 8 --example example.csv" * first.has_noise
+        bootstrap(f"{command} {hinted(bootstrap(command))}")
+        plan = made.directory.plan()
+        assert "diagnosis" in plan.table.omit
+        made.directory.clear_for(plan)
+        await made.serve()
+        await learned(made, "abc", 2)
     assert canaries_in(sent_by(tap, "abc")) == set()
     for name in "abc":
         assert canaries_in(handed_on(name, ["safetensors"])) == set()

@@ -12,6 +12,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from peer.base.sources import Sources
 from peer.data.loading.loading import read_data
 from peer.data.tables.reading import SUFFIXES
 from peer.errors import UserError
@@ -67,8 +68,7 @@ def shift(plan, table, options, monkeypatch, *, state="state", first=0, form="cs
     table = typed(table) if form in TYPED else table
     found = []
     for rows in (table, table[person != person[first]]):
-        with given_as(form, rows) as data:
-            found.append(read(plan, data + options, state, epsilon=8)[1])
+        found.append(read(plan, given_as(form, rows, options=options), state, epsilon=8)[1])
     assert len({(own.shape, own.classes, own.class_names) for own in found}) == 1
     if not plan.epsilon:
         one, other = (Counter(zip(map(bytes, d.train_x), d.train_y, strict=True)) for d in found)
@@ -111,8 +111,7 @@ def test_yes_and_no_keep_their_meaning_beside_odd_codes(form, level):
     TROUBLES["a second code without a label"](table)
     inputs = []
     for own in (form, "tsv"):
-        with given_as(own, table) as data:
-            found = read(first_plan(level), data)[1]
+        found = read(first_plan(level), given_as(own, table))[1]
         inputs.append(np.concatenate([found.train_x, found.test_x]))
     assert np.array_equal(*inputs)
 
@@ -120,10 +119,10 @@ def test_yes_and_no_keep_their_meaning_beside_odd_codes(form, level):
 def test_yes_and_no_keep_their_meaning_after_a_restart_beside_sites_with_numbers():
     plan = first_plan(1)
     encoding = first_plan(3, **{"encoding.columns": [{"name": "smoker"}]}).encoding
-    with given_as("sav", patients(0)) as data:
-        before = read_data(data, plan).dataset(encoding)
-        card = replace(card_of(plan, before, None, None), site=before.site_table_of(0))
-        now = read_data(data, plan, card=card).dataset()
+    data = given_as("sav", patients(0)).data
+    before = read_data(data, plan).dataset(encoding)
+    card = replace(card_of(plan, before, Sources()), site=before.site_table_of(0))
+    now = read_data(data, plan, card=card).dataset()
     assert set(before.train_x[:, 0]) == set(now.train_x[:, 0]) == {0, 1}
 
 
@@ -266,5 +265,5 @@ def test_a_stored_model_keeps_its_order_of_dates():
     table, plan = patients(0), first_plan(3)
     table.assign(seen=pd.to_datetime(table.seen).dt.strftime("%m/%d/%Y")).to_csv("site.csv")
     before = read_data("site.csv#dates=mdy", plan).dataset()
-    now = read_data("site.csv", plan, card=card_of(plan, before, None, None)).dataset()
+    now = read_data("site.csv", plan, card=card_of(plan, before, Sources())).dataset()
     assert np.array_equal(now.train_x, before.train_x)

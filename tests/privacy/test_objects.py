@@ -2,7 +2,7 @@
 
 import math
 import shutil
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,6 @@ from peer.storage.owner.spare import spare_folder
 from peer.storage.state import StateDirectory, stored_spent
 from tests.privacy.devices import learned, serve_next
 from tests.privacy.drawn import first_plan, patients
-from tests.privacy.formats import given_as
 from tests.support.invited import federation
 
 SPENT = [Spent(5.0, 1.0, 20)]
@@ -28,18 +27,17 @@ SPENT = [Spent(5.0, 1.0, 20)]
 async def test_the_same_frames_are_not_fitted_twice(tmp_path):
     def start(names, **floors):
         for seed, name in enumerate(names):
-            made.peer(name, data=held.enter_context(given_as("pandas", patients(seed))), **floors)
+            made.peer(name, data=patients(seed), **floors)
 
-    with ExitStack() as held:
-        async with federation(tmp_path, first_plan(3)) as made:
-            start("abc", epsilon=4)
-            await learned(made, "abc")
-            for name in "abc":
-                await made.stop(name)
-                made.directory.invitations.revoke(name)
-            await serve_next(made, first_plan(3))
-            start("xyz")
-            await learned(made, "xyz", 2)
+    async with federation(tmp_path, first_plan(3)) as made:
+        start("abc", epsilon=4)
+        await learned(made, "abc")
+        for name in "abc":
+            await made.stop(name)
+            made.directory.invitations.revoke(name)
+        await serve_next(made, first_plan(3))
+        start("xyz")
+        await learned(made, "xyz", 2)
     assert sum(own.steps for own in stored_spent(Path("a"))) == 40
     for name in "xyz":
         assert Floors.stored(Path(name)) == Floors(epsilon=4)

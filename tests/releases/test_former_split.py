@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 
 from panmesh import PeerSettings, Plan
+from peer.base.sources import Sources
 from peer.learning.build import card_of
 from peer.runtime.data_source import DataSource
 from peer.storage.checkpoint import newest_checkpoint
@@ -28,5 +29,5 @@ def test_a_state_keeps_its_rows_at_every_later_start_even_without_their_hashes()
             source.read(0, checkpoint)
             dataset, sides = source.take()
             assert all(map(np.array_equal, stored, sides))
-            state.keep_card(card_of(plan, dataset, None, None))
+            state.keep_card(card_of(plan, dataset, Sources()))
             checkpoint.has_former_split = False  # as the next round's is

@@ -21,6 +21,10 @@ Pretrained = Annotated[
     str | None,
     typer.Option(help="Where the model is: MODULE:CLASS, hf:FOLDER, or hf:NAME to download it."),
 ]
+OnDevice = Annotated[str, typer.Option(help="Where the network computes: cpu, cuda or auto.")]
+OwnTask = Annotated[
+    str | None, typer.Option(help="The model's custom task, MODULE:NAME, to allow its import.")
+]
 Threshold = Annotated[
     float | None,
     typer.Option(
@@ -43,6 +47,8 @@ def export(
         bool, typer.Option("--common", help="Write the federation's common model alone.")
     ] = False,
     threshold: Threshold = None,
+    task: OwnTask = None,
+    device: OnDevice = "cpu",
 ) -> None:
     """Write a peer's model to a file, and say what the file can reveal.
 
@@ -56,7 +62,7 @@ def export(
     path = settings_of(context, state=state).state
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
-    learned = read_model(path, model=model)
+    learned = read_model(path, task=task, model=model, device=device)
     learned, risk = common_model(learned, path) if common else (learned, risk_of(learned, path))
     learned = learned.with_threshold(threshold)
     learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
@@ -101,9 +107,8 @@ def predict(
     ] = False,
     threshold: Threshold = None,
     model: Pretrained = None,
-    task: Annotated[
-        str | None, typer.Option(help="The custom task of an export, to allow its import.")
-    ] = None,
+    task: OwnTask = None,
+    device: OnDevice = "cpu",
     label: Annotated[str | None, typer.Option(help="Column of a table that is the label.")] = None,
     omit: Annotated[
         list[str] | None, typer.Option(help="Column of a table to ignore; repeatable.")
@@ -133,7 +138,8 @@ def predict(
     state = settings_of(context, state=state).state
     with table.in_terms_of_flags():
         written, count = predictions(
-            read_model(state, task=task, model=model, threshold=threshold), paths, text or (),
+            read_model(state, task=task, model=model, threshold=threshold, device=device),
+            paths, text or (),
             Given(label, omit or (), Dialect(**dialect), keep or ()),
             scores=as_csv or interval or bool(keep), interval=interval,
             as_csv=out is not None and out.suffix.lower() == ".csv",

@@ -11,6 +11,7 @@ import typer
 from peer.base.files.atomic import OWNER_ONLY
 from peer.base.files.user_files import write_output
 from peer.base.user_code import import_module
+from peer.cli.commands.model import OnDevice
 from peer.cli.setting_options import State, settings_of
 from peer.errors import UserError
 from peer.storage.run_directory import ADMISSION, PLAN, replica_states
@@ -44,6 +45,7 @@ def report(
             "unless the state is from 0.4.0 or earlier.",
         ),
     ] = None,
+    device: OnDevice = "cpu",
 ) -> None:
     """Write a page for this site's own people, which opens offline.
 
@@ -66,7 +68,9 @@ def report(
     if local is None:  # up to 0.4.0, the manual promised that this command sends nothing
         local = predates_0_5(path)
     federation = None if local else _ask_federation(path)
-    write_output(out, site_report(path, settings.data, threshold, federation), mode=OWNER_ONLY)
+    write_output(
+        out, site_report(path, settings.data, threshold, federation, device), mode=OWNER_ONLY
+    )
     print(f"wrote {out}; it is made of this site's rows, so treat it as you treat your data")
 
 

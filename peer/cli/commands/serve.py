@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from peer.cli.commands.model import Pretrained, Threshold
+from peer.cli.commands.model import OnDevice, OwnTask, Pretrained, Threshold
 from peer.cli.process import harmless
 from peer.cli.setting_options import settings_of
 
@@ -31,6 +31,8 @@ def serve(
     ] = None,
     threshold: Threshold = None,
     model: Pretrained = None,
+    task: OwnTask = None,
+    device: OnDevice = "cpu",
 ) -> None:
     """Answer requests for predictions over HTTP: POST rows as JSON to /predict.
 
@@ -46,7 +48,7 @@ def serve(
     path = settings_of(context, state=state).state
 
     def loaded() -> LearnedModel:
-        learned = read_model(path, model=model, threshold=threshold)
+        learned = read_model(path, task=task, model=model, threshold=threshold, device=device)
         if learned.card.base is not None:  # the operator can mend a lost base, and a caller cannot
             Base.of_card(learned.card.base)
         return learned

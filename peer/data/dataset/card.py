@@ -14,6 +14,7 @@ import pydantic
 from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serializer
 
 from peer.base.files.formats import CARD
+from peer.base.sources import Sources
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
 from peer.data.encoding.inputs import with_optional
@@ -24,6 +25,7 @@ from peer.plan.tables.pretrained import LoraPlan, PretrainedPlan
 
 Reads = Literal["text", "images"]
 _NOT_STORED = pydantic.Field(exclude=True)
+_NOT_READ = pydantic.BeforeValidator(lambda _: None)
 
 
 @dataclass(frozen=True)
@@ -120,6 +122,15 @@ class ModelCard(Preprocessing):
     own: Annotated[OwnEncoding | None, _NOT_STORED] = field(default=None, kw_only=True)
     """The site's own encoding. It is stored with the blend that uses it, because a card may be
     handed to other sites."""
+    code: Annotated[Any, _NOT_STORED, _NOT_READ] = field(
+        default=None, kw_only=True, compare=False, repr=False
+    )
+    """The `Sources.code` of a model or a task that a program has given as an object."""
+
+    @property
+    def sources(self) -> Sources:
+        """The factory and the task, as objects where they were given so."""
+        return (self.code or Sources()).changed(model=self.factory, task=self.task)
 
     @property
     def cells(self) -> Encoding | None:

@@ -14,6 +14,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, natural, printable, shown
+from peer.base.sources import Sources, as_sources
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import MAX_CLASSES, ClassPlan, is_sparse, numbered
 from peer.data.dataset.dataset import Array, Samples
@@ -21,7 +22,7 @@ from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.data.encoding.summary import category_key
 from peer.data.sources.mending import mending_option
 from peer.data.sources.objects import read_object
-from peer.data.sources.registry import parse_spec
+from peer.data.sources.registry import reader_of
 from peer.data.sources.tables import column_of, read_tables
 from peer.data.tables.cells import canonical, first_padded, is_missing, is_numeric, whole
 from peer.data.tables.table import Column, Table
@@ -303,18 +304,20 @@ def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> 
     return tuple(names)
 
 
-def infer_task(spec: str, roles: TablePlan) -> tuple[str, str]:
-    """Return classification or regression for the tables of a spec, and the reason in words.
+def infer_task(data: Sources | str, roles: TablePlan) -> tuple[str, str]:
+    """Return classification or regression for sources or a spec, and the reason in words.
 
     Commands without a plan file use it. [choice] Numbers are a quantity if some are fractions, or
     if there are over `MANY_CLASSES` different ones, or if most occur once. Numbers with
     leading zeros are codes, if they repeat. Raises UserError.
     """
+    sources = as_sources(data)
+    spec = sources.texts.data or ""
     if spec.startswith("images:"):
         return "classification", "a folder a class"
     if roles.positive:
         return "classification", "--positive makes two classes"
-    _, request = parse_spec(spec, ClassPlan())
+    _, request = reader_of(sources)
     request = replace(request, roles=roles.model_copy(update={"text": ()}), targets="number")
     read = read_object if spec.startswith(HELD) else read_tables
     found = read(replace(request, model=CUSTOM), quiet=True)

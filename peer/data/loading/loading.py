@@ -22,6 +22,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from peer.base.logs import warn_once
+from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard, Reads
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Dataset, Samples
@@ -60,13 +61,17 @@ def read_data(
     model: str | None = None,
     device: str = "cpu",
     is_new: bool = False,
+    sources: Sources | None = None,
 ) -> LocalData:
     """Read the data that `spec` names, for a task that takes `targets`; see `Reading` for the rest.
 
     `model` is what --model says; a pretrained one computes its features on `device`. A peer that
     `is_new` has learned nothing yet, so its `card` is that of a model to start from. Raises
-    UserError, in one line, for whatever cannot be used.
+    UserError, in one line, for whatever cannot be used. `sources` replace `model`, and have the
+    object that `spec` may name.
     """
+    sources = sources or Sources(spec, model)
+    model = sources.texts.model
     names = plan.class_names
     read, request = parse_spec(spec, ClassPlan(len(names) if names else plan.classes, names))
     options = request.options
@@ -83,7 +88,7 @@ def read_data(
         unnamed=card is not None and card.schema.class_names is None, dealt=dealt,
         resumed=card is not None and not is_new,
         by_cell=plan.has_noise and (not dealt or encoding is not None),
-        codes=card.site.codes if card and card.site else None,
+        codes=card.site.codes if card and card.site else None, sources=sources,
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
@@ -127,14 +132,15 @@ def _for_base(
     return ArrayData(found._replace(scale=1.0, colour=None, base=base.card), reading)
 
 
-def data_key(
-    spec: str, plan: Plan, targets: Targets, model: str | None = None
-) -> tuple[object, ...]:
+def data_key(sources: Sources, plan: Plan, targets: Targets) -> tuple[object, ...]:
     """Return all that dealt data depend on: equal keys give equal data sets."""
     partition = plan.partition
+    spec = sources.texts.data or plan.data
+    model = sources.texts.model
     base = (plan.model, model, plan.pretrained, plan.adapter, plan.task.kind)
     return (
-        spec, targets, plan.seed, plan.classes, plan.class_names, plan.table, plan.encoding,
+        spec, model, sources.texts.step, targets,
+        plan.seed, plan.classes, plan.class_names, plan.table, plan.encoding,
         plan.describes_data, plan.model == CUSTOM, plan.privacy.enabled,
         plan.privacy.enabled and (plan.blends or plan.has_verdict), plan.share, bool(plan.epsilon),
         plan.start, plan.final.single_network,

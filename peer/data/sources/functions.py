@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -23,9 +23,23 @@ def read_import(request: Request) -> Samples | Tables:
     """Read what a person's function returns: a Dataset, arrays or data frames. Raises UserError."""
     path = request.argument
     function = import_callable(path, "data")
-    with user_code_errors(f"data: {path} failed"):
+    return from_result(called(function, request, f"data: {path} failed"), request)
+
+
+def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
+    """Return what the request's data function gives. Raises UserError that begins with `failure`.
+
+    Loaders are kept for the next reading, since new ones would have to be scanned again.
+    """
+    scans = request.sources.scans
+    key = ("loaders of", request.argument)
+    if key in scans:
+        return scans[key]
+    with user_code_errors(failure):
         result = function()
-    return from_result(result, request)
+    if all(map(is_torch_data, result if isinstance(result, tuple | list) else [result])):
+        scans[key] = result
+    return result
 
 
 def from_result(result: Any, request: Request) -> Samples | Tables:

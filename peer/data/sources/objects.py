@@ -10,10 +10,11 @@ from typing import Any
 import numpy as np
 
 from peer.base.names import printable
-from peer.base.user_code import import_callable, user_code_errors
+from peer.base.sources import is_object
+from peer.base.user_code import check_importable, user_code_errors
 from peer.data.dataset.dataset import Dataset, Samples, SampleSites
 from peer.data.sources.arrays import from_arrays
-from peer.data.sources.functions import as_arrays, from_result, is_named, is_torch_data
+from peer.data.sources.functions import as_arrays, called, from_result, is_named, is_torch_data
 from peer.data.sources.spec import Request
 from peer.data.sources.tables import Tables, read_site_frames
 from peer.data.tables.reading import is_frame
@@ -73,10 +74,13 @@ def _parts(site: Any) -> tuple[Any, ...]:
 
 
 def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
-    """Read the object that the request's path holds. Unless `quiet`, warns of what was skipped in
+    """Read the object among the request's sources. Unless `quiet`, warns of what was skipped in
     its frames. Raises UserError."""
-    with user_code_errors("data: the function failed"):
-        data = import_callable(request.argument, "data")()
+    data = request.sources.data
+    if not is_object(data):
+        check_importable(request.argument, "data")
+    if callable(data):
+        data = called(data, request, "data: the function failed")
     sites = sites_in(data)
     if sites is None and isinstance(data, Dataset):
         return from_result(data, request)

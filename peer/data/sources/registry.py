@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 from pathlib import Path
 
 from peer.base.files.user_files import parquet_parts, user_text
+from peer.base.sources import Sources
 from peer.base.user_code import HELD
 from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
@@ -57,6 +58,12 @@ SOURCES: dict[str, Source] = {
 }
 OBJECT_OPTIONS = (*ROLES, *FORMS, "decimal", "dates", "standardise")
 _IMPORT = Source(functions.read_import, OBJECT_OPTIONS)
+
+
+def reader_of(sources: Sources) -> tuple[Reader, Request]:
+    """Return what `parse_spec` does, for the data of some sources, whatever their classes."""
+    read, request = parse_spec(sources.texts.data or "", ClassPlan())
+    return read, replace(request, sources=sources)
 
 
 def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:

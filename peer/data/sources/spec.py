@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from peer.base.sources import Sources
 from peer.data.dataset.classes import ClassPlan
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
@@ -46,7 +47,7 @@ class Request:
     of a stored model, whose rules go on holding. `unnamed`: that model's classes have no names.
     `dealt`: all peers read these very data. `resumed`: the peer has a model of them already.
     `by_cell`: no row may change how another is read. `codes`: the value labels that the stored
-    model has taken from its site's file."""
+    model has taken from its site's file. `sources`: all that the user has brought."""
 
     text: str
     argument: str
@@ -66,6 +67,7 @@ class Request:
     resumed: bool = False
     by_cell: bool = False
     codes: Mapping[str, Mapping[str, str]] | None = None
+    sources: Sources = field(default_factory=Sources)
 
 
 COMMON_OPTIONS = ("shard", "test", "version")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 
 import numpy as np
 import torch
@@ -41,11 +42,16 @@ class Standardised(nn.Module):
 
 
 def build_model(
-    name: str, shape: Shape, classes: int, seed: int, *, factory: str | None = None
+    name: str,
+    shape: Shape,
+    classes: int,
+    seed: int,
+    *,
+    factory: str | Callable[..., nn.Module] | None = None,
 ) -> nn.Module:
     """Return the model of a plan with w_0 of `seed`, the same at every peer.
 
-    It is the built-in `name`, or what a person's own `factory`, an import path, makes. Raises
+    It is the built-in `name`, or what a person's own `factory` makes. Raises
     UserError when there is no such model, or inputs of `shape` do not fit it.
     """
     if factory is not None:
@@ -81,11 +87,13 @@ def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.M
     return module
 
 
-def load_factory(path: str) -> Factory:
-    """Return the factory `module:function` that a person names on this machine.
+def load_factory(path: str | Callable[..., nn.Module]) -> Factory:
+    """Return the factory of `Sources.model`, which is `module:function` or the callable itself.
 
     Raises UserError when it cannot be had.
     """
+    if callable(path):
+        return (lambda _shape, _outputs: path()) if takes(path, 0) else path
     factory = import_callable(path.removesuffix(BARE), "model")
     if path.endswith(BARE) or (takes(factory, 0) and not takes(factory, 2)):
         return lambda _shape, _outputs: factory()

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, get_args
 import numpy as np
 import numpy.typing as npt
 
-from peer.base.user_code import import_module, user_code_errors
+from peer.base.user_code import check_importable, import_module, user_code_errors
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, check_task, check_without_classes, task_kind
 from peer.plan import Plan
@@ -41,7 +41,7 @@ class Task(ABC):
     Examples:
         >>> import torch
         >>> from panmesh import Task
-        >>> class AbsoluteError(Task):  # run it with --task MODULE:AbsoluteError
+        >>> class AbsoluteError(Task):  # task=AbsoluteError(), or --task MODULE:AbsoluteError
         ...     def loss(self, outputs, labels):
         ...         return (outputs - labels).abs().mean(dim=1)
         >>> AbsoluteError().loss(torch.zeros(2, 1), torch.tensor([[1.0], [-3.0]]))
@@ -229,15 +229,22 @@ CLASSIFICATION, REGRESSION, NEXT_TOKEN = Classification(), Regression(), Languag
 _BUILT_IN = {"classification": CLASSIFICATION, "regression": REGRESSION, LANGUAGE_MODEL: NEXT_TOKEN}
 
 
-def task_of(name: str) -> Task:
-    """Return the task classification, regression, or `module:name`: a `Task`, or a class or
-    function that makes one. Raises UserError."""
-    if task_kind(name) in _BUILT_IN:
-        return _BUILT_IN[name]
-    module, _, attribute = name.partition(":")
+def task_of(given: object) -> Task:
+    """Return the task of a built-in name; or a `Task`, or what a class or function makes, each
+    given itself or as `module:name`. Raises UserError."""
+    if not isinstance(given, str):
+        return _made(given, getattr(given, "__name__", type(given).__name__))
+    if task_kind(given) in _BUILT_IN:
+        return _BUILT_IN[given]
+    check_importable(given, "task")
+    module, _, attribute = given.partition(":")
     found = getattr(import_module(module, "task"), attribute, None)
     if found is None:
         raise UserError(f"task: module {module!r} has no {attribute!r}")
+    return _made(found, given)
+
+
+def _made(found: object, name: str) -> Task:
     with user_code_errors(f"task: {name} cannot be made"):
         task = found() if callable(found) and not isinstance(found, Task) else found
     if not isinstance(task, Task):
@@ -249,10 +256,10 @@ def task_of(name: str) -> Task:
     return task
 
 
-def task_for(plan: Plan, task: str | None = None) -> Task:
-    """Return the plan's task; `task` is what --task says. Raises UserError unless they fit."""
+def task_for(plan: Plan, task: object = None) -> Task:
+    """Return the plan's task; `task` is that of `Sources`. Raises UserError unless they fit."""
     check_task(plan, task)
-    found = task_of(task or plan.task.kind)
+    found = task_of(plan.task.kind if task is None else task)
     if found.targets != "classes":
         check_without_classes(plan)
     return found

@@ -79,6 +79,7 @@ class TorchLearner:
         device: str = "cpu",
         budget: Budget | None = None,
         task: Task | None = None,
+        step: Callable[..., object] | None = None,
     ) -> None:
         """Where the plan asks for privacy, `budget` is what may still be spent: all if not given.
         `task` is the plan's built-in one if not given.
@@ -89,6 +90,7 @@ class TorchLearner:
         self._device = find_device(device)
         self._module = to_device(module, self._device)
         self._plan = plan
+        self._step = step
         self._index = index
         self._ties = data.ties
         self._damping = damping_of(plan, data)

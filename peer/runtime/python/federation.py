@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
-from peer.data.dataset.classes import ClassPlan
+from peer.base.sources import Sources
 from peer.data.sources.spec import split_spec
 from peer.errors import UserError
 from peer.plan import Plan
@@ -62,7 +62,7 @@ def with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
     # A run of an earlier release goes on with the plan that it began with.
     stored = map(stored_plan, replica_states(settings.state))
     goes_on = any(before and before.partition == plan.partition for before in stored)
-    if column and not goes_on and (names := _site_names(settings.data, plan, column)):
+    if column and not goes_on and (names := _site_names(settings.sources, plan, column)):
         return with_sites(plan, names)
     remedy = "name the sites by site='COLUMN' or in a dict, or divide the rows by dealt=True"
     if column and goes_on:
@@ -71,15 +71,15 @@ def with_site_column(plan: Plan, settings: PeerSettings) -> Plan:
     return plan
 
 
-def _site_names(spec: str, plan: Plan, column: str) -> list[str]:
+def _site_names(sources: Sources, plan: Plan, column: str) -> list[str]:
     """Return the sites in a column of a table; none if the data are no table."""
     import numpy as np
 
     from peer.data.loading.sites import groups_of
-    from peer.data.sources.registry import parse_spec
+    from peer.data.sources.registry import reader_of
     from peer.data.sources.tables import Tables, joined
 
-    read, request = parse_spec(spec, ClassPlan())
+    read, request = reader_of(sources)
     found = read(replace(request, roles=plan.table, targets="numbers", pretrained=True))
     if not isinstance(found, Tables):
         return []

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from peer.errors import UserError
+from peer.learning.task_check import task_kind
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB, OWN
 from peer.runtime.plan_check import warn_of_choice
@@ -32,20 +33,22 @@ class Hosted(NamedTuple):
 
 @contextmanager
 def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
-    """Yield what `run` is to host, as a `python_call` that holds the objects. Raises UserError."""
+    """Yield what `run` is to host, as a `python_call`. Raises UserError."""
     # The readers of data are slow to import, and the command needs them only later.
     from peer.data.sources.objects import sites_in
-    from peer.runtime.python.objects import DATA_OPTIONS, by_site, specs_of
+    from peer.runtime.python.objects import DATA_OPTIONS, by_site, sources_of
 
     given = dict(arguments)
     options = {key: given.pop(key) for key in DATA_OPTIONS if key in given}
     options["group"] = given.pop("site", options.get("group"))
     data = given.pop("data", None)
     model = given.pop("model", None)
+    task = given.pop("task", None) or None
+    step = given.pop("train", None)
     if isinstance(given.get("bootstrap"), Path):
         given["bootstrap"] = str(given["bootstrap"])
     with python_call({*PeerSettings.model_fields, *DATA_OPTIONS, "site"}):
-        plan = None if plan is None else _fitted(plan, data, model)
+        plan = None if plan is None else _fitted(plan, data, model, task)
         is_whole = plan is not None and not given.keys() & _OF_SINGLE_PEERS
         if is_whole or callable(data):
             data = by_site(data, plan.n if is_whole else 0)
@@ -56,17 +59,16 @@ def hosted_for(plan: Any, arguments: Mapping[str, Any]) -> Iterator[Hosted]:
             plan = with_sites(plan, list(sites))
             data = {name: sites[name] for name in plan.partition.names}
             given["dealt"] = True
-        with specs_of(data, model, options) as specs:
-            given |= specs._asdict()
-            settings = PeerSettings.gather(config=None, **given)
-            if is_whole:
-                plan = with_site_column(plan, settings)
-                settings = PeerSettings.gather(config=None, **given, index=0, replicas=_size(plan))
-            if plan is None:
-                settings.check()
-            else:
-                warn_of_choice(plan)
-            yield Hosted(plan, settings, is_whole)
+        given["sources"] = sources_of(data, options, model=model, task=task, step=step)
+        settings = PeerSettings.gather(config=None, **given)
+        if is_whole:
+            plan = with_site_column(plan, settings)
+            settings = PeerSettings.gather(config=None, **given, index=0, replicas=_size(plan))
+        if plan is None:
+            settings.check()
+        else:
+            warn_of_choice(plan)
+        yield Hosted(plan, settings, is_whole)
 
 
 def _size(plan: Plan) -> int:
@@ -75,8 +77,8 @@ def _size(plan: Plan) -> int:
     return plan.n
 
 
-def _fitted(plan: Any, data: Any, model: Any) -> Plan:
-    """Return the plan with the keys that an own model and own data imply. Raises UserError."""
+def _fitted(plan: Any, data: Any, model: Any, task: Any) -> Plan:
+    """Return the plan with the keys that data, model and task imply. Raises UserError."""
     if isinstance(plan, Mapping) and plan.keys() & Plan.model_fields.keys():
         plan = plan_of({**plan} if data is None else {"data": OWN, **plan})
     if not isinstance(plan, Plan):
@@ -84,7 +86,9 @@ def _fitted(plan: Any, data: Any, model: Any) -> Plan:
             f"plan must be a Plan or a dict of its keys, and this {type(plan).__name__} is none",
             "give data as data=...; panmesh.simulate_sites(frame, label, site) needs no plan",
         )
-    keys = {}
+    keys: dict[str, Any] = {}
+    if task is not None and "kind" not in plan.task.model_fields_set:
+        keys["task"] = plan.task.model_dump(exclude_unset=True) | {"kind": task_kind(task)}
     is_pretrained = isinstance(model, str) and model.startswith(HUB)
     if model is not None and not is_pretrained and "model" not in plan.model_fields_set:
         keys["model"] = CUSTOM

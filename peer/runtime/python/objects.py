@@ -1,13 +1,13 @@
-"""Turns a program's data and model into the texts that --data and --model take."""
+"""Makes `Sources` of the arguments of a call from Python."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from typing import Any, NamedTuple
+from collections.abc import Mapping
+from typing import Any
 
-from peer.base.user_code import factory_path, hold, release, takes, user_code_errors
+from peer.base.sources import Sources, is_object
+from peer.base.user_code import takes, user_code_errors
 from peer.data.sources.registry import OBJECT_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.data.tables.rules import FORMS
@@ -17,38 +17,26 @@ DATA_OPTIONS = (*OBJECT_OPTIONS, "test")
 """The options of a spec that a call takes as arguments."""
 
 
-class Specs(NamedTuple):
-    """The values of --data and --model; None for what was not given."""
-
-    data: str | None
-    model: str | None
-
-
-@contextmanager
-def specs_of(
-    data: Any = None, model: Any = None, options: Mapping[str, Any] | None = None
-) -> Iterator[Specs]:
-    """Yield the specs of a program's objects. Only this process can read them, and the data only
-    within the block.
+def sources_of(data: Any, options: Mapping[str, Any], **code: Any) -> Sources:
+    """Return the sources of a call's data, and of its `code`: model, task and step.
 
     `data` is a spec, a path, or anything that a data function may return: a frame, arrays, loaders,
-    or a dict of such by site. `options` are among `DATA_OPTIONS`. `model` is what --model takes, or
-    what `factory_path` does; the plan then needs model = "custom". Raises UserError.
+    or a dict of such by site. `options` are among `DATA_OPTIONS`. Raises UserError.
     """
-    if model is not None and not isinstance(model, str):
-        model = factory_path(model)
-    with ExitStack() as stack:
-        if data is None or isinstance(data, str):
-            spec = data
-        elif isinstance(data, os.PathLike):
-            spec = encoded(os.fspath(data))
-        else:
-            from peer.learning.build import forget_data
+    if isinstance(data, os.PathLike):
+        data = encoded(os.fspath(data))
+    if not is_object(data):
+        return Sources(_with_options(data, options), **code)
+    written = _with_options("", options) or ""
+    return Sources(data, options=written.removeprefix("#"), **code)
 
-            spec = hold(data if callable(data) else lambda: data, "data")
-            stack.callback(release, spec)
-            stack.callback(forget_data, spec)
-        yield Specs(_with_options(spec, options or {}), model)
+
+def checked_device(device: Any) -> str:
+    """Return the name of a device that is there, for a name or a torch.device. Raises UserError."""
+    from peer.compute.device import find_device
+
+    found = find_device(str(device))
+    return "cpu" if found.type == "cpu" else str(found)
 
 
 def by_site(data: Any, count: int = 0) -> Any:

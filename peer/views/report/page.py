@@ -51,6 +51,7 @@ def site_report(
     data: str | None = None,
     threshold: float | None = None,
     federation: FederationLog | None = None,
+    device: str = "cpu",
 ) -> str:
     """Return the HTML page of a peer's state, which may be in use.
 
@@ -72,7 +73,7 @@ def site_report(
     model = None
     if threshold is not None or usable_checkpoint(folder) is not None:
         try:
-            model = load_model(folder, threshold=threshold)
+            model = load_model(folder, threshold=threshold, device=device)
             warn_once.cache_clear()
             with collected_warnings() as notes:
                 found = find_held_out(folder, model, data)

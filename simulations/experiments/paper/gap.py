@@ -129,7 +129,7 @@ def _stored(file: Path) -> list[Gap]:
 
 def _along_run(plan: Plan, compute: ComputeOptions, on_round: Callable[[], None]) -> Iterator[Gap]:
     def learners_of(training: Plan) -> list[Learner]:
-        return make_learners(training, data=compute.data, model=compute.model, task=compute.task)
+        return make_learners(training, sources=compute.sources)
 
     # The measurement has learners of its own, so that it cannot disturb the run.
     probes = {UPDATES: learners_of(plan)}

@@ -10,6 +10,7 @@ from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
 from peer.learning.build import prepare
 from peer.learning.training.tasks import unscaled
 from peer.plan import Plan
+from simulations.running.maker import ComputeOptions
 
 BEST = "best-alone"
 OWN_ESTIMATORS = [
@@ -18,11 +19,13 @@ OWN_ESTIMATORS = [
 
 
 def alone(
-    plan: Plan, dataset: Dataset, index: int, others: Array, model: str | None = None
+    plan: Plan, dataset: Dataset, index: int, others: Array, compute: ComputeOptions
 ) -> tuple[dict[str, Array], str]:
     """Return the scores of a site's own estimators by name, and under `BEST` those of its blend
     alone, with that blend's kind. They are of its test rows, and then of the inputs `others`."""
-    learner = prepare(plan, index, dealt=True, dataset=dataset, model=model)[0]
+    learner = prepare(
+        plan, index, dealt=True, dataset=dataset, sources=compute.sources, device=compute.device
+    )[0]
     finishing = finishing_in(learner)
     assert finishing is not None
     own, found = finishing.alone, {}

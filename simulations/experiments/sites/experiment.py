@@ -13,10 +13,12 @@ import tomli_w
 
 from peer.base.files.spreadsheet import csv_text
 from peer.base.files.user_files import write_output
+from peer.base.sources import Sources, is_object
 from peer.base.user_code import HELD
 from peer.data.loading.table_data import TableData
+from peer.data.pretrained.base import uses_base
 from peer.learning.build import tell_of_limits
-from peer.plan.catalog import CUSTOM
+from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import TablePlan
 from peer.storage.run_directory import MODELS, PLAN, SUMMARY, read_json, write_json
@@ -63,23 +65,21 @@ class Audience:
 
 
 class Experiment:
-    """Methods and baselines on the sites of a `spec`. Making it reads the data, and plans.
+    """Methods and baselines on the sites of `sources`. Making it reads the data, and plans.
 
     `methods` are `DEFAULT_METHODS` if not given, and `changes` are the user's dotted keys of the
-    plan. `model` is a factory, or a pretrained model, which computes its features on `device`.
+    plan. Networks train on `device`, or a pretrained model computes its features there.
     Raises UserError.
     """
 
     def __init__(
         self,
-        spec: str,
+        sources: Sources,
         roles: TablePlan,
         *,
-        task: str | None,
         methods: Sequence[str] | None,
         seeds: Sequence[int],
         changes: Mapping[str, Any],
-        model: str | None = None,
         device: str = "cpu",
     ) -> None:
         if methods is None:
@@ -88,18 +88,23 @@ class Experiment:
             methods = DEFAULT_METHODS[:1] if by_sums else DEFAULT_METHODS
         self.methods = [*dict.fromkeys(name for name in methods if name != ALONE), ALONE]
         self.seeds = list(dict.fromkeys(seeds))
-        self._spec = spec
+        self._sources = sources
         self._device = device
         changes = {"seed": self.seeds[0], **changes}
-        self.planned = plan_sites(spec, roles, task, methods, changes, model=model)
+        self.planned = plan_sites(
+            sources, roles, sources.texts.task, methods, changes, device=device
+        )
         plan = self.planned.plan
         self._sums = plan.final.sums if "final.sums" in changes else None
         # A trial derives each method's plan from this one, and drops a key without effect.
         self._plan = changed(plan, {"final.groups": wants_groups(plan, changes)})
         custom_task = self.planned.task if plan.task.kind == CUSTOM else None
-        self._compute = ComputeOptions(reference=True, data=spec, model=model, task=custom_task)
+        if uses_base(plan, sources.texts.model) or plan.model in ESTIMATORS:
+            device = "cpu"  # a head is too small to gain from a GPU, and scikit-learn uses none
+        of_jobs = sources.without_data().changed(task=custom_task)
+        self.compute = ComputeOptions.of(of_jobs, reference=True, device=device)
         for method in self.methods:
-            self._compute.check(changed(self._plan, {"method": method}))
+            self.compute.check(changed(self._plan, {"method": method}))
 
     def run(self, out: Path, workers: Workers, audience: Audience) -> Findings:
         """Run all seeds into `out`, which `check_out` has allowed. Raises UserError."""
@@ -124,11 +129,11 @@ class Experiment:
         return findings
 
     def _trial(self, seed: int, out: Path) -> tuple[Trial, TableData | SampleData]:
-        how = (self.planned.task, self._compute.model, self._device)
-        plan = with_public_ranges(changed(self._plan, {"seed": seed}), self._spec, *how)
-        data = read_sites(self._spec, plan, *how)
+        how = (self.planned.task, self._device)
+        plan = with_public_ranges(changed(self._plan, {"seed": seed}), self._sources, *how)
+        data = read_sites(self._sources, plan, *how)
         is_first = seed == self.seeds[0]
-        trial = Trial(plan, data.dataset(), self._compute, out, exports=is_first, sums=self._sums)
+        trial = Trial(plan, data.dataset(), self.compute, out, exports=is_first, sums=self._sums)
         if isinstance(data, TableData):
             trial.dialects = [site.table.dialect for site in data.sites]
         if isinstance(data, TableData) or trial.dataset.base is not None:
@@ -141,7 +146,7 @@ class Experiment:
         if trial.plan.model == CUSTOM and trial.dataset.base is None:
             trial.card(ALONE)  # a module that does not fit must not cost an earlier experiment
         sources = {}
-        if isinstance(data, TableData) and not self._spec.startswith(HELD):
+        if isinstance(data, TableData) and not is_object(self._sources.data):
             sources = {site.name: site.table.source for site in data.sites}
         _begin(trial, sources)
         audience.introduce(introduction(self.planned, trial))
@@ -188,6 +193,10 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
         flags += " --model MODULE:FUNCTION"
     elif trial.compute.model is not None:
         flags += " --model hf:FOLDER" if plan.model == CUSTOM else f" --model {plan.model}"
+    if trial.compute.task is not None:
+        flags += " --task MODULE:NAME"
+    if trial.compute.step is not None:
+        flags += " --train MODULE:FUNCTION"
     named = plan.model_dump(include={"method", "model", "rounds", "seed"})
     write_output(
         out / PLAN,

@@ -16,13 +16,11 @@ from safetensors.numpy import load_file
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.partition import to_inputs
-from peer.data.loading.loading import data_key
 from peer.data.tables.table import Dialect
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.progress import plan_alone
 from peer.learning.blend.reuse import Store, reusing
-from peer.learning.build import prepare, provide
-from peer.learning.training.tasks import task_for
+from peer.learning.build import prepare
 from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
@@ -73,7 +71,12 @@ class Trial:
         compute = self.compute
         plan = self.plan_of(method)
         return prepare(
-            plan, 0, dealt=True, dataset=self.dataset, model=compute.model, task=compute.task
+            plan,
+            0,
+            dealt=True,
+            dataset=self.dataset,
+            sources=compute.sources,
+            device=compute.device,
         )[1]
 
     def test_inputs(self, index: int | None) -> Array:
@@ -155,9 +158,8 @@ def _method(
 ) -> list[Array]:
     """Run a method as live peers would, bit by bit; return each peer's scores."""
     plan, dataset, compute = trial.plan_of(method), trial.dataset, trial.compute
-    task, folder = task_for(plan, compute.task), trial.folder(method)
-    provide(data_key(str(compute.data), plan, task.targets, compute.model), dataset)
-    with PopulationMaker(compute) as maker, reusing(store):
+    folder = trial.folder(method)
+    with PopulationMaker(compute, dataset=dataset) as maker, reusing(store):
         every = max(1, plan.rounds // _EVALUATIONS)
         run_population(
             plan, folder, maker=maker, evaluate_every=every, models=True, progress=progress
@@ -184,7 +186,13 @@ def site_models(trial: Trial, method: str) -> Iterator[LearnedModel]:
     for index in range(plan.n):
         dialect = trial.dialects[index] if trial.dialects else None
         card = replace(common, dialect=dialect, site=trial.dataset.site_table_of(index))
-        yield model_of_tensors(card, trial.tensors(method, index), plan.digest, plan.rounds)
+        yield model_of_tensors(
+            card,
+            trial.tensors(method, index),
+            plan.digest,
+            plan.rounds,
+            device=trial.compute.device,
+        )
 
 
 def _file_names(plan: Plan) -> list[str]:
@@ -202,7 +210,6 @@ def _alone(
     others = trial.test_inputs(None)
     with reusing(store):
         found = {
-            i: baselines.alone(plan, data, i, others, trial.compute.model)
-            for i in reversed(indices)
+            i: baselines.alone(plan, data, i, others, trial.compute) for i in reversed(indices)
         }
     return [found[i] for i in indices]

@@ -13,6 +13,7 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
+from peer.base.sources import Sources, as_sources
 from peer.data.dataset.classes import one_class
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.encoding.summary import merge
@@ -57,21 +58,22 @@ class Planned(NamedTuple):
 
 
 def read_sites(
-    spec: str, plan: Plan, task: str, model: str | None = None, device: str = "cpu"
+    given: Sources | str, plan: Plan, task: str, device: str = "cpu"
 ) -> TableData | SampleData:
-    """Return the sites of a spec, split by the plan's seed. Raises UserError."""
-    data = read_data(
-        spec, plan, task_for(plan, task).targets, dealt=True, model=model, device=device
-    )
+    """Return the sites of sources or a spec, split by the plan's seed. Raises UserError."""
+    sources = as_sources(given).changed(task=task)
+    targets = task_for(plan, sources.task).targets
+    spec = str(sources.texts.data)
+    data = read_data(spec, plan, targets, dealt=True, sources=sources, device=device)
     return data if isinstance(data, TableData) else SampleData(data)
 
 
-def with_public_ranges(plan: Plan, spec: str, task: str, model: str | None, device: str) -> Plan:
+def with_public_ranges(plan: Plan, sources: Sources, task: str, device: str) -> Plan:
     """Return a plan with `epsilon` and the encoding of all sites' training rows, as if that were
     public. Any other plan, and one with an encoding of its own, stays as it is."""
     if not plan.epsilon or plan.encoding != Encoding():
         return plan
-    summaries = read_sites(spec, plan, task, model, device).summaries
+    summaries = read_sites(sources, plan, task, device).summaries
     return plan.model_copy(update={"encoding": merge(dict(enumerate(summaries)), plan)})
 
 
@@ -97,17 +99,17 @@ def kept_in(out: Path) -> str:
 
 
 def plan_sites(
-    spec: str,
+    sources: Sources | str,
     roles: TablePlan,
     task: str | None,
     methods: Sequence[str],
     changes: Mapping[str, Any],
     *,
-    model: str | None = None,
+    device: str = "cpu",
 ) -> Planned:
     """Return the plan of the first method that exchanges models. The user's `changes` of dotted
     keys come last. Raises UserError."""
-    task, reason = (task, "as given") if task else infer_task(spec, roles)
+    task, reason = (task, "as given") if task else infer_task(sources, roles)
     plan = Plan.model_validate(
         {
             "name": "sites", "n": 2, "rounds": ROUNDS, "data": OWN, "table": roles,
@@ -122,7 +124,7 @@ def plan_sites(
             "simulate sites compares heads on a frozen base, and has no baselines for LoRA",
             'use simulate compare, and a plan with partition.kind = "sites"',
         )
-    data = read_sites(spec, plan, task, model)
+    data = read_sites(sources, plan, task, device)
     peers = [site for site in data.sites if len(site.train)]
     if len(peers) < 2:
         raise UserError(

@@ -63,7 +63,10 @@ class Results:
     def add(self, trial: Trial, data: TableData | SampleData) -> None:
         """Take in a finished trial of the sites of `data`."""
         plan, dataset = trial.plan, trial.dataset
-        task, y = task_for(plan, trial.compute.task), unscaled(dataset.test_y, dataset.target)
+        task, y = (
+            task_for(plan, trial.compute.sources.task),
+            unscaled(dataset.test_y, dataset.target),
+        )
         tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
         places = places_of_tests(data)
         self.chosen[plan.seed] = trial.chosen

@@ -8,7 +8,7 @@ import math
 import os
 import re
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack
 from difflib import get_close_matches
 from numbers import Integral
@@ -19,10 +19,12 @@ import networkx as nx
 
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
+from peer.learning.task_check import task_kind
+from peer.learning.training.tasks import Task
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, MODELS, OWN
 from peer.runtime.python.calls import python_call
-from peer.runtime.python.objects import DATA_OPTIONS, specs_of
+from peer.runtime.python.objects import DATA_OPTIONS, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
 from peer.storage.run_directory import read_metrics, read_topology
 from simulations.experiments.topology import arguments
@@ -30,7 +32,7 @@ from simulations.experiments.topology.result import TopologyResult
 from simulations.experiments.topology.trial import Trial
 from simulations.reports.tables import write_rows
 from simulations.running.maker import ComputeOptions
-from simulations.running.run import check_out
+from simulations.running.run import changed, check_out
 from simulations.running.study import check_collection, check_count, check_methods
 from simulations.scenarios.run_scenario import check_virtual, run_scenario
 from simulations.scenarios.spec.scenario import MAX_BYTES, Scenario
@@ -54,6 +56,9 @@ def simulate_topology(
     peers: Mapping[str, Any] | None = None,
     data: Any = None,
     model: Any = None,
+    task: Task | type[Task] | str | None = None,
+    train: Callable[..., Any] | str | None = None,
+    device: str = "cpu",
     out: str | os.PathLike[str] | None = None,
     overwrite: bool = False,
     **options: Any,
@@ -73,6 +78,9 @@ def simulate_topology(
         peers: a scenario's `[peers]`, such as their speed.
         data: a frame, loaders or a file to divide among the peers, or a dict of each node's data.
         model: a callable that returns a torch module, or the name of a built-in model.
+        task: a `Task`, its class, or a name such as "regression". The plan then needs no task.kind.
+        train: your own training step, which is called as train(module, batches, t) once a round.
+        device: where to train: cpu, cuda or auto.
         out: a folder for the run directories, tables and figures. Without it, no file is left.
         overwrite: whether to replace finished runs in `out`.
         **options: what describes a table in `data`, such as `label` and `omit`.
@@ -106,16 +114,18 @@ def simulate_topology(
         if isinstance(model, str) and model in MODELS:
             changes["model"] = model
             model = None
-        specs = stack.enter_context(specs_of(data, model, options))
-        if specs.model is not None:
-            changes["model"] = planned_model(specs.model) or CUSTOM
-        compute = ComputeOptions(data=specs.data, model=specs.model)
+        sources = sources_of(data, options, model=model, task=task, step=train)
+        if sources.texts.model is not None:
+            changes["model"] = planned_model(sources.texts.model) or CUSTOM
+        compute = ComputeOptions.of(sources, device=checked_device(device))
         root = _root(out, stack)
         runs = []
         for (graph, stem), variant in itertools.product(
             zip(named, _stems(named), strict=True), variants
         ):
             chosen = arguments.plan_of(plan, graph, changes | variant)
+            if task is not None and chosen.task.kind == "classification":  # as it is by default
+                chosen = changed(chosen, {"task.kind": task_kind(task)})
             tables = {"events": scripts[graph.name], "churn": churn, "links": links, "peers": peers}
             scenario = arguments.scenario_of(graph, chosen, tables)
             folder = root / f"{stem}-{chosen.method}-seed{chosen.seed}"

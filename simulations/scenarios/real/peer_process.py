@@ -108,10 +108,8 @@ class ScriptedLearner(Wrapper):
         learner, card = prepare(
             self._plan,
             self._index,
-            data=self._settings.data,
+            sources=self._settings.sources,
             dealt=self._settings.dealt,
-            model=self._settings.model,
-            task=self._settings.task,
             poison=poison_of(attack, self._plan, self._index),
             cluster=cluster,
             part=self._device.data,
@@ -198,6 +196,7 @@ def main() -> None:
     parser.add_argument("--dealt", action="store_true")
     parser.add_argument("--model")
     parser.add_argument("--task")
+    parser.add_argument("--train")
     parser.add_argument("--import", dest="modules", action="append", default=[])
     given = parser.parse_args()
     for module in given.modules:
@@ -213,6 +212,7 @@ def main() -> None:
         dealt=given.dealt,
         model=given.model,
         task=given.task,
+        train=given.train,
         listen=given.listen,
         advertise=given.advertise,
         relay=given.relay,

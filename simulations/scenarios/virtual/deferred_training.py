@@ -109,9 +109,8 @@ class EngineLearning:
         ]
         self._engine = Engine(
             plan,
-            data=compute.data,
-            model=compute.model,
-            task=compute.task,
+            sources=compute.sources,
+            device=compute.device,
             workers=workers,
             exact=compute.exact,
             precision=compute.precision,

@@ -7,6 +7,7 @@ import pytest
 
 from panmesh import PeerSettings
 from peer.base.condition import Cause
+from peer.base.sources import Sources
 from peer.data.encoding.summary import merge
 from peer.data.loading.checks.units import unit_notes
 from peer.data.loading.loading import read_data
@@ -40,7 +41,7 @@ def names_told(plan, encoding, **floors):
         source = DataSource(plan, settings, state)
         if source.read(0, None) is not None:
             source.encode(encoding)
-        card = card_of(plan, source.take()[0], None, None)
+        card = card_of(plan, source.take()[0], Sources())
         assert not state.condition.notices
         table.loc[:3, "state"] = ["cured", "cured", "cured", "unique"]
         table.to_csv("late.csv", index=False)

@@ -16,7 +16,6 @@ from torch.utils.data import DataLoader, TensorDataset
 from typer.testing import CliRunner
 
 from panmesh import PanmeshWarning, UserError, load_model, simulate_sites
-from peer.base import user_code
 from peer.runtime.python.calls import in_python_terms
 from simulations.cli.main import app
 from simulations.engine.children import environment
@@ -127,7 +126,6 @@ def test_a_call_leaves_the_program_as_it_was(tmp_path, monkeypatch):
     assert torch.equal(module[0].weight, weights)
     assert torch.equal(torch.get_rng_state(), draws)
     assert not any(tmp_path.iterdir())
-    assert not any("data" in path for path in user_code._held)
 
 
 def test_augmented_samples_are_drawn_anew_and_by_the_seed():

@@ -48,7 +48,6 @@ class Arguments(BaseModel):
         list[Annotated[int, Field(ge=0)]], Field(min_length=1), BeforeValidator(_listed)
     ]
     rounds: int | None = Field(ge=1)
-    task: str | None
     metric: str | None
     share: Literal["models", "sums"] | None
     epsilon: float | None = Field(gt=0)

@@ -20,13 +20,14 @@ from peer.base.logs import warn_once
 from peer.data.pretrained.base import planned_model
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
+from peer.learning.training.tasks import Task
 from peer.metrics import METRICS
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, MODELS
 from peer.plan.methods import AUTO, METHODS
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.calls import in_python_terms, python_call
-from peer.runtime.python.objects import DATA_OPTIONS, by_site, specs_of
+from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
 from simulations.experiments.sites.planning import check_out
@@ -35,7 +36,9 @@ from simulations.experiments.sites.python.result import SitesResult, result_of
 from simulations.experiments.sites.workers import Workers
 from simulations.running.divergence import tell_divergence
 
-_ELSEWHERE = "the loss follows from task, and the training from plan, as {'training.lr': 0.01}"
+_ELSEWHERE = (
+    "the loss follows from task, and the training from train or plan, as {'training.lr': 0.01}"
+)
 _STEPS_WITHOUT_WORKERS = 30_000
 """[choice] Up to so many training steps, workers take longer to load torch than they save."""
 _RUNS_OF_A_BLEND = 8
@@ -51,7 +54,9 @@ def simulate_sites(
     methods: Iterable[str] | str | None = None,
     seeds: Iterable[int] | int = 0,
     rounds: int | None = None,
-    task: str | None = None,
+    task: Task | type[Task] | str | None = None,
+    train: Callable[..., Any] | str | None = None,
+    device: str = "cpu",
     metric: str | None = None,
     share: str | None = None,
     epsilon: float | None = None,
@@ -71,6 +76,9 @@ def simulate_sites(
             or a name, such as "cnn" or "hf:NAME".
         methods: by default auto, panm-loss, panm-grad, cfl and fedavg.
         seeds: one seed, or a list of them.
+        task: a `Task`, its class, or a name such as "regression"; by default the labels decide.
+        train: your own training step, which is called as train(module, batches, t) once a round.
+        device: where to train: cpu, cuda or auto.
         plan: keys of the plan to change, such as {"training.lr": 0.01}.
         out: a directory for the files of `simulate sites`; without it, none stay.
 
@@ -91,7 +99,6 @@ def simulate_sites(
             methods=methods,
             seeds=seeds,
             rounds=rounds,
-            task=task,
             metric=metric,
             share=share,
             epsilon=epsilon,
@@ -107,10 +114,13 @@ def simulate_sites(
         if arguments.is_path(data):
             data = f"table:{encoded(os.fspath(data))}"
         is_built_in = isinstance(model, str) and model in MODELS
-        specs = stack.enter_context(specs_of(data, None if is_built_in else model, options))
+        own_model = None if is_built_in else model
+        sources = sources_of(data, options, model=own_model, task=task, step=train)
         changes = given.changes
         if model is not None:
-            changes["model"] = model if is_built_in else planned_model(specs.model) or CUSTOM
+            changes["model"] = (
+                model if is_built_in else planned_model(sources.texts.model) or CUSTOM
+            )
         if given.out is None:
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="panmesh-")))
         else:
@@ -121,13 +131,12 @@ def simulate_sites(
         show = stack.enter_context(call_progress("training"))
         with arguments.blaming_givers(roles, given.plan):
             experiment = Experiment(
-                str(specs.data),
+                sources,
                 roles,
-                task=given.task,
                 methods=given.methods,
                 seeds=given.seeds,
                 changes=changes,
-                model=specs.model,
+                device=checked_device(device),
             )
         reword = partial(in_python_terms, arguments=_NAMES)
         audience = Audience(notes, progress=show, reword=reword)
@@ -170,6 +179,8 @@ def _gains_by_workers(experiment: Experiment) -> bool:
     """Tell whether the work is long, and needs none of the code that only this process has."""
     plan = experiment.planned.plan
     methods = experiment.methods
+    if experiment.compute.step or experiment.compute.device != "cpu":
+        return False
     if CUSTOM in (plan.model, plan.task.kind) or METRICS or not METHODS.keys() >= set(methods):
         return False
     runs = (len(methods) + _RUNS_OF_A_BLEND * (AUTO in methods)) * len(experiment.seeds)

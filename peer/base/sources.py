@@ -1,0 +1,164 @@
+"""What a user brings to a federation: data, a model, a task and a training step."""
+
+from __future__ import annotations
+
+import copy
+import inspect
+import sys
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, NamedTuple
+
+from peer.base.user_code import BARE, HELD, import_callable, takes, user_code_errors
+from peer.errors import UserError
+
+
+class Texts(NamedTuple):
+    """The sources as files store them and commands take them; None for what is not given."""
+
+    data: str | None = None
+    model: str | None = None
+    task: str | None = None
+    step: str | None = None
+
+
+@dataclass(frozen=True)
+class Sources:
+    """The user's data, model, task and step, each as an object, as the text of its flag, or None.
+
+    Making it raises UserError for a model or a step that cannot be called.
+
+    Attributes:
+        data: a spec; or a frame, arrays, loaders, a dict of such by site, or a function of these.
+        model: an import path, a pretrained model, or a callable that returns a module. A module
+            itself stands for its copies.
+        task: a built-in name, an import path, a `Task`, or a class or function that makes one.
+        step: an import path, or the function step(module, batches, t).
+        options: those of data that are an object, as they follow the # of a spec.
+        scans: what readers have found in the data, so that a call reads them once. A pickle leaves
+            it out, so its keys may hold the ids of objects.
+        texts: an object's text is its import path, or else a name that no other object ever gets.
+            Sources are equal if their texts are.
+    """
+
+    data: Any = field(default=None, compare=False, repr=False)
+    model: Any = field(default=None, compare=False, repr=False)
+    task: Any = field(default=None, compare=False, repr=False)
+    step: Any = field(default=None, compare=False, repr=False)
+    options: str = field(default="", compare=False, repr=False)
+    scans: dict[Any, Any] = field(default_factory=dict, compare=False, repr=False)
+    texts: Texts = field(init=False)
+
+    def __post_init__(self) -> None:
+        if is_object(self.model):
+            object.__setattr__(self, "model", _checked_factory(self.model))
+        if is_object(self.step):
+            _check_step(self.step)
+        object.__setattr__(self, "texts", Texts(*map(self._text_of, Texts._fields)))
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"scans": {}}
+
+    def _text_of(self, part: str) -> str | None:
+        given = getattr(self, part)
+        if isinstance(given, str | None):
+            return given
+        unique = f"{HELD}{part}_{uuid.uuid4().hex[:12]}"
+        if part == "data":
+            return f"{unique}#{self.options}" if self.options else unique
+        if part == "task" and _is_like_a_new_one(given):
+            given = type(given)
+        text = _import_path(given) or unique
+        return text + BARE if part == "model" and takes(given, 0) else text
+
+    @property
+    def has_objects(self) -> bool:
+        """Whether the texts alone would not do."""
+        return any(is_object(getattr(self, part)) for part in Texts._fields)
+
+    def changed(self, **parts: Any) -> Sources:
+        """Return these sources with other parts, and with the same `scans`.
+
+        The text of an object that is here already stands for that object.
+        """
+        new = {
+            part: given
+            for part, given in parts.items()
+            if is_object(given) or given != getattr(self.texts, part)
+        }
+        return self._replaced(new) if new else self
+
+    def without_data(self) -> Sources:
+        """Return the sources for a worker that is sent the data as they were read."""
+        return self._replaced({"data": self.texts.data})
+
+    def _replaced(self, parts: dict[str, Any]) -> Sources:
+        other = replace(self, **parts)
+        # The other objects keep their texts, which cards and caches may hold already.
+        texts = self.texts._replace(**{part: getattr(other.texts, part) for part in parts})
+        object.__setattr__(other, "texts", texts)
+        return other
+
+    def code(self) -> Sources | None:
+        """Return the model and the task alone, which a trained model needs; None if their texts
+        are enough."""
+        code = self.changed(data=None, step=None)
+        # A copy has no scans, which would keep the data alive as long as the model.
+        return copy.copy(code) if code.has_objects else None
+
+    def load_step(self) -> Callable[..., Any] | None:
+        """Return the training step, if there is one. Raises UserError."""
+        if self.step is None:
+            return None
+        step = import_callable(self.step, "train") if isinstance(self.step, str) else self.step
+        _check_step(step)
+        return step
+
+
+def is_object(given: Any) -> bool:
+    """Tell whether a part of `Sources` is given, and is no text."""
+    return not isinstance(given, str | None)
+
+
+def as_sources(data: Sources | str | None) -> Sources:
+    """Return sources as they are, and a spec as the sources of these data alone."""
+    return data if isinstance(data, Sources) else Sources(data)
+
+
+def _import_path(given: Any) -> str | None:
+    module = getattr(given, "__module__", "")
+    name = getattr(given, "__qualname__", "")
+    return f"{module}:{name}" if getattr(sys.modules.get(module), name, None) is given else None
+
+
+def _is_like_a_new_one(task: Any) -> bool:
+    """Tell whether an object has no settings, so that another program can make it of its class."""
+    return not callable(task) and object.__getstate__(task) is None and takes(type(task), 0)
+
+
+def _checked_factory(model: Any) -> Any:
+    torch = sys.modules.get("torch")
+    if torch is not None and isinstance(model, torch.nn.Module):
+        with user_code_errors("model: the module cannot be copied", "give its class"):
+            return partial(copy.deepcopy, copy.deepcopy(model))
+    if not callable(model):
+        raise UserError(
+            f"model cannot be of type {type(model).__name__}",
+            "give a class or a function that returns a torch module",
+        )
+    if not (takes(model, 0) or takes(model, 2)):
+        raise UserError(
+            f"model needs the arguments {inspect.signature(model)}",
+            "give a callable of no arguments, such as lambda: Net(64), or of (shape, outputs)",
+        )
+    return model
+
+
+def _check_step(step: Any) -> None:
+    hint = "give a function step(module, batches, t) that trains for one round"
+    if not callable(step):
+        raise UserError(f"train cannot be of type {type(step).__name__}", hint)
+    if not takes(step, 3):
+        raise UserError(f"train has the arguments {inspect.signature(step)}", hint)
