@@ -7,7 +7,7 @@ An f-string and the other methods of `str` leave only the command's text.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Self
 
 _ARGUMENTS = {"group": "site"}
@@ -40,10 +40,10 @@ class Phrase(str):
         phrase.parts = tuple(inner for part in parts for inner in _parts(part))
         return phrase
 
-    def __add__(self, other: str) -> Phrase:
+    def __add__(self, other: str) -> str:
         return Phrase(self, other)
 
-    def __radd__(self, other: str) -> Phrase:
+    def __radd__(self, other: str) -> str:
         return Phrase(other, self)
 
 
@@ -58,16 +58,27 @@ def flag(name: str, value: object = None, *, written: str | None = None) -> Phra
     return Phrase(Option(command, name, value))
 
 
-def option(name: str, value: object, *, written: str | None = None, mark: str = "#") -> Phrase:
+def option(
+    name: str, value: object = None, *, written: str | None = None, mark: str = "#"
+) -> Phrase:
     """Mention an option of the data: `#omit=a|b`, or `omit=['a', 'b']`.
 
-    `written` is the value as a spec has it, if that needs escapes.
+    `written` is the value as a spec has it, if that needs escapes. The `mark` is & after another.
     """
+    if value is None:
+        return Phrase(Option(mark + name, name, None))
     if isinstance(value, list) and len(value) == 1:
         value = value[0]
     if written is None:
         written = _in_spec(value)
     return Phrase(Option(f"{mark}{name}={written}", name, value))
+
+
+def together(options: Iterable[str]) -> Phrase:
+    """Mention several options of the data: `#omit=a&keep=b`, or `omit='a', keep='b'`."""
+    named = options_in(Phrase(*options))
+    named[1:] = [own._replace(command="&" + own.command[1:]) for own in named[1:]]
+    return joined(either("", python=", "), map(Phrase, named))
 
 
 def either(command: str, *, python: str | None = None, rows: str | None = None) -> Phrase:
@@ -111,7 +122,25 @@ def for_python(text: str, arguments: Collection[str]) -> str:
         >>> print(for_python(hint, ["omit", "task"]))
         add omit=['id', 'name'], or task='regression'
     """
-    return "".join(_part_for_python(part, arguments) for part in _parts(text))
+
+    def as_argument(named: Option) -> str:
+        argument = argument_of(named.name, arguments)
+        if argument is None:
+            return named.command
+        return f"`{argument}`" if named.value is None else f"{argument}={named.value!r}"
+
+    return for_program(text, as_argument)
+
+
+def for_program(text: str, word: Callable[[Option], str]) -> str:
+    """Word a text for a Python program, with each option as `word` writes it."""
+    texts = []
+    for part in _parts(text):
+        if isinstance(part, _Choice):
+            texts.append(for_program(part.command if part.python is None else part.python, word))
+        else:
+            texts.append(word(part) if isinstance(part, Option) else part)
+    return "".join(texts)
 
 
 def for_rows(text: str) -> Phrase:
@@ -127,17 +156,6 @@ def _in_spec(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     return "|".join(value) if isinstance(value, list) else str(value)
-
-
-def _part_for_python(part: str | Option | _Choice, arguments: Collection[str]) -> str:
-    if isinstance(part, str):
-        return part
-    if isinstance(part, _Choice):
-        return for_python(part.command if part.python is None else part.python, arguments)
-    argument = argument_of(part.name, arguments)
-    if argument is None:
-        return part.command
-    return f"`{argument}`" if part.value is None else f"{argument}={part.value!r}"
 
 
 def _part_for_rows(part: str | Option | _Choice) -> str | Option | _Choice:

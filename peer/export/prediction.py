@@ -30,7 +30,6 @@ from peer.data.encoding.inputs import (
     inputs_of,
 )
 from peer.data.loading.checks.check import check_cells, check_names
-from peer.data.loading.checks.remedies import without_options
 from peer.data.loading.item_data import texts_of
 from peer.data.pretrained.base import Base
 from peer.data.pretrained.items import ArrayImages, Items
@@ -49,6 +48,7 @@ from peer.export.rows import check_answers, columns_of_rows, decoded, warn_of_em
 from peer.export.stored_rules import notes_on
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding
+from peer.wording import Phrase, either, for_rows, option
 
 
 class Given(NamedTuple):
@@ -261,7 +261,7 @@ def _encoded_cells(x: Array, card: ModelCard, encoding: Encoding, what: str) -> 
 
     warn_of_empty_rows(cells, where)
     check_answers(cells, card, where)
-    check_cells(what, cells, used, card, lambda row: f"row {row + 1}", worded=without_options)
+    check_cells(what, cells, used, card, lambda row: f"row {row + 1}", worded=for_rows)
     if lacking := columns[cells.shape[1] :]:
         warn_once(f"{what} lack {shown(lacking)}, which count as missing; give a data frame")
         cells = np.pad(cells, ((0, 0), (0, len(lacking))), constant_values=np.nan)
@@ -354,7 +354,7 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     else:
         table = read(**options)
     check_sites(given.dialect, [table])
-    worded = str if isinstance(source, Path) else without_options
+    worded = Phrase if isinstance(source, Path) else for_rows
     for note in notes_on(table, card, is_file=isinstance(source, Path)):
         warn_once(worded(note))
     for name in omitted:
@@ -367,7 +367,9 @@ def read_cells(source: Any, card: ModelCard, given: Given = NOTHING_GIVEN) -> Ma
     if features is None and len(names) != (count := math.prod(card.schema.shape)):
         raise UserError(
             f"{table.source} has {len(names)} columns of features, the model takes {count}",
-            "#omit=COLUMN leaves a column out",
+            either(
+                option("omit", "COLUMN") + " leaves a column out", rows="omit the other columns"
+            ),
         )
     rows, used = np.arange(len(table)), encoding or as_they_are(features or names)
     table = decoded(table, card)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from peer.data.loading.checks.remedies import without_options
 from peer.errors import UserError
+from peer.wording import Option, for_program, for_rows
 
-_FLAG = re.compile(r"(?:peer predict )?--(model|task) '?([^\s;,']+)'?")
+_ARGUMENTS = ("model", "task", "device")
 
 
 @contextmanager
@@ -19,9 +18,20 @@ def in_python_terms() -> Iterator[None]:
     try:
         yield
     except UserError as error:
-        error.message = _FLAG.sub(r'\1="\2"', error.message)
-        error.hint = _FLAG.sub(r'load_model(..., \1="\2")', without_options(error.hint))
-        error.hint = error.hint.replace("add load_model(", "call load_model(")
+        error.message = for_program(error.message, _as_argument)
+        error.hint = for_program(for_rows(error.hint), _as_call)
         error.args = (error.message,)
         error.__notes__ = [f"hint: {error.hint}"] if error.hint else []
         raise
+
+
+def _as_argument(named: Option) -> str:
+    if named.name not in _ARGUMENTS:
+        return named.command
+    return f"`{named.name}`" if named.value is None else f'{named.name}="{named.value}"'
+
+
+def _as_call(named: Option) -> str:
+    if named.name in _ARGUMENTS and named.value is not None:
+        return f"load_model(..., {_as_argument(named)})"
+    return _as_argument(named)

@@ -20,6 +20,7 @@ from peer.data.sources.mending import mending_option
 from peer.data.tables.cells import is_numeric
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
+from peer.wording import either
 
 _takes_any: ContextVar[bool] = ContextVar("takes_any_rows", default=False)
 
@@ -143,7 +144,7 @@ def _unknown_answer(where: str, name: str, cell: str, codes: Mapping[str, str]) 
     return UserError(
         f"{where}: {printable(cell)!r} in column {printable(name)!r} is neither yes nor no",
         f"write yes or no, or {shown(meanings or ['1 for yes', '0 for no'])}, or leave the cell "
-        f"empty; {option} translates a file's code",
+        "empty" + either("; " + option + " translates a file's code", rows=""),
     )
 
 

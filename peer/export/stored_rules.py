@@ -45,7 +45,7 @@ def _of_label(card: ModelCard) -> list[str]:
         return []
     return [
         "predictions are in the federation's unit and words, as your labels are after "
-        f"{options_text(rules)}"
+        + options_text(rules)
     ]
 
 
@@ -55,5 +55,5 @@ def _of_columns(card: ModelCard) -> list[str]:
         return []
     return [
         "give rows in the units and words of this site's own table: the model mends them by "
-        f"{options_text(rules)}"
+        + options_text(rules)
     ]

@@ -22,6 +22,7 @@ from peer.plan.history import continued
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.state import StateDirectory
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -80,7 +81,7 @@ class ByAddress(Joining):
         remembered = self._remembered()
         if plan is not None and index is not None:
             if index >= plan.places:
-                raise UserError(f"--index {index} is not in 0..{plan.places - 1}")
+                raise UserError(flag("index", index) + f" is not in 0..{plan.places - 1}")
         elif checkpoint is not None and remembered is not None:
             # It knows all that others could tell, and they may wait for it.
             index = checkpoint.index
@@ -140,15 +141,18 @@ def _load_credentials(settings: PeerSettings, state: StateDirectory) -> Credenti
     for address in settings.peer:
         if (key_of(address) is None) is not (settings.federation is None):
             raise UserError(
-                f"--peer {address} and --federation go together",
+                flag("peer", str(address)) + " and " + flag("federation") + " go together",
                 "with a federation file write KEY@HOST:PORT; peer keys show prints the KEY",
             )
     if settings.federation is None:
         for address in settings.bootstrap:
             if key_of(address) is not None:
                 raise UserError(
-                    f"--bootstrap {address} names a key, and --federation is missing",
-                    "a key needs --federation FILE",
+                    flag("bootstrap", str(address))
+                    + " names a key, and "
+                    + flag("federation")
+                    + " is missing",
+                    "a key needs " + flag("federation", "FILE"),
                 )
         return None
     from peer.network.security.membership_file import Credentials
@@ -164,5 +168,14 @@ def _advertised(settings: PeerSettings) -> str | None:
     if (login := settings.broker()) is not None:
         others.append(f"{login.host}:{login.port}")
     if not others:
-        raise UserError("--advertise auto needs a --bootstrap, --peer or --mqtt to face")
+        raise UserError(
+            flag("advertise", "auto")
+            + " needs a "
+            + flag("bootstrap")
+            + ", "
+            + flag("peer")
+            + " or "
+            + flag("mqtt")
+            + " to face"
+        )
     return facing(others[0])

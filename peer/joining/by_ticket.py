@@ -38,6 +38,7 @@ from peer.storage.admission import Admission, key_in
 from peer.storage.checkpoint import Checkpoint
 from peer.storage.generations import end_membership
 from peer.storage.run_directory import holds_rows
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.storage.state import StateDirectory
@@ -57,7 +58,7 @@ def refusal_of(error: DeniedError, state: object) -> UserError:
         case Denial.USED:
             return UserError(
                 f"the ticket for {name} was used already: it admits one device",
-                f"start that device with its --state of before, or {_NEW_TICKET}",
+                "start that device with its " + flag("state") + f" of before, or {_NEW_TICKET}",
             )
         case Denial.EXPIRED:
             return UserError(f"the ticket for {name} has expired", _NEW_TICKET)
@@ -66,7 +67,7 @@ def refusal_of(error: DeniedError, state: object) -> UserError:
         case Denial.TAKEN:
             return UserError(
                 f"{state} is the state of the device {name}, and the ticket is for another",
-                "give every device its own --state; the ticket stays valid",
+                "give every device its own " + flag("state") + "; the ticket stays valid",
             )
         case Denial.NO_TICKET:
             return UserError(
@@ -111,7 +112,7 @@ def check_state(state: Path, admission: Admission | None, ticket: Ticket | None)
     ):
         raise UserError(
             f"{state} is the state of another federation than the ticket's",
-            "give another --state; the ticket stays valid",
+            "give another " + flag("state") + "; the ticket stays valid",
         )
 
 
@@ -284,7 +285,7 @@ class ByTicket(Joining):
             await overlay.board.changed(RETRY)
         credentials.check()
         if self.settings.index not in (None, device.index):
-            raise UserError(f"the ticket is for index {device.index}", "leave out --index")
+            raise UserError(f"the ticket is for index {device.index}", "leave out " + flag("index"))
         if self.identity.index not in (None, device.index):
             self._move_to(device.index)
             raise PlanChanged

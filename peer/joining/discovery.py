@@ -48,6 +48,7 @@ from peer.network.wire.messages import (
     plan_text,
 )
 from peer.plan import Plan
+from peer.wording import flag
 
 if TYPE_CHECKING:
     import numpy as np
@@ -275,7 +276,10 @@ class Discovery:
         if self._root is None:
             raise UserError(
                 "who may say what this federation runs is not known",
-                "give --federation FILE, which names its root, or --plan FILE",
+                "give "
+                + flag("federation", "FILE")
+                + ", which names its root, or "
+                + flag("plan", "FILE"),
             )
         self._broker.follow(self._topics.plan)
         while self._plan is None:
@@ -320,7 +324,7 @@ class Discovery:
                 what = f"index {wanted} is" if strict else f"all {plan.places} indices are"
                 raise UserError(
                     f"{what} held by others at {self._place}, federation {plan.name}",
-                    "give this peer its own --state of before, or another federation",
+                    "give this peer its own " + flag("state") + " of before, or another federation",
                 )
         log.info("this peer has index %d", claims.held)
         return claims.held

@@ -26,6 +26,7 @@ from peer.network.wire.address import (
     what_answers,
 )
 from peer.network.wire.messages import Enrol, Enrolled, Reason
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -72,7 +73,10 @@ async def enrol(
                 if refusal.reason == Reason.PLAN_MISMATCH:
                     raise UserError(
                         f"{place(address)} is a peer, not a bootstrap node ({refusal})",
-                        "give --bootstrap the bootstrap node's address; a peer's is for --peer",
+                        "give "
+                        + flag("bootstrap")
+                        + " the bootstrap node's address; a peer's is for "
+                        + flag("peer"),
                     ) from None
                 full = refusal.reason == Reason.FULL
                 if refusal.reason not in (Reason.BUSY, Reason.NOT_YET) and (

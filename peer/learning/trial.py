@@ -12,10 +12,12 @@ from peer.errors import UserError
 from peer.learning.learner import Learner
 from peer.plan import Plan
 from peer.plan.plan import LEAST_GATED
+from peer.wording import option
 
 SCALE_HINT = (
-    "inputs far from unit scale should be standardised: add #standardise=yes to the data; "
-    "a smaller training.lr helps as well"
+    "inputs far from unit scale should be standardised: add "
+    + option("standardise", True)
+    + " to the data; a smaller training.lr helps as well"
 )
 """What to do where a loss or a model is not finite, at the start or when training diverges."""
 

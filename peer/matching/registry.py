@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from peer.errors import UserError
 from peer.plan.methods import BY_SUMS, METHODS, traits_of
+from peer.wording import either, flag
 
 if TYPE_CHECKING:  # not otherwise: whether a method exists can be asked without numpy
     from peer.matching.base import Matcher, MatcherSettings
@@ -61,12 +62,15 @@ def check_method(name: str) -> None:
     if traits_of(name).is_central:
         raise UserError(
             f"the method {name} is central: peers cannot run it among themselves",
-            "start bootstrap --plan FILE, and every peer with its --bootstrap HOST:PORT",
+            "start bootstrap --plan FILE, and every peer with its "
+            + flag("bootstrap", "HOST:PORT"),
         )
     if name not in (names := method_names()):
         raise UserError(
             f"there is no method {name}",
-            f"choose one of {', '.join(names)}, or --import the module of your own",
+            f"choose one of {', '.join(names)}, or "
+            + either("--import", python="import")
+            + " the module of your own",
         )
 
 

@@ -10,6 +10,7 @@ from pydantic_core import ErrorDetails
 from peer.plan.catalog import HUB, HUB_NAME
 from peer.plan.tables.data import METRIC_NAME
 from peer.plan.tables.pretrained import REVISION
+from peer.wording import flag, joined
 
 NAME = r"^[a-z0-9][a-z0-9_-]{0,63}$"
 TITLE = r"^[\p{L}\p{N}]([\p{L}\p{M}\p{N} _-]*[\p{L}\p{M}\p{N}_-])?$"
@@ -20,7 +21,7 @@ _IN_WORDS = {
     NAME: "at most 64 small letters, digits, - and _, with a letter or digit first (pumps-north)",
     TITLE: "at most 64 letters, digits, blanks, - and _, a letter or digit first (pumps-north)",
     MODEL: f"the name of a built-in model, custom, or {HUB}OWNER/NAME; a folder or a "
-    "function goes into --model",
+    "function goes into " + flag("model"),
     REVISION: "a commit, a tag or a branch of at most 64 letters, digits, ., - and _",
     DIGEST: "32 hexadecimal digits in small letters",
     r"^[a-z0-9][a-z0-9_-]{0,31}$": "at most 32 small letters, digits, - and _, not - or _ first",
@@ -33,7 +34,7 @@ _IN_WORDS = {
 def cause_of(item: ErrorDetails) -> str:
     """Return why pydantic refuses a value, with a pattern in words."""
     rule = _IN_WORDS.get(item.get("ctx", {}).get("pattern", ""))
-    return f"write {rule}" if rule else item["msg"].removeprefix("Value error, ")
+    return "write " + rule if rule else item["msg"].removeprefix("Value error, ")
 
 
 def describe(error: ValidationError) -> str:
@@ -41,9 +42,9 @@ def describe(error: ValidationError) -> str:
     parts = []
     for item in error.errors(include_url=False):
         key = ".".join(str(part) for part in item["loc"])
-        message = f"{key}: {cause_of(item)}" if key else cause_of(item)
+        message = f"{key}: " + cause_of(item) if key else cause_of(item)
         parts.append("unknown key " + key if item["type"] == "extra_forbidden" else message)
-    return "; ".join(parts)
+    return joined("; ", parts)
 
 
 def meant_key(error: ValidationError, model: type[BaseModel]) -> str:

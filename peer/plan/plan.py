@@ -636,7 +636,7 @@ class Plan(PlanTable):
                 hint += "; for a key of a newer release, upgrade panmesh on this machine"
             if meant := meant_key(error, cls):
                 hint = f"{meant} {hint}"
-            raise UserError(f"{source}: {describe(error)}", hint) from None
+            raise UserError(f"{source}: " + describe(error), hint) from None
 
     @classmethod
     def load(cls, path: Path) -> Self:

@@ -14,6 +14,7 @@ from peer.errors import UserError
 from peer.plan.plan import Plan
 from peer.plan.tables.common import PlanTable
 from peer.plan.tables.data import TablePlan
+from peer.wording import Phrase, flag, option
 
 
 class Effect(Enum):
@@ -130,15 +131,21 @@ def dependent_draw(plan: Plan, roles: TablePlan) -> UserError | None:
         return None
     if plan.partition.kind == "natural":
         key = 'partition.kind = "natural"'
-        hint = "leave it out; in a trial where all peers read one file, give them --dealt"
+        hint: str = Phrase(
+            "leave it out; in a trial where all peers read one file, give them ",
+            flag("dealt", True),
+        )
     elif roles.train_rows is not None:
         key = "train_rows"
         hint = "leave it out, so that all training rows count"
     elif roles.split_by_time and not roles.test_from:
         key = "split_by_time alone"
         hint = (
-            'say when the test rows begin: test_from = "2025-01-01" in the plan\'s [table], or '
-            "#test_from=2025-01-01 beside a device's own #split_by_time"
+            'say when the test rows begin: test_from = "2025-01-01" in the plan\'s [table], '
+            "or "
+            + option("test_from", "2025-01-01")
+            + " beside a device's own "
+            + option("split_by_time")
         )
     else:
         return None

@@ -12,8 +12,9 @@ from peer.base.norms import STATISTICS, model_norm
 from peer.learning.learner import Manifest, Vector
 from peer.network.wire.vectors import LARGEST_FLOAT16, is_sound
 from peer.plan import Plan
+from peer.wording import option
 
-STANDARDISE = "standardise the inputs (add #standardise=yes to the data)"
+STANDARDISE = "standardise the inputs (add " + option("standardise", True) + " to the data)"
 
 
 def is_usable(model: Vector, plan: Plan, manifest: Manifest | None = None) -> bool:
@@ -29,9 +30,10 @@ def is_usable(model: Vector, plan: Plan, manifest: Manifest | None = None) -> bo
     has_sound_weights = is_sound(model[: manifest.trainable], limit)
     if has_sound_weights and math.isfinite(model_norm(model)):
         warn_once(
-            f"the model's tensor {_largest(model, manifest)} is too large: what is not trained "
-            f"may have a norm of {limit * STATISTICS:.3g}; {STANDARDISE}, or raise "
-            "network.norm_limit"
+            f"the model's tensor {_largest(model, manifest)} is too large: what is not "
+            f"trained may have a norm of {limit * STATISTICS:.3g}; "
+            + STANDARDISE
+            + ", or raise network.norm_limit"
         )
     return False
 
@@ -42,8 +44,8 @@ def warn_of_saturation(model: Vector, plan: Plan, manifest: Manifest) -> None:
         return
     if (np.abs(model[manifest.trainable :]) > LARGEST_FLOAT16).any():
         warn_once(
-            f"the model's tensor {_largest(model, manifest)} is clipped at 65,504 when it is sent "
-            f'as float16; set network.precision = "bfloat16", or {STANDARDISE}'
+            f"the model's tensor {_largest(model, manifest)} is clipped at 65,504 when it is "
+            'sent as float16; set network.precision = "bfloat16", or ' + STANDARDISE
         )
 
 

@@ -19,6 +19,7 @@ from peer.storage.generations import stored_plan
 from peer.storage.owner.consent import Consent
 from peer.storage.owner.spare import read_record, write_record
 from peer.storage.state import stored_spent
+from peer.wording import either, flag, joined
 
 log = logging.getLogger(__name__)
 
@@ -91,13 +92,18 @@ class Floors(Checksummed):
                 check_rows(plan)
         elif has_own_rows(settings) and self.epsilon is not None:
             raise UserError(
-                "with --dealt every peer has these rows, so no epsilon can protect them",
-                "give this device its own table, or lift the floor: --epsilon inf",
+                "with "
+                + flag("dealt", True)
+                + " every peer has these rows, so no epsilon can protect them",
+                "give this device its own table, or lift the floor: " + flag("epsilon", "inf"),
             )
         if self.members and settings and not (settings.is_invited or settings.federation):
             raise UserError(
-                "--members lists keys, and this federation has none",
-                "join by a ticket or with --federation, or lift the floor: --members any",
+                flag("members") + " lists keys, and this federation has none",
+                "join by a ticket or with "
+                + flag("federation")
+                + ", or lift the floor: "
+                + flag("members", "any"),
             )
 
     def keeps_rows(self, plan: Plan, state: Path) -> bool:
@@ -112,17 +118,20 @@ class Floors(Checksummed):
 
     def _check_level(self, plan: Plan) -> None:
         if (self.share == "sums" or self.members) and not plan.by_sums:
-            lifted = " --share models" * (self.share == "sums") + " --members any" * bool(
-                self.members
-            )
+            lifted = [flag("share", "models")] if self.share == "sums" else []
+            if self.members:
+                lifted.append(flag("members", "any"))
             raise UserError(
                 "the plan sends this site's models, and this device shares only sums",
-                f'ask the operator for share = "sums" in the plan, or allow it:{lifted}',
+                'ask the operator for share = "sums" in the plan, or allow it: '
+                + joined(either(" ", python=", "), lifted),
             )
         if self.epsilon is not None and (asked := _beyond(plan, self.epsilon)):
             raise UserError(
                 f"the plan {asked}, and this device allows at most epsilon = {self.epsilon:g}",
-                "ask the operator for another plan, or give a higher --epsilon (inf for no limit)",
+                "ask the operator for another plan, or give a higher "
+                + flag("epsilon")
+                + " (inf for no limit)",
             )
 
     def __str__(self) -> str:

@@ -525,7 +525,7 @@ async def _hint_at_roles(learner: Learner) -> AsyncIterator[None]:
         if learner.manifest.personal:
             error.hint += "; shared tensors must begin alike: make the personal layers last"
         elif learner.manifest.frozen:
-            error.hint += f"; {FROZEN_HINT}"
+            error.hint += "; " + FROZEN_HINT
         raise
 
 

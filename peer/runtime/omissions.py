@@ -16,6 +16,7 @@ from peer.plan.omissions import kept_out, let_in
 from peer.settings import PeerSettings
 from peer.storage.generations import earlier_models, stored_plan
 from peer.storage.owner.spare import write_record
+from peer.wording import option
 
 OMITTED: Final = "omitted.json"
 
@@ -36,11 +37,11 @@ def warn_of_columns_let_in(settings: PeerSettings, plan: Plan, *, is_trial: bool
     before = _last_kept_out(settings.state)
     own = [name for name in split_list(split_spec(settings.data)[2].get("omit", "")) if name]
     if lost := [name for name in let_in(before, plan) if name_key(name) not in map(name_key, own)]:
-        option = "|".join(map(encoded, (*own, *lost)))
+        written = "|".join(map(encoded, (*own, *lost)))
         warn_once(
             f"the plan of generation {plan.generation} no longer keeps out "
-            f"{shown(lost, len(lost))}, so those values and category names may now leave this "
-            f"device; to prevent that, give #omit={option}"
+            f"{shown(lost, len(lost))}, so those values and category names may now leave "
+            "this device; to prevent that, give " + option("omit", [*own, *lost], written=written)
         )
     if not is_trial and (before or kept_out(plan)):
         write_record(_Omitted(columns=kept_out(plan)), OMITTED, settings.state, None)

@@ -14,6 +14,7 @@ from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OW
 from peer.plan.safety import dependent_draw
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.pretrained import LoraPlan
+from peer.wording import flag
 
 
 def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) -> None:
@@ -61,7 +62,7 @@ def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) ->
     if data is None and plan.data != OWN:
         _check_data(plan)
     elif data is None and (error := dependent_draw(plan, plan.table)) is not None:
-        warn_once(f"{error.message}; a device refuses to learn a new model so; {error.hint}")
+        warn_once(error.message + "; a device refuses to learn a new model so; " + error.hint)
 
 
 def _check_pretrained(plan: Plan) -> None:
@@ -122,7 +123,7 @@ def check_own_learner(plan: Plan) -> None:
     if asked := _final_keys(plan):
         raise UserError(
             f"{asked[0]}: a learner of your own cannot have it",
-            "leave it out, or give a torch model: --model MODULE:FUNCTION",
+            "leave it out, or give a torch model: " + flag("model", "MODULE:FUNCTION"),
         )
 
 
@@ -264,17 +265,18 @@ def _check_data(plan: Plan) -> None:
     if plan.task.kind == "regression":
         raise UserError(
             f"task: regression needs numbers as labels, and {plan.data} has classes",
-            'set data = "own"; give it --data csv:FILE#label=COLUMN',
+            'set data = "own"; give it ' + flag("data", "csv:FILE#label=COLUMN"),
         )
     if model_of(plan.model).text or plan.task.kind == LANGUAGE_MODEL:
         raise UserError(
             f"model: {plan.model} needs text, and {plan.data} has images",
-            'set data = "own"; give it --data text:FILE',
+            'set data = "own"; give it ' + flag("data", "text:FILE"),
         )
     if plan.partition.kind == "natural":
         raise UserError(
             f"partition: natural needs data that name their groups, {plan.data} does not",
-            'set data = "own"; every peer gets --data csv:FILE#label=COLUMN&group=COLUMN',
+            'set data = "own"; every peer gets '
+            + flag("data", "csv:FILE#label=COLUMN&group=COLUMN"),
         )
     taken = plan.n * (plan.partition.train_per_peer or 0)
     there_are = DATA_SETS[plan.data].training_samples

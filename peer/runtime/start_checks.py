@@ -17,6 +17,7 @@ from peer.runtime.file_limit import warn_of_few_files
 from peer.runtime.plan_check import check_clusters, check_privacy, check_sums
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -42,12 +43,14 @@ def _check_central(plan: Plan, settings: PeerSettings) -> None:
     if plan.traits.is_central and len(settings.bootstrap) != 1:
         raise UserError(
             f"the method {plan.method} has one coordinator",
-            "start bootstrap --plan FILE, and every peer with its --bootstrap HOST:PORT alone",
+            "start bootstrap --plan FILE, and every peer with its "
+            + flag("bootstrap", "HOST:PORT")
+            + " alone",
         )
     if plan.permutes and settings.shared_secret() is None:
         raise UserError(
             "the plan permutes updates by a secret, which this peer has not been given",
-            "give every peer, and never the coordinator, the same --secret-file FILE",
+            "give every peer, and never the coordinator, the same " + flag("secret_file", "FILE"),
         )
 
 
@@ -55,7 +58,8 @@ def _check_checkpoint(checkpoint: Checkpoint, plan: Plan, index: int, path: Path
     if not is_digest_of(checkpoint.plan, plan):
         raise StateError(
             f"{path} belongs to a run of another plan ({checkpoint.plan})",
-            "of a plan only the rounds can be raised; for other changes give another --state",
+            "of a plan only the rounds can be raised; for other changes give another "
+            + flag("state"),
         )
     if checkpoint.index != index:
         raise StateError(f"{path} belongs to peer {checkpoint.index}, this is {index}")

@@ -26,6 +26,7 @@ from peer.errors import StateError
 from peer.learning.learner import Learner, LocalState, Manifest, Vector, digest, local_state
 from peer.learning.trial import other_model
 from peer.network.wire.messages import Index, Round
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ _MODEL, _OWN, _PREVIOUS, _PERSONAL, _LOCAL = "model", "own", "previous", "person
 GENERATIONS = 2
 USABLE = "usable.safetensors"
 """While rounds go on after T: the checkpoint of the last period's end, with blend and verdict."""
-RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another --state"
+RESTORE_OR_LEAVE = "restore it from a copy, or begin anew with another " + flag("state")
 
 
 class _Meta(BaseModel):
@@ -235,7 +236,7 @@ def completed(checkpoint: Checkpoint, learner: Learner) -> Checkpoint:
     return replace(checkpoint, local=local_state(learner))
 
 
-FROZEN_HINT = "if an earlier release began this federation, add --share-frozen"
+FROZEN_HINT = "if an earlier release began this federation, add " + flag("share_frozen", True)
 """For a new peer with frozen tensors that the others refuse."""
 
 

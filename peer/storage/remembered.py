@@ -7,6 +7,7 @@ from typing import Self
 
 from peer.base.files.checksummed import Checksummed
 from peer.errors import StateError
+from peer.wording import flag
 
 REMEMBERED = "data.json"
 
@@ -25,7 +26,7 @@ class Remembered(Checksummed):
         except FileNotFoundError:
             return cls()
         except StateError as error:
-            error.hint = error.hint or "start the peer once with its --data"
+            error.hint = error.hint or "start the peer once with its " + flag("data")
             raise
 
     def keep(self, state: Path) -> None:

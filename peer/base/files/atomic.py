@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from peer.errors import StateError
+from peer.wording import flag
 
 Part = bytes | memoryview
 OWNER_ONLY = 0o600
@@ -92,7 +93,7 @@ def hold_directory(path: Path) -> IO[str]:
     except BlockingIOError:
         raise StateError(
             f"the state directory {path} is in use by another process",
-            "every process has its own --state",
+            "every process has its own " + flag("state"),
         ) from None
     except OSError as error:
         raise StateError(f"cannot use the state directory {path}: {error.strerror}") from None

@@ -16,6 +16,7 @@ from typing import IO
 from peer.base.files.atomic import write_atomically
 from peer.base.files.user_files import without_mark
 from peer.errors import UserError
+from peer.wording import flag
 
 MAX_SECRET = 65_536
 """Bytes of a file with a secret that a person wrote."""
@@ -37,8 +38,9 @@ def read_secret_file(path: Path, limit: int) -> bytes:
         hint = f"chmod 600 {path}"
         if not _keeps_modes(path.resolve().parent):
             hint = (
-                f"its file system keeps no modes: move it, or the --state that holds it, to "
-                f"{_ELSEWHERE}, and chmod 600 it there"
+                "its file system keeps no modes: move it, or the "
+                + flag("state")
+                + f" that holds it, to {_ELSEWHERE}, and chmod 600 it there"
             )
         raise UserError(f"{path} holds a secret that others can read", hint)
     if len(content) > limit:
@@ -58,7 +60,9 @@ def check_keeps_secrets(directory: Path) -> None:
     if not _keeps_modes(directory.resolve()):
         raise UserError(
             f"no file in {directory} can be private: its file system keeps no modes",
-            f"use a directory on {_ELSEWHERE}, as in --state ~/panmesh-state; tables can stay",
+            f"use a directory on {_ELSEWHERE}, as in "
+            + flag("state", "~/panmesh-state")
+            + "; tables can stay",
         )
 
 

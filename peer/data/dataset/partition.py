@@ -23,6 +23,7 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.data import Encoding, Scale
+from peer.wording import option
 
 
 class Ties(NamedTuple):
@@ -249,7 +250,7 @@ def _check_sites(dataset: Dataset, plan: Plan) -> None:
         raise UserError(
             f"the data have {len(found)} sites ({shown(found)}), the plan has {plan.n} "
             f"({shown([plan.name_of(index) for index in range(plan.n)])})",
-            "each file of a table is a site, or each value of #group=COLUMN",
+            "each file of a table is a site, or each value of " + option("group", "COLUMN"),
         )
 
 

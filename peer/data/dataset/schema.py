@@ -17,6 +17,7 @@ import numpy.typing as npt
 
 from peer.base.names import MAX_SHOWN, only, printable, shown
 from peer.errors import UserError
+from peer.wording import flag, option
 
 COLOURS = {1: "grey", 3: "rgb", 4: "rgba"}
 """The colour mode of images by their channels."""
@@ -104,7 +105,7 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
     if theirs.standardised != ours.standardised:
         yield Difference(
             _standardised(theirs.standardised), _standardised(ours.standardised),
-            "give all peers #standardise=yes, or none",
+            "give all peers " + option("standardise", True) + ", or none",
         )  # fmt: skip
     if theirs.scale != ours.scale:
         yield Difference(
@@ -115,7 +116,8 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
     if theirs.encoding != ours.encoding:
         yield Difference(
             _encoding(theirs), _encoding(ours),
-            "upgrade a peer that has no encoding; give one that began with others a new --state",
+            "upgrade a peer that has no encoding; give one that began with others a new "
+            + flag("state"),
         )  # fmt: skip
 
 
@@ -142,7 +144,8 @@ def _features(theirs: tuple[str, ...] | None, ours: tuple[str, ...] | None) -> D
         )  # fmt: skip
     return Difference(
         f"the columns {only(theirs, ours)}", f"the columns {only(ours, theirs)}",
-        "give the tables of all peers the same columns; #omit=COLUMN leaves one out",
+        "give the tables of all peers the same columns; "
+            + option("omit", "COLUMN") + " leaves one out",
     )  # fmt: skip
 
 

@@ -20,6 +20,7 @@ from peer.data.encoding.summary import category_key
 from peer.data.tables.table import Column, Table, map_blocks
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
+from peer.wording import either, option
 
 Matrix = npt.NDArray[Any]
 """Inputs are float32. So are cells, unless their encoding is `double`."""
@@ -134,8 +135,9 @@ def _numbers(table: Table, column: Column, rows: Rows, wanted: ColumnEncoding) -
         name = printable(column.name)
         found = f"{table.where(strays[0])}: {printable(cell)} in column {name!r} is not {what}"
         if wanted.kind != "yes-no" and np.isnan(as_numbers(column, np.arange(len(table)))[0]).all():
-            hint = f"replace its words by #recode={name}:OLD:NEW, or train with #categorical={name}"
-            raise UserError(found, hint)
+            remedy = option("recode", f"{name}:OLD:NEW") + ", or train with "
+            remedy += option("categorical", name)
+            raise UserError(found, "replace its words by " + either(remedy, rows="numbers"))
         warn_once(f"{found}; such cells count as missing")
     return values
 

@@ -22,6 +22,7 @@ from peer.data.tables.spellings import is_value
 from peer.data.tables.table import Column, Table
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
+from peer.wording import either, flag, option
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +46,8 @@ def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
         if plan.has_noise:
             warn_once(f"{found}: scale them by numbers that do not come from them")
         elif "standardise=" not in spec:
-            warn_once(f"{found}: --data {shlex.quote(advised)} is recommended")
+            remedy = either(flag("data", shlex.quote(advised)), python=option("standardise", True))
+            warn_once(f"{found}: " + remedy + " is recommended")
     if dataset.features and dataset.schema.encoding and not dealt:
         log.info(
             "the federation's model has %d inputs from %d columns; peer inspect --state lists them",
@@ -104,7 +106,7 @@ def far_from_unit(dataset: Dataset) -> str | None:
 def why_left_out(column: Column, site: Site) -> str:
     """Return why a column without a role is no feature."""
     if column.name in site.identifiers:
-        return "an identifier (#keep=COLUMN keeps one)"
+        return "an identifier (" + option("keep", "COLUMN") + " keeps one)"
     (summary,), _ = summarise([column], site.train, identifiers=(), keep=())
     if summary.kind == "identifier":
         return "an identifier or free text"
@@ -117,16 +119,20 @@ def warn_of_lost_values(table: Table, features: Sequence[Column], keep: set[str]
     """Warn of an index of dates, and of numbers that many words among them turn into text."""
     for name in sorted(table.index - keep):
         if (index := table.find(name)) is not None and index.kind == "date":
-            warn_once(f"left out {shown([name])}: the index (#keep=COLUMN keeps its dates)")
+            warn_once(
+                f"left out {shown([name])}: the index ("
+                + option("keep", "COLUMN")
+                + " keeps its dates)"
+            )
     for column in features:
         if len(column.levels) > MANY and column.name not in keep:
             cells = [cell for cell in column.levels[:200] if not is_missing(cell)]
             words = [cell for cell in cells if not is_value(cell)]
             if 0 < 5 * len(words) <= len(cells):
                 codes = [code for code, cell in enumerate(column.levels[:200]) if cell in words]
-                option = mending_option("recode", (column.name, words[0], "NUMBER"))
+                recode = mending_option("recode", (column.name, words[0], "NUMBER"))
                 warn_once(
                     f"{table.source}: the numbers of {printable(column.name)!r} count as text, "
-                    f"because {np.isin(column.values, codes).sum():,} cells say {shown(words, 3)}; "
-                    f"replace these, as by {option}"
+                    f"because {np.isin(column.values, codes).sum():,} cells say "
+                    f"{shown(words, 3)}; replace these, as by " + recode
                 )

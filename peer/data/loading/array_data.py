@@ -35,6 +35,7 @@ from peer.metrics.formatting import human_bytes
 from peer.plan import Plan
 from peer.plan.catalog import DATA_SETS
 from peer.plan.tables.data import MAX_COLUMNS, Encoding, Targets
+from peer.wording import option
 
 _NARROW = 63
 """Values of an input up to which it is compared as the row of a table is."""
@@ -114,7 +115,7 @@ class ArrayData(LocalData):
         if not self.reading.dealt:
             raise UserError(
                 f"{self.name}: the federation's encoding has no scale for the inputs",
-                "give all peers #standardise=yes, or none",
+                "give all peers " + option("standardise", True) + ", or none",
             )
         card = self.reading.card
         return standardised(data, (card and card.statistics) or Statistics.of(data.train_x))

@@ -14,25 +14,26 @@ from typing import Any
 import numpy as np
 
 from peer.base.logs import warn_once
-from peer.base.names import printable, shown
+from peer.base.names import shown
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.splits import Keys
 from peer.data.encoding.columns import Rows, distinct, is_identifier
 from peer.data.encoding.summary import ColumnSummary, Summary
 from peer.data.loading.by_row.split import text_keys
+from peer.data.loading.checks.remedies import column_option
 from peer.data.loading.labels import Classes, RowLabels
 from peer.data.loading.local_data import Reading
 from peer.data.loading.sites import Site
 from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.sources.roles import check_not_omitted
-from peer.data.sources.spec import encoded
 from peer.data.sources.tables import Tables, column_of
 from peer.data.tables.cells import is_missing
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.catalog import LANGUAGE_MODEL
 from peer.plan.tables.data import Encoding, TablePlan
+from peer.wording import option
 
 
 class ItemData(TableData):
@@ -67,7 +68,9 @@ class ItemData(TableData):
             labels = super()._row_labels(table)
         empty = np.array([not text for text in texts], dtype=bool)
         if empty.all():
-            raise UserError(f"{table.source} has no text", "name its column: #text=COLUMN")
+            raise UserError(
+                f"{table.source} has no text", "name its column: " + option("text", "COLUMN")
+            )
         if len(lost := np.flatnonzero(empty & labels.present)):
             warn_once(f"{table.where(lost[0])}: no text; left out {len(lost):,} such rows")
         return labels._replace(present=labels.present & ~empty)
@@ -162,21 +165,24 @@ def text_columns(
     is_choice = by_length and len(texts) > 1
     found = [c.name for c in texts if not names and (not is_choice or _has_sentences(c))]
     if names:
-        found = [column_of(table, name).name for name in names]
+        found = [column_of(table, name, role="text").name for name in names]
     elif len(found) != 1:
         choices = found or [column.name for column in texts]
-        example = "|".join(encoded(printable(name)) for name in choices[:2]) or "COLUMN"
+        example = column_option("text", *(choices[:2] or ["COLUMN"]))
         raise UserError(
             f"{table.source}: which column holds the text? "
             + (f"It may be {shown(choices)}" if choices else "None has any"),
-            f"name one, or several to join: #text={example}",
+            "name one, or several to join: " + example,
         )
     if unused := [c.name for c in free if c.name not in found and not is_identifier(c)]:
-        example = "|".join(encoded(printable(name)) for name in (*found, unused[0]))
+        example = column_option("text", *found, unused[0])
         warn_once(
             f"the model reads the column {shown([repr(name) for name in found])}, and not "
-            f"{shown(unused)} ({len(unused)} of {len(free)} columns); #text={example} joins one to "
-            "the text, and #omit=COLUMN ends this note"
+            f"{shown(unused)} ({len(unused)} of {len(free)} columns); "
+            + example
+            + " joins one to the text, and "
+            + option("omit", "COLUMN")
+            + " ends this note"
         )
     return tuple(found)
 

@@ -11,6 +11,7 @@ from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
+from peer.wording import option
 
 
 def lacking_columns(site: Site, encoding: Encoding, reading: Reading) -> tuple[str, ...]:
@@ -33,8 +34,11 @@ def lacking_columns(site: Site, encoding: Encoding, reading: Reading) -> tuple[s
                 rename = mending_option("rename", (spare.name, wanted.name))
                 raise UserError(
                     f"{site.table.source}: no column {quoted(wanted.name)}",
-                    f"if {quoted(spare.name)} is that column, add {rename}; if not, name it in "
-                    f"#omit, and {quoted(wanted.name)} counts as missing",
+                    f"if {quoted(spare.name)} is that column, add "
+                    + rename
+                    + "; if not, name it in "
+                    + option("omit")
+                    + f", and {quoted(wanted.name)} counts as missing",
                 )
     return tuple(column.name for column in required)
 

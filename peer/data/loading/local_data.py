@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from peer import wording
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import Statistics
@@ -103,7 +104,9 @@ class LocalData(ABC):
         if encoding is not None:
             dataset = self._encoded(encoding)
         elif self.reading.card is not None:
-            dataset = self._by_itself("give the data of before, or another --state")
+            dataset = self._by_itself(
+                "give the data of before, or another " + wording.flag("state")
+            )
         else:
             key = "epsilon" if self.plan.epsilon else "[privacy]"
             dataset = self._by_itself(f"under {key} no summary is made; {_IN_THE_PLAN}")
@@ -137,7 +140,8 @@ def standardised(dataset: Dataset, statistics: Statistics) -> Dataset:
     if width != len(statistics.mean):
         raise UserError(
             f"the model's scale is of {len(statistics.mean)} features, the data have {width}",
-            "the inputs of all peers must have the same shape, and all or none #standardise=yes",
+            "the inputs of all peers must have the same shape, and all or none "
+            + wording.option("standardise", True),
         )
     train_x, test_x = map(statistics.apply, (dataset.train_x, dataset.test_x))
     return replace(dataset, train_x=train_x, test_x=test_x, scale=1.0, statistics=statistics)

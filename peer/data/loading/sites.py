@@ -60,7 +60,7 @@ def groups_of(table: Table, name: str, rows: Rows, partition: PartitionPlan) -> 
 
     [choice] "none" is a name here. So is NA (North America), if all names are short capitals.
     """
-    cells, places = distinct(column_of(table, name), rows)
+    cells, places = distinct(column_of(table, name, role="group"), rows)
     codes = all(len(cell) <= 5 and cell.isupper() for cell in cells if cell)
     named = {"none", "NA"} if codes else {"none"}
     spelled = ["" if is_missing(c) and c not in named else canonical(c) for c in cells]

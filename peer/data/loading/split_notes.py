@@ -9,8 +9,8 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.data.dataset.units import SUBJECT, Evidence, count_of, known, words_of
+from peer.data.loading.checks.remedies import column_option
 from peer.data.loading.sites import Site
-from peer.data.sources.spec import encoded
 from peer.plan.tables.data import TablePlan
 
 
@@ -21,7 +21,7 @@ def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
     for column in dict.fromkeys(own.column for own in found if own.column):
         named = [(own.held, own.subjects) for own in found if own.column == column]
         parts = [(held[keys > 0], keys[keys > 0]) for held, keys in named if keys is not None]
-        name, option = repr(printable(column)), encoded(printable(column))
+        name = repr(printable(column))
         if shared := sum(known(*part) for part in parts):
             warn_once(
                 f"{source}: {shared:,} test rows share their {name} with training rows, so the "
@@ -30,15 +30,18 @@ def warn_of_split(source: str, sites: Sequence[Site], roles: TablePlan) -> None:
         elif roles.subject is None:
             rows, count = np.sum([(len(keys), count_of(keys)) for _, keys in parts], axis=0)
             warn_once(
-                f"{source}: {name} names {count:,} subjects in {rows:,} rows, and the rows of each "
-                f"stay on one side of the split; #subject={option} ends this note, and "
-                f"#keep={option} makes the column a plain feature"
+                f"{source}: {name} names {count:,} subjects in {rows:,} rows, and the rows "
+                "of each stay on one side of the split; "
+                + column_option("subject", column)
+                + " ends this note, and "
+                + column_option("keep", column)
+                + " makes the column a plain feature"
             )
     for name in roles.omit if not any(own.column for own in found) else ():
         if SUBJECT.fullmatch(words_of(name)):
             warn_once(
-                f"{source}: the omitted column {printable(name)!r} is not read; if it repeats, "
-                f"#subject={encoded(printable(name))} keeps a subject's rows on one side"
+                f"{source}: the omitted column {printable(name)!r} is not read; if it "
+                "repeats, " + column_option("subject", name) + " keeps a subject's rows on one side"
             )
 
 

@@ -51,6 +51,7 @@ from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import Encoding
+from peer.wording import flag, option
 
 MAX_SITES = 1000
 
@@ -87,7 +88,8 @@ class TableData(LocalData):
             if own in partition.names and (index := partition.names.index(own)) != reading.index:
                 warn_once(
                     f"the data are of site {printable(own)}, but reports will call this peer "
-                    f"{printable(self.plan.name_of(reading.index))}: start it with --index {index}"
+                    f"{printable(self.plan.name_of(reading.index))}: start it with "
+                    + flag("index", index)
                 )
         if not len(self.sites[0].train):
             raise UserError(f"{self.name} has no training rows", "mark some rows as train")
@@ -147,8 +149,10 @@ class TableData(LocalData):
             identifiers = frozenset()
         if identifiers and self._takes_all(features):
             warn_once(
-                f"kept as features, although they look like identifiers: "
-                f"{shown(sorted(identifiers))}; #omit=COLUMN leaves a column out"
+                "kept as features, although they look like identifiers: "
+                f"{shown(sorted(identifiers))}; "
+                + option("omit", "COLUMN")
+                + " leaves a column out"
             )
             identifiers = frozenset()
         warn_of_lost_values(table, features, keep)
@@ -274,7 +278,10 @@ class TableData(LocalData):
             if self._open and self.standardise is None and not self.plan.describes_data:
                 warn_once(
                     "the numbers are scaled, and bare weights take them so; "
-                    "#standardise=no keeps them raw, #standardise=yes ends this warning"
+                    + option("standardise", False)
+                    + " keeps them raw, "
+                    + option("standardise", True)
+                    + " ends this warning"
                 )
             if self._scales_exactly(encoding):
                 with suppress(UserError):  # a test row has a gap
@@ -452,11 +459,11 @@ class TableData(LocalData):
                 hint = f"the operator can {hint}, and run bootstrap change"
             column, at = self.roles.labels[0], site.name * self._apart
             if len(lost) > len(names):  # a class of one row is unknown in any spelling
-                hint = f"{respelling_hint(column, labels.names, known, at)}; else {hint}"
+                hint = respelling_hint(column, labels.names, known, at) + "; else " + hint
             untrained = len(site.train) and (y[: len(site.train)] < 0).all()
             if len(lost) > max(1, len(rows) // 5) or untrained or self.plan.classes is not None:
                 raise UserError(found, hint)
-            warn_once(f"{found}; left out {len(lost)} of {len(rows)} rows; {hint}")
+            warn_once(f"{found}; left out {len(lost)} of {len(rows)} rows; " + hint)
         return y
 
 

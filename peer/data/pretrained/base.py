@@ -24,6 +24,7 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB
 from peer.plan.tables.pretrained import PretrainedPlan
+from peer.wording import flag
 
 _tokeniser = lru_cache(maxsize=1)(Tokeniser)
 """All peers of a process share one."""
@@ -67,7 +68,7 @@ class Base:
         Raises UserError when that is not here, or has changed.
         """
         if model is not None and not files.names_base(model):
-            raise UserError(f"--model {model} is no pretrained model", f"write {HUB}FOLDER")
+            raise UserError(flag("model", model) + " is no pretrained model", f"write {HUB}FOLDER")
         base = cls._found(card, model, "cpu")
         _check_same_base(card, base.card)
         return replace(base, caches=False)  # predictions must not fill the disk
@@ -87,7 +88,7 @@ class Base:
         elif card.name is None:
             raise UserError(
                 f"the pretrained model was in {folder}, which is not there",
-                f"say where it is: --model {HUB}FOLDER",
+                "say where it is: " + flag("model", f"{HUB}FOLDER"),
             )
         else:
             card, title = replace(card, folder=None), card.title
@@ -122,13 +123,17 @@ class Base:
             more = "raise pretrained.max_tokens" if length == self.card.options.max_tokens else ""
             warn_once(
                 f"{cut} {checked} are cut after {length} tokens, and the model never sees the "
-                f"rest; {more or 'take a --model for longer texts'}, or shorten them"
+                "rest; "
+                + (more or "take a " + flag("model") + " for longer texts")
+                + ", or shorten them"
             )
         self._warn_of_other_length(some, checked)
         if 10 * unread >= len(some):
             warn_once(
-                f"{unread} {checked} have over 20 % of tokens that {self.card.title} does not "
-                "know, and which all look alike to it; take a --model of their language"
+                f"{unread} {checked} have over 20 % of tokens that {self.card.title} does "
+                "not know, and which all look alike to it; take a "
+                + flag("model")
+                + " of their language"
             )
 
     def _warn_of_other_length(self, texts: Items, checked: str) -> None:
@@ -194,11 +199,11 @@ def check_base(plan: Plan, model: str | None) -> None:
             wanted = CUSTOM if files.given_folder(model) else model
             raise UserError(
                 f"the plan's model is {plan.model}, not {model}",
-                f'write model = "{wanted}" into the plan, or leave out --model',
+                f'write model = "{wanted}" into the plan, or leave out ' + flag("model"),
             )
     raise UserError(
         f"the plan's model is {plan.model}, not {model}",
-        f"give --model {plan.model}, or a copy of it: --model {HUB}FOLDER",
+        "give " + flag("model", plan.model) + ", or a copy of it: " + flag("model", f"{HUB}FOLDER"),
     )
 
 
@@ -208,7 +213,7 @@ def _check_same_base(stored: BaseCard, found: BaseCard) -> None:
         raise UserError(
             f"the model was trained on {stored.title} with the digest {stored.digest}; the files "
             f"of {HUB}{found.folder or found.name} have {found.digest}",
-            f"name a copy of the same files: --model {HUB}FOLDER",
+            "name a copy of the same files: " + flag("model", f"{HUB}FOLDER"),
         )
 
 

@@ -16,6 +16,7 @@ from peer.base.user_code import import_module
 from peer.data.dataset.card import Reads
 from peer.errors import UserError, install
 from peer.plan.catalog import HUB, HUB_NAME
+from peer.wording import flag
 
 CONFIG: Final = "config.json"
 WEIGHTS, INDEX = "model.safetensors", "model.safetensors.index.json"
@@ -53,7 +54,7 @@ def given_folder(model: str) -> Path | None:
         return folder.absolute()
     if not re.fullmatch(HUB_NAME, text):
         raise UserError(
-            f"--model {model} is neither a folder nor the name of a model",
+            flag("model", model) + " is neither a folder nor the name of a model",
             "write hf:OWNER/NAME, or hf:FOLDER with config.json and model.safetensors in it",
         )
     return None

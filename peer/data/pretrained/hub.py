@@ -22,6 +22,7 @@ from peer.data.pretrained import files
 from peer.data.pretrained.files import CONFIG, MODULES, POOLING, PREPROCESSING, PROMPTS, WEIGHTS
 from peer.errors import UserError
 from peer.plan.catalog import HUB
+from peer.wording import either, flag
 
 _OLDER_TOKENISERS: Final = (*PREPROCESSING["text"][1:], *files.BESIDE_VOCABULARY)
 _OF_POOLING: Final = (POOLING, MODULES, PROMPTS, f"[0-9]_*/{CONFIG}", f"[0-9]_*/{WEIGHTS}")
@@ -62,11 +63,18 @@ def hub_folder(card: BaseCard, *, download: bool) -> Path:
         state = f"may lack {shown(sorted(lacking))}" if folder else "is not"
         raise UserError(
             f"the model {title} {state} on this device, and is downloaded only if you agree",
-            f"to download it from huggingface.co, add --model {title}; or name a copy: "
-            f"--model {HUB}FOLDER",
+            "to download it from huggingface.co, "
+            + either("add ", python="use ")
+            + flag("model", title)
+            + "; or name a copy: "
+            + flag("model", f"{HUB}FOLDER"),
         )
     if lacking:
-        warn_once(f"{title} may lack {shown(sorted(lacking))} here; --model {title} downloads it")
+        warn_once(
+            f"{title} may lack {shown(sorted(lacking))} here; "
+            + flag("model", title)
+            + " downloads it"
+        )
     return folder
 
 
@@ -110,7 +118,7 @@ def _downloaded(card: BaseCard, revision: str | None) -> Path:
         cause, hint = _cause(error, card)
         raise UserError(
             f"cannot download {card.title}: {cause}",
-            f"{hint}, or copy the model here: --model {HUB}FOLDER",
+            f"{hint}, or copy the model here: " + flag("model", f"{HUB}FOLDER"),
         ) from None
     return folder
 

@@ -27,6 +27,7 @@ from peer.data.tables.spellings import Floats
 from peer.data.tables.table import Column, Dialect
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
+from peer.wording import option
 
 
 class CellReader:
@@ -122,9 +123,12 @@ class CellReader:
             raise UserError(
                 f"{self._source}: {cell!r} in column {printable(raw.name)!r} can be read in two "
                 "ways, and under noise the other rows may not decide",
-                "add #dates=mdy or #dates=ymd"
+                "add " + option("dates", "mdy") + " or " + option("dates", "ymd")
                 if inferred.kind == "date"
-                else "name the decimal mark: #decimal=point or #decimal=comma",
+                else "name the decimal mark: "
+                + option("decimal", "point")
+                + " or "
+                + option("decimal", "comma"),
             )
 
     def _warn_of_words(self, raw: Column, values: Floats) -> None:

@@ -39,10 +39,10 @@ def check_sites(given: Dialect, tables: Sequence[Table], group: str | None = Non
         names = [name for own in files for name in own] + cells * (rule.key != "rename")
         if not for_site([rule], names):
             what = "file" if rule.key == "rename" else "site"
-            cause = f"{options_text([rule])} is for {printable(rule.site)!r}, which is no {what}"
+            cause = options_text([rule]) + f" is for {printable(rule.site)!r}, which is no {what}"
             if len(sites) > 1:
                 raise UserError(cause, f"the sites are {shown(sites)}")
-            warn_once(f"{cause} here, so it is not applied; without @SITE it would be")
+            warn_once(cause + " here, so it is not applied; without @SITE it would be")
 
 
 def of_site(table: Table, site: str) -> Table:

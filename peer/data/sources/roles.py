@@ -20,6 +20,7 @@ from peer.data.tables.table import Table
 from peer.errors import UserError
 from peer.plan.mistakes import describe
 from peer.plan.tables.data import TablePlan
+from peer.wording import option
 
 ROLES = tuple(key for key in TablePlan.model_fields if key != "test")
 SPLITTING = ("group", "subject", "split_column", "split_by_time")
@@ -114,12 +115,13 @@ def check_not_omitted(table: Table, request: Request, names: Collection[str], ro
     if not omitted or not (wanted := omitted & _spelled(table, names)):
         return
     name = printable(min(wanted))
-    hint = "ask the operator for a plan without it, or take it out of #omit"
+    hint = "ask the operator for a plan without it, or take it out of " + option("omit")
     if role == "encoding" and request.encoding is None:  # the others have agreed on it already
         hint = "ask the operator to run bootstrap change again, while this device is running"
     elif role in SPLITTING:
-        option = "|".join(encoded(printable(own)) for own in names)
-        hint = f"add &{role}={option}: it then only sorts the rows here, and enters no model"
+        columns = [printable(own) for own in names]
+        needed = option(role, columns, written="|".join(map(encoded, columns)), mark="&")
+        hint = "add " + needed + ": it then only sorts the rows here, and enters no model"
     raise UserError(f"the column {name!r} is omitted, and used by the plan ({role})", hint)
 
 

@@ -32,6 +32,7 @@ from peer.data.tables.rules import rules_of, with_rules
 from peer.data.tables.table import Column, Dialect, Table, ValueLabels
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_NAME, Encoding, TablePlan
+from peer.wording import either, option
 
 DIALECT = tuple(field.name for field in fields(Dialect))
 """The options of a table's spec, beside the roles of its columns."""
@@ -204,19 +205,20 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         )
     check_sites(_given(request), tables, roles.group)
     # A device's own file need not have the column that the plan's sites were found by.
-    group = roles.group if "group" in request.options else None
+    keys = [key for key in ("label", *SPLITTING) if key != "group" or key in request.options]
+    needed = [(key, name) for key in keys for name in named_by(roles, key) if name]
     _tell_notes(tables)
     for table in tables:
         if request.labelled and not roles.labels:
             raise UserError(
-                f"{table.source}: which column is the label?", f"add #label=COLUMN; {_has(table)}"
+                f"{table.source}: which column is the label?",
+                "add " + option("label", "COLUMN") + f"; {_has(table)}",
             )
         if max(map(len, table.header)) > MAX_NAME:
             raise UserError(f"{table.source}: a column's name has over {MAX_NAME} characters")
-        splitting = (roles.subject, roles.split_column, *roles.split_by_time)
-        for name in filter(None, (*roles.labels, group, *splitting)):
+        for role, name in needed:
             is_planned = name in named_by(request.roles, "label", *SPLITTING)
-            column_of(table, name, may_rename=is_planned or name in roles.labels)
+            column_of(table, name, role=role, may_rename=is_planned or name in roles.labels)
     _check_listed(tables, request, roles)
     return tuple(tables)
 
@@ -232,26 +234,34 @@ def _check_listed(tables: Sequence[Table], request: Request, roles: TablePlan) -
             there = {name_key(name) for table in tables for name in table.header}
             for name in (name for name in names if name_key(name) not in there):
                 if name in given and there.issuperset(map(name_key, name.split(","))):
-                    joint = "|".join(printable(part.strip()) for part in name.split(","))
+                    meant = [printable(part.strip()) for part in name.split(",")]
                     raise UserError(
                         f"{tables[0].source} has no column {printable(name)!r}",
-                        f"put | between several columns: #{role}={joint}",
+                        either("put | between", python="list")
+                        + " several columns: "
+                        + option(role, meant),
+                        option=role,
+                        value=name,
                     )
                 if name in given:
-                    column_of(tables[0], name)
+                    column_of(tables[0], name, role=role)
                 warn_once(f"{tables[0].source} has no column {printable(name)!r} (table.{role})")
 
 
-def column_of(table: Table, name: str, *, may_rename: bool = False) -> Column:
+def column_of(
+    table: Table, name: str, *, role: str | None = None, may_rename: bool = False
+) -> Column:
     """Return a column by its name. Raises UserError where there is none; if the owner `may_rename`
-    a column to a name that others use, the hint gives the rule."""
+    a column to a name that others use, the hint gives the rule. The error blames the `role`."""
     if (column := table.find(name)) is None:
         near = get_close_matches(name, table.header[:10_000], 1, cutoff=0.7)
         hint = f"is it {printable(near[0])!r}? {_has(table)}" if near else _has(table)
         if may_rename:
             rule = mending_option("rename", (near[0] if near else "COLUMN", name))
-            hint += f"; if it has another name here, add {rule}"
-        raise UserError(f"{table.source} has no column {printable(name)!r}", hint)
+            hint += "; if it has another name here, add " + rule
+        raise UserError(
+            f"{table.source} has no column {printable(name)!r}", hint, option=role, value=name
+        )
     return column
 
 
@@ -329,7 +339,7 @@ def _joined_column(parts: Sequence[Column]) -> Column:
     if "date" in kinds and len(kinds) > 1:
         raise UserError(
             f"the column {printable(name)!r} holds dates in some files only",
-            f"correct it, or leave it out: #omit={printable(name)}",
+            "correct it, or leave it out: " + option("omit", printable(name)),
         )
     if "text" not in kinds:
         values, padded = np.concatenate([p.values for p in parts]), max(p.padded for p in parts)

@@ -28,6 +28,7 @@ from peer.data.sources.spec import Request, whole_number
 from peer.data.sources.tables import Tables, own_roles
 from peer.data.tables.reading import from_frame, read_prose
 from peer.errors import UserError
+from peer.wording import option
 
 if TYPE_CHECKING:
     from _csv import Reader
@@ -229,7 +230,9 @@ def _whole_items(path: Path, request: Request) -> Tables:
     if topics is None and request.labelled:
         raise UserError(
             f"{path} has no labels",
-            'give a table with #label=COLUMN, or set task.kind = "language-model" in the plan',
+            "give a table with "
+            + option("label", "COLUMN")
+            + ', or set task.kind = "language-model" in the plan',
         )
     columns = {"text": texts} | ({} if topics is None else {"topic": topics})
     table = from_frame(columns, str(path), text=[*columns])

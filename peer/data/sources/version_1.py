@@ -20,6 +20,7 @@ from peer.data.sources import arrays, functions, tables
 from peer.data.sources.registry import Reader
 from peer.data.sources.spec import COMMON_OPTIONS, Request
 from peer.errors import UserError
+from peer.wording import option
 
 _OPTIONS = (*COMMON_OPTIONS, "label", "group", "size", "words", "window", "vocabulary", "topic")
 _HINT = "a model of release f270cb2 needs the data and options that it had then"
@@ -104,7 +105,9 @@ def _samples(
 def _read_csv(request: Request) -> Samples:
     label, group = request.options.get("label"), request.options.get("group")
     if label is None:
-        raise UserError(f"{request.argument}: which column is the label?", "add #label=COLUMN")
+        raise UserError(
+            f"{request.argument}: which column is the label?", "add " + option("label", "COLUMN")
+        )
     left_out = (label,) if group is None else (label, group)
     x, texts = read_rows(Path(request.argument), left_out)
     if missing := [name for name in left_out if name not in texts]:

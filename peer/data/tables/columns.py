@@ -20,6 +20,7 @@ from peer.data.tables.options import MARKS, ORDERS, Options
 from peer.data.tables.spellings import LARGEST, Floats
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
+from peer.wording import either, option
 
 Mask = npt.NDArray[np.bool_]
 
@@ -32,12 +33,24 @@ _READERS: dict[str, Callable[[str], tuple[float, ...]]] = {
     "hours": spellings.hours,
 }
 _WORDS = {"decimal": tuple(MARKS), "dates": ORDERS, "hours": ("hours",)}
+_EITHER_ORDER = option("dates", "dmy") + " or " + option("dates", "mdy")
+_WRITE_DATES = "write dates as 2022-01-31"
+_GIVE_NUMBERS = "give numbers in place of their texts"
 _AMBIGUOUS = {
     "decimal": (
         "may have a decimal mark or a separator of thousands",
-        "name the decimal mark: #decimal=comma or #decimal=point",
+        either(
+            "name the decimal mark: "
+            + option("decimal", "comma")
+            + " or "
+            + option("decimal", "point"),
+            rows=_GIVE_NUMBERS,
+        ),
     ),
-    "dates": ("may have the day or the month first", "add #dates=dmy or #dates=mdy"),
+    "dates": (
+        "may have the day or the month first",
+        either("add " + _EITHER_ORDER, rows=_WRITE_DATES),
+    ),
 }
 
 
@@ -150,7 +163,10 @@ class _Typing:
             if wrong.any() and order != _only(found.proved):
                 raise UserError(
                     f"{self._first(column, wrong)} is no date in the order {order}",
-                    "write all dates in one order, and name it: #dates=dmy or #dates=mdy",
+                    either(
+                        "write all dates in one order, and name it: " + _EITHER_ORDER,
+                        rows=_WRITE_DATES,
+                    ),
                 )
             found.stray[wrong] = True
             self._note_other_order(column, values, order)
@@ -198,8 +214,9 @@ class _Typing:
             return trained
         if here == there:
             self.notes.append(
-                f"{self._first(column, doubtful)} is read with a separator of thousands, as other "
-                f"columns suggest; add #decimal={trained} to read it as the training's file was"
+                f"{self._first(column, doubtful)} is read with a separator of thousands, as "
+                "other columns suggest; "
+                + _adding_mark(trained, "to read it as the training's file was")
             )
         return None
 
@@ -224,7 +241,7 @@ class _Typing:
         if self.options.dialect.separator == "semicolon" or self.proved["decimal"]:
             self.notes.append(
                 f"{self._first(column, doubtful)} is read with a decimal point; "
-                "add #decimal=comma if the point separates thousands"
+                + _adding_mark("comma", "if the point separates thousands")
             )
         return "point"
 
@@ -242,6 +259,10 @@ class _Typing:
         row = int(levels[column.values].argmax())
         cell = printable(clean(column.levels[column.values[row]]))
         return f"{self.raw.where(row)}: {cell!r} in column {printable(column.name)!r}"
+
+
+def _adding_mark(mark: str, purpose: str) -> str:
+    return either("add " + option("decimal", mark) + f" {purpose}", rows=_GIVE_NUMBERS)
 
 
 def _missing(count: int | np.integer) -> str:
@@ -267,8 +288,8 @@ def _readings(column: Column, *, as_text: bool) -> _Readings | None:
     counts = np.bincount(column.values, minlength=len(levels))
     sample = column.values[:: max(1, len(column.values) // 200)].tolist()
     probes = [levels[code] for code in sample if not is_missing(levels[code])]
-    for option in ["decimal"] if as_text else _READERS:
-        read, words = _READERS[option], _WORDS[option]
+    for key in ["decimal"] if as_text else _READERS:
+        read, words = _READERS[key], _WORDS[key]
         if len(probes) > 20 and all(isnan(v) for cell in set(probes) for v in read(cell)):
             continue
         values = np.fromiter(chain.from_iterable(map(read, levels)), np.float64)
@@ -280,13 +301,13 @@ def _readings(column: Column, *, as_text: bool) -> _Readings | None:
         if not _few(counts[stray].sum(), counts[good].sum(), np.count_nonzero(good)):
             continue
         proved = set()
-        if option != "hours":
+        if key != "hours":
             proved = {words[i] for i in (0, 1) if (valid[:, i] & ~valid[:, 1 - i]).any()}
-        if option == "dates":
+        if key == "dates":
             usual = counts[valid[:, :2].any(axis=1)].sum()
             if valid[good, 2].all() and not _few(counts[good].sum() - usual, usual, 0):
                 proved = {"ymd"}
-        return _Readings(option, values, stray, frozenset(proved))
+        return _Readings(key, values, stray, frozenset(proved))
     return None
 
 

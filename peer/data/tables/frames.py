@@ -20,6 +20,7 @@ from peer.data.tables.mending import converted
 from peer.data.tables.options import Options, check_shape
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
+from peer.wording import either, option
 
 _PERIODS: dict[str, Any] = {
     "Y": "Y", "A": "Y", "M": "M", "D": "D", "h": "m", "H": "m", "min": "m", "T": "m", "s": "s",
@@ -167,7 +168,7 @@ def _column(name: str, values: Any, options: Options) -> Column:
             raise UserError(
                 f"{options.source}: the column {printable(name)!r} holds {held.__name__}, "
                 "not numbers, dates or text",
-                f"leave the column out: #omit={printable(name)}",
+                "leave the column out" + either(": " + option("omit", printable(name)), rows=""),
             )
     levels: dict[str, int] = {}
     codes = [levels.setdefault(written(cell), len(levels)) for cell in cells]

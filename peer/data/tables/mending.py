@@ -49,7 +49,7 @@ def recoded(raw: Table, options: Options) -> Table:
             if found.any() or options.fixed_kind(name):
                 changes.setdefault(name, []).append((found, new))
         if read and not any(found.any() for _, found in hits) and not rule.stored:
-            notes.append(f"{raw.source}{NO_MATCH} {options_text([rule])}")
+            notes.append(f"{raw.source}{NO_MATCH} " + options_text([rule]))
     columns |= {name: _replaced(columns[name], own) for name, own in changes.items()}
     return replace(raw, columns=tuple(columns.values()), notes=(*notes, *raw.notes))
 
@@ -148,7 +148,8 @@ def _scaled(source: Column, target: Column, rule: Rule, rows: Mask, file: str) -
     if source.kind == "date" or is_words or (np.abs(numbers) > spellings.LARGEST).any():
         raise UserError(
             f"{file}: the column {printable(source.name)!r} has no numbers that "
-            f"{options_text([rule])} can convert",
+            + options_text([rule])
+            + " can convert",
             "it converts numbers, not words or dates, and to at most 3.4e38",
         )
     if source.kind == "number":

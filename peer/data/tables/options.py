@@ -168,4 +168,5 @@ def not_utf_8(source: str) -> str:
 def unreadable(source: str, kind: str, error: BaseException) -> UserError:
     """Return a library's complaint about a file in one line."""
     why = getattr(error, "strerror", None) or str(error).strip().partition("\n")[0]
-    return UserError(f"cannot read {source!r} as {kind}: {printable(why, 200)}")
+    message = f"cannot read {source!r} as {kind}: {printable(why, 200)}"
+    return UserError(message, option="data", value=source)

@@ -212,6 +212,8 @@ def _content(path: Path) -> Content:
         raise UserError(
             f"cannot read {source!r} as a table: Is a directory",
             f"{path}/*{ending} names the files in it",
+            option="data",
+            value=source,
         )
     try:
         data = _stored(path)

@@ -17,6 +17,7 @@ from peer.base.names import name_key, printable
 from peer.data.tables.cells import canonical, clean
 from peer.data.tables.table import Dialect
 from peer.errors import UserError
+from peer.wording import option, together
 
 FORMS = {
     "rename": ("OLD:NEW", (2,)),
@@ -94,7 +95,7 @@ def factor_and_offset(rule: Rule) -> tuple[float, float]:
         factor = offset = math.nan
     if not factor or not math.isfinite(factor + offset):
         raise UserError(
-            f"cannot convert by {options_text([rule])}",
+            "cannot convert by " + options_text([rule]),
             "write a factor other than 0 and an offset, as 0.0259 or 5/9, with a decimal point",
         )
     return factor, offset
@@ -142,7 +143,7 @@ def with_rules(dialect: Dialect, rules: Sequence[Rule]) -> Dialect:
 def options_text(rules: Sequence[Rule]) -> str:
     """Return rules as the options of a spec, for a message."""
     written = vars(with_rules(Dialect(), rules))
-    return "#" + "&".join(f"{key}={written[key]}" for key in FORMS if written[key])
+    return together(option(key, written[key].split("|")) for key in FORMS if written[key])
 
 
 class Fitted(NamedTuple):
@@ -175,21 +176,22 @@ def fitted(rules: Sequence[Rule], names: dict[str, str], source: str) -> Fitted:
     if unused := dict.fromkeys(rule for rule in changing if name_key(rule.column) in agreed):
         rules = [rule for rule in rules if rule not in unused]
         notes.append(
-            f"{source} has the federation's names of some columns, so their values count as the "
-            f"federation's, too; not applied: {options_text([*unused])}"
+            f"{source} has the federation's names of some columns, so their values count as "
+            "the federation's, too; not applied: " + options_text([*unused])
         )
     if kept := [rule for rule in rules if rule.stored and rule.key in ("recode", "convert")]:
+        keys = dict.fromkeys(rule.key for rule in kept)
         notes.append(
-            f"{source}: mended as the model has stored it, by {options_text(kept)}; if this "
-            f"file needs no mending, add #{kept[0].key}={NONE_STORED}"
-            + f"&convert={NONE_STORED}"
-            * (kept[0].key != kept[-1].key)
+            f"{source}: mended as the model has stored it, by "
+            + options_text(kept)
+            + "; if this file needs no mending, add "
+            + together(option(key, NONE_STORED) for key in keys)
         )
     new = names | {column: rule.parts[0] for rule, found in renames for column in found}
     for rule, found in renames:
         if found and len(_matches(rule.parts[0], new)) > 1:
             raise UserError(
-                f"{source} has two columns {printable(rule.parts[0])!r} by {options_text([rule])}",
+                f"{source} has two columns {printable(rule.parts[0])!r} by " + options_text([rule]),
                 "rename the other one, too",
             )
     absent = [rule for rule, found in renames if not found]
@@ -201,7 +203,9 @@ def fitted(rules: Sequence[Rule], names: dict[str, str], source: str) -> Fitted:
         columns.append((rule, found))
         absent += [] if found else [rule]
     notes += [
-        f"{source} has no column {printable(rule.column)!r}, so {options_text([rule])} does nothing"
+        f"{source} has no column {printable(rule.column)!r}, so "
+        + options_text([rule])
+        + " does nothing"
         for rule in absent
         if not rule.stored
     ]

@@ -48,6 +48,7 @@ from peer.network.wire.messages import (
     shared,
 )
 from peer.plan.tables.data import Encoding
+from peer.wording import option
 
 log = logging.getLogger(__name__)
 
@@ -313,6 +314,6 @@ def _packed(content: Summary | Encoding) -> bytes:
         raise UserError(
             f"the table's {type(content).__name__.lower()} has {len(packed)} bytes, and can be "
             f"sent with {MAX_SHARED} at most",
-            "leave out columns with many categories: #omit=COLUMN",
+            "leave out columns with many categories: " + option("omit", "COLUMN"),
         )
     return packed

@@ -28,6 +28,7 @@ from peer.base import audit
 from peer.base.tasks import background, wait_at_most
 from peer.errors import UserError
 from peer.network.wire.address import is_loopback, parse_address, without_password
+from peer.wording import either, flag
 
 if TYPE_CHECKING:
     import aiomqtt
@@ -59,7 +60,12 @@ _STRICT_HINT = (
     "basicConstraints=critical,CA:TRUE and subjectKeyIdentifier=hash, the broker's with "
     "authorityKeyIdentifier=keyid"
 )
-_CA_HINT = "give the CA's certificate by --mqtt-ca FILE, and the name that it was made for"
+_PASSWORD_FILE = either("--mqtt-password FILE", python=flag("mqtt_password_file", "FILE"))
+_CA_HINT = (
+    "give the CA's certificate by "
+    + flag("mqtt_ca", "FILE")
+    + ", and the name that it was made for"
+)
 
 
 @dataclass(frozen=True)
@@ -92,7 +98,7 @@ class Login:
         if parts.password is not None:
             raise UserError(
                 "the broker's URL holds a password, which others can see in the list of processes",
-                "leave it out; give --mqtt-password FILE or PANMESH_MQTT_PASSWORD",
+                "leave it out; give " + _PASSWORD_FILE + " or PANMESH_MQTT_PASSWORD",
             )
         federation = parts.path.strip("/") or "panmesh"
         # In a password that is written plainly, / ? and # end up there.
@@ -322,7 +328,7 @@ class Broker:
         if code in _REFUSED:
             raise UserError(
                 f"the broker {self._login.place} refuses this client: {error}",
-                "check the user in the URL and the password (--mqtt-password FILE)",
+                "check the user in the URL and the password (" + _PASSWORD_FILE + ")",
             ) from None
         if "CERTIFICATE_VERIFY_FAILED" in str(error):
             raise UserError(

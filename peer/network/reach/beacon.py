@@ -41,6 +41,7 @@ from peer.network.wire.address import (
     source_for,
     unmapped,
 )
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -146,7 +147,7 @@ class Beacon:
             await self._answering.close()
         raise UserError(
             "this device's state directory is a copy of that of a device that runs",
-            "every device needs its own ticket and its own --state",
+            "every device needs its own ticket and its own " + flag("state"),
         )
 
     def _outbid(self, routes: Routes) -> None:

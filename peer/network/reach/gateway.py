@@ -26,6 +26,7 @@ from peer.network.security.member_list import ListedCredentials
 from peer.network.security.zap import Blame
 from peer.network.wire.address import CONTROL, LAST_PORT, HostPort, resolve, unmapped
 from peer.network.wire.counters import Fault
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +110,8 @@ class Gateway:
             used = getattr(error, "errno", 0) == errno.EADDRINUSE
             hint = "is it running already? If not, " if used else ""
             raise UserError(
-                f"cannot listen on {address}: {why}", f"{hint}give --listen another HOST:PORT"
+                f"cannot listen on {address}: {why}",
+                f"{hint}give " + flag("listen") + " another HOST:PORT",
             ) from None
         listener.setblocking(False)
         self._listener, self.port = listener, listener.getsockname()[1]

@@ -18,10 +18,12 @@ from peer.errors import ProtocolError, UserError
 from peer.network.security.identity import IdentityKey, Signed, SignedPurpose
 from peer.network.security.membership_file import Card, Credentials, MembershipFile
 from peer.network.wire.messages import MAX_PLAN, Digest, Index, PeerId, PeerRecord, Proof
+from peer.wording import flag
 
 JOIN_AGAIN = (
-    "any model of it stays usable; to join again, give a new ticket and the same --state, which "
-    "keeps its floors and its spent epsilon"
+    "any model of it stays usable; to join again, give a new ticket and the same "
+    + flag("state")
+    + ", which keeps its floors and its spent epsilon"
 )
 
 

@@ -13,6 +13,7 @@ from peer.network.transport.transport import RENDEZVOUS_TIMEOUT, Transport
 from peer.network.wire.address import deserted, place
 from peer.network.wire.counters import Fault
 from peer.network.wire.messages import PeerRecord, Ping, Pong, Reason, State, Update
+from peer.wording import flag
 
 DOUBLE_PATIENCE = 60.0
 """Seconds of its life in which a peer without keys ends when it finds that it is a copy."""
@@ -129,7 +130,7 @@ class Duplicates:
             self.found = True
             raise UserError(
                 f"this peer's state directory is a copy of that of a peer that runs at {where}",
-                "give it its own --state; a new one makes a new peer",
+                "give it its own " + flag("state") + "; a new one makes a new peer",
             )
         self._transport.blame(
             Fault.CONTENT,

@@ -33,6 +33,7 @@ from peer.network.wire.messages import (
     decode,
     encode,
 )
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +87,10 @@ class Server:
         if self._endpoint.credentials is None and not (self._insecure or is_loopback(host)):
             raise UserError(
                 f"without keys anybody who reaches {self._listen.host} could join and read along",
-                "give --federation FILE (peer federation new makes one), or say --insecure",
+                "give "
+                + flag("federation", "FILE")
+                + " (peer federation new makes one), or say "
+                + flag("insecure", True),
             )
         port = self._listen.port
         count = 2 if self._with_data else 1
@@ -128,7 +132,10 @@ class Server:
         self, socket: zmq.Socket[bytes], host: str, wanted: Sequence[int], *, given: int
     ) -> None:
         """Bind to a wanted port, else, if port 0 was given, to any. Raises UserError."""
-        failure, hint = "", "give --listen another HOST:PORT; port 0 takes any free one"
+        failure, hint = (
+            "",
+            "give " + flag("listen") + " another HOST:PORT; port 0 takes any free one",
+        )
         host = f"[{host}]" if ":" in host else host
         for place in [*wanted, *([] if given else ["*"])]:
             try:

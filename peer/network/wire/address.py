@@ -16,6 +16,7 @@ from ipaddress import IPv6Address, ip_address
 from typing import NamedTuple
 
 from peer.errors import UserError
+from peer.wording import flag
 
 BOOTSTRAP_PORT = 7700
 """Default port of a bootstrap node."""
@@ -127,7 +128,8 @@ def check_ports(option: str, first: HostPort, *, replicas: int = 1) -> None:
         return
     more = f" and each of the {replicas} replicas the next two" if replicas > 1 else ""
     raise UserError(
-        f"{option} {first}: it takes the port given and the next{more}; {last} is over {LAST_PORT}",
+        flag(option.removeprefix("--"), str(first))
+        + f": it takes the port given and the next{more}; {last} is over {LAST_PORT}",
         f"give a port of at most {LAST_PORT + 1 - 2 * replicas}",
     )
 
@@ -293,7 +295,7 @@ def facing(address: str) -> str:
     except (OSError, UnicodeError) as error:
         raise UserError(
             f"cannot tell which interface faces {host}: {getattr(error, 'strerror', '') or error}",
-            "give --advertise HOST",
+            "give " + flag("advertise", "HOST"),
         ) from None
     return f"[{local}]" if ":" in local else local
 

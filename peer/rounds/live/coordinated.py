@@ -56,6 +56,7 @@ from peer.rounds.rules import faded
 from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -295,7 +296,7 @@ class Coordinated(LiveRounds):
                 return
             raise UserError(
                 f"the coordinator refuses this peer's secret: {refusal.detail}",
-                "give every peer the same secret: --secret-file FILE",
+                "give every peer the same secret: " + flag("secret_file", "FILE"),
             )
         if refusal.reason == Reason.MODEL_MISMATCH and not self._accepted:
             raise ModelMismatchError(

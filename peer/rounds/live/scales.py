@@ -32,6 +32,7 @@ from peer.plan.tables.data import Encoding
 from peer.rounds.live.company import are_genuine, is_listed, signed
 from peer.rounds.sums.masks import Masks, opened, size_of, words_of
 from peer.rounds.sums.roster import Offer, Roster, is_enough
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -110,7 +111,9 @@ class MaskedAgreement(Agreement):
             raise ProtocolError("a list for the scales with too few members")
         listed = (is_listed(own, self._keys, self._plan, self._members) for own in offers.values())
         if self._members and sum(listed) < LEAST_MEMBERS:
-            warn_once("this device gives to no scale until two of its --members are present")
+            warn_once(
+                "this device gives to no scale until two of its " + flag("members") + " are present"
+            )
             raise RefusedError(Reason.GONE, _ABSTAINS)
         totals = [np.array(own, np.int64) for own in question.totals]
         names, adaptive = question.names, self._plan.adaptive

@@ -36,6 +36,7 @@ from peer.rounds.live.company import lacks_listed
 from peer.rounds.live.context import LOOK, PeerContext
 from peer.rounds.live.means import LiveMeans
 from peer.rounds.sums.session import LIST, OFFER, Post
+from peer.wording import flag
 
 log = logging.getLogger(__name__)
 
@@ -242,7 +243,11 @@ class LiveSums:
             return self._await_three()
         if lacks_listed(self._context):
             self._condition.clear(*_WAITS, Cause.FIT_FAILED)
-            warn_once("this device joins no fit while fewer than two of its --members are present")
+            warn_once(
+                "this device joins no fit while fewer than two of its "
+                + flag("members")
+                + " are present"
+            )
             return Phase.WAITING
         is_untried = not present <= self._retries.futile_among
         if self._plan.epsilon and not is_untried:

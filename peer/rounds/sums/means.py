@@ -114,10 +114,10 @@ def _warn_of_clipping(place: int, bound: float, manifest: Manifest | None) -> No
     if manifest is None:
         warn_once(f"a figure of this site {clipped}, so the verdict over all sites is unreliable")
         return
-    remedy = f'{STANDARDISE}, or set share = "models"'
+    remedy = STANDARDISE + ', or set share = "models"'
     if place >= manifest.trainable and bound == _LARGEST:
-        remedy = f"a member has an older release: upgrade it, or {STANDARDISE}"
-    warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; {remedy}")
+        remedy = "a member has an older release: upgrade it, or " + STANDARDISE
+    warn_once(f"the model's tensor {tensor_at(place, manifest)} {clipped}; " + remedy)
 
 
 def errors_part(summary: ErrorSummary | None, *, with_groups: bool = False) -> Part:

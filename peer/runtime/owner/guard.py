@@ -20,6 +20,7 @@ from peer.runtime.owner.use import use_by_model, use_of
 from peer.settings import PeerSettings
 from peer.storage.generations import model_directory
 from peer.storage.owner.consent import Consent, Use
+from peer.wording import option
 
 log = logging.getLogger(__name__)
 
@@ -119,7 +120,8 @@ def _check_rows(data: LocalData, floors: Floors) -> None:
             raise UserError(
                 "test_from leaves under half of this site's rows in the sums, so this device's "
                 "floor refuses it",
-                "ask the operator for a later table.test_from, or give your own: #test_from=",
+                "ask the operator for a later table.test_from, or give your own: "
+                + option("test_from", "DATE", written=""),
             )
     if not is_strict:
         return

@@ -16,6 +16,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from peer.errors import UserError, install, pip_install
 from peer.network.wire.address import without_password
 from peer.plan import Plan
+from peer.wording import flag
 
 Figures = Mapping[str, float]
 Outcome = Literal["FINISHED", "KILLED", "FAILED"]
@@ -55,22 +56,26 @@ class Target(NamedTuple):
         text = without_password(text)
         if kind not in _SINKS or not place:
             raise UserError(
-                f"--track {text} names no tracker",
+                flag("track", text) + " names no tracker",
                 "write tensorboard:DIR, mlflow:URI or wandb:PROJECT",
             )
         if find_spec(kind) is None:
-            raise UserError(f"--track {kind} needs {kind}, which is not installed", install(kind))
+            raise UserError(
+                flag("track", kind) + f" needs {kind}, which is not installed", install(kind)
+            )
         if kind == "tensorboard" and Path(place).is_file():
-            raise UserError(f"--track {text}: {place} is a file", "name a folder")
+            raise UserError(flag("track", text) + f": {place} is a file", "name a folder")
         if kind == "mlflow" and not _MLFLOW.fullmatch(place):
             raise UserError(
-                f"--track {text} names no MLflow store",
+                flag("track", text) + " names no MLflow store",
                 "write mlflow:http://HOST:5000 or mlflow:sqlite:///FILE",
             )
         if place.startswith("sqlite:") and find_spec("sqlalchemy") is None:
-            raise UserError(f"--track {text}: a file needs all of MLflow", pip_install("mlflow"))
+            raise UserError(
+                flag("track", text) + ": a file needs all of MLflow", pip_install("mlflow")
+            )
         if kind == "wandb" and not re.fullmatch(r"[A-Za-z0-9._/-]{1,128}", place):
-            raise UserError(f"--track {text} names no project", "write wandb:PROJECT")
+            raise UserError(flag("track", text) + " names no project", "write wandb:PROJECT")
         return cls(kind, place)
 
     def load(self) -> None:

@@ -104,10 +104,10 @@ def planned_labels(table: Table, roles: TablePlan, reading: Reading) -> RowLabel
         known = classes.names or [str(number) for number in range(classes.size)]
         unknown = shown([name for name, number in numbers.items() if number < 0])
         cause = f"{table.where(lost[0])}: the plan's classes ({shown(known)}) lack {unknown}"
-        hint = f"{respelling_hint(roles.labels[0], [*numbers], known)}; else {_LIST_THEM}"
+        hint = respelling_hint(roles.labels[0], [*numbers], known) + f"; else {_LIST_THEM}"
         if len(lost) > max(1, len(table) // 5):
             raise UserError(cause, hint)
-        warn_once(f"{cause}; left out {len(lost):,} of {len(table):,} rows; {hint}")
+        warn_once(f"{cause}; left out {len(lost):,} of {len(table):,} rows; " + hint)
     strata = np.array([*(numbers[name] for name in names), 0], np.int64)[values]
     return RowLabels(values, values >= 0, strata, names)
 

@@ -36,7 +36,7 @@ def check_draw(reading: Reading, roles: TablePlan) -> None:
     if is_of_sites and (error := dependent_draw(reading.plan, roles)) is not None:
         if reading.is_private and not reading.request.resumed:
             raise error
-        warn_once(f"{error.message}; a device refuses to learn a new model so; {error.hint}")
+        warn_once(error.message + "; a device refuses to learn a new model so; " + error.hint)
 
 
 def check_no_row_numbers(table: Table, names: Sequence[str]) -> None:

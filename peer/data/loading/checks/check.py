@@ -18,6 +18,7 @@ from peer.data.loading.advice import UNSHARED, why_left_out
 from peer.data.loading.checks import label, names, numbers
 from peer.data.loading.checks.clipping import range_notes
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, Wording, quoted, sampled, tell
+from peer.data.loading.checks.remedies import adding
 from peer.data.loading.checks.sides import check_no_side_lacks, side_notes
 from peer.data.loading.checks.units import has_no_scale, scaleless_notes, unit_notes
 from peer.data.loading.checks.zeros import zero_notes
@@ -29,6 +30,7 @@ from peer.data.tables.rules import rules_of
 from peer.data.tables.table import Column, Dialect, Table
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding, TablePlan
+from peer.wording import Phrase
 
 _THREE_SITES = " (values that few rows or sites have stay out of sums, but not of own models)"
 _FEDERATED = "the federated model"
@@ -139,7 +141,7 @@ def _column_notes(
             yield Note("columns", table.source, name, len(table), len(table), text)
         names.check_columns(table, encoding, spare, at)
     for reason, columns in left_out.items():
-        warn_once(f"left out {shown(list(columns))}: {reason}")
+        warn_once(f"left out {shown(list(columns))}: " + reason)
 
 
 def _where(site: Site) -> str:
@@ -168,10 +170,12 @@ def _number_notes(
                 for one, two in (("yes", "no"), ("no", "yes"))
             )
             text = f"values of {quoted(name)} are 1 or 2, where other sites have yes or no; which "
-            text += f"code means yes? If 1 does, add {first}; if 2 does, add {second}"
+            text += "code means yes? If 1 does, " + adding(first) + "; if 2 does, " + adding(second)
         else:
-            text += f"these are codes, add {recoding(name, (), ('1', '2'), ('0', '1'), site)}"
-            text += f", or {mending_option('recode', (name, '2', '0'), site=site)} if 2 means no"
+            text += "these are codes, " + adding(recoding(name, (), ("1", "2"), ("0", "1"), site))
+            text += (
+                ", or " + mending_option("recode", (name, "2", "0"), site=site) + " if 2 means no"
+            )
         return [Note("spellings", where, name, len(there), len(values), text)]
     return unit_notes(where, site, name, values, wanted, model=model, logs=wanted.log)
 
@@ -203,11 +207,11 @@ def _class_notes(
         if is_new and is_foreign and len(rows) >= LEAST_ROWS:
             raise UserError(f"{where}: the {text}, so none would count as positive", hint)
         if unknown.total() >= LEAST_ROWS:
-            yield Note("spellings", where, name, unknown.total(), len(rows), f"{text}; {hint}")
+            yield Note("spellings", where, name, unknown.total(), len(rows), f"{text}; " + hint)
     yield from names.spelling_notes(spelled, name, listed, label=True)
 
 
-def check_names(table: Table, encoding: Encoding, worded: Wording = str) -> None:
+def check_names(table: Table, encoding: Encoding, worded: Wording = Phrase) -> None:
     """Warn of every category in rows to predict that a model's encoding lacks.
 
     Raises UserError for a column that the table seems to have under another name.
@@ -240,7 +244,7 @@ def check_cells(
     card: ModelCard,
     row_name: Callable[[int], str],
     *,
-    worded: Wording = str,
+    worded: Wording = Phrase,
 ) -> None:
     """Warn of codes for missing, of other units, and of values out of range in rows to predict,
     x [m, columns of `cells`]. `row_name` names one of the rows.
@@ -291,6 +295,6 @@ def _unfit_notes(
         # A guessed rule would replace the stored one, instead of following it.
         text = f"values of {quoted(wanted.name)} do not fit the scale of the model, which "
         text += "has stored a conversion for them; if they are in the federation's unit "
-        text += f"already, add {mending_option('convert', (wanted.name, '1'))}"
+        text += "already, " + adding(mending_option("convert", (wanted.name, "1")))
         unfit = [unfit[0]._replace(text=text)]
     return codes + unfit

@@ -44,7 +44,7 @@ def clipping_notes(
         if not encoding.double and (count := _rounded(values, wanted)):
             text = f"values of {name} lose digits, because they vary by little beside their size; "
             option = mending_option("convert", (wanted.name, "1", f"{-wanted.centre:.12g}"))
-            text += f"{_ADAPT}, or if every site adds {option}"
+            text += f"{_ADAPT}, or if every site adds " + option
             yield Note("lost digits", where, wanted.name, count, len(values), text)
         if wanted.log is not None or (clip := wanted.clip or encoding.clip) is None:
             continue

@@ -20,6 +20,7 @@ from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.data.tables.cells import is_numeric
 from peer.data.tables.table import Column
+from peer.wording import Phrase, flag, option
 
 _ROWS_A_CLASS = 5
 """Of fewer rows, a column may have a value for each class by chance."""
@@ -58,8 +59,10 @@ def kind_notes(where: str, column: Column, labels: RowLabels) -> Iterator[Note]:
         bounds = bounds_hint(name, labels.names)
         if labels.coded or not (uneven or len(counts) > 10 or (bounds and len(counts) > 5)):
             return
-        what = "as classes, without an order; if it is a quantity, give --task regression"
-        what += f' (in a plan, task.kind = "regression"){bounds and ", and "}{bounds}'
+        what: str = Phrase(
+            "as classes, without an order; if it is a quantity, give ", flag("task", "regression")
+        )
+        what += ' (in a plan, task.kind = "regression")' + (bounds and ", and " + bounds)
     else:
         yield from code_notes(where, name, present[:, 0])
         seen, counts = np.unique(present[sampled(np.arange(len(present))), 0], return_counts=True)
@@ -67,9 +70,12 @@ def kind_notes(where: str, column: Column, labels: RowLabels) -> Iterator[Note]:
         few = len(steps) > 1 and len(seen) <= min(MANY_CLASSES, len(present) / 10)
         if not column.padded and not (few and steps.mean() > 2.5 * steps.min()):
             return
-        what = "as a quantity, but they look like codes; for classes, give --task classification"
+        what = Phrase(
+            "as a quantity, but they look like codes; for classes, give ",
+            flag("task", "classification"),
+        )
         what += ' (in a plan, task.kind = "classification")'
-    text = f"labels in {quoted(name)} are numbers that are learned {what}"
+    text = f"labels in {quoted(name)} are numbers that are learned " + what
     count = int((~np.isnan(numbers))[present].sum()) if labels.names else len(present)
     yield Note("the label", where, name, count, len(present), text)
 
@@ -115,8 +121,8 @@ def leak_notes(
     for name, count in (told | (parted if len(parted) < 3 else {})).items():
         if count and name not in copies:
             text = (
-                f"checked rows reveal their label by {quoted(name)} alone; if that is not known "
-                f"before the label is, add #omit={printable(name)}"
+                f"checked rows reveal their label by {quoted(name)} alone; if that is not "
+                "known before the label is, add " + option("omit", printable(name))
             )
             yield Note("columns that reveal the label", where, name, count, len(rows), text)
 
@@ -184,7 +190,9 @@ def _warn_of_copies(
     for names, what in ((equal, "equal to the label"), (coded, "one value for each label")):
         if names:
             warn_once(
-                f"{source}: {what} in every row: {shown(names)}; #omit=COLUMN leaves a column out"
+                f"{source}: {what} in every row: {shown(names)}; "
+                + option("omit", "COLUMN")
+                + " leaves a column out"
             )
     return equal + coded
 
@@ -226,8 +234,8 @@ def subject_notes(where: str, site: Site, rows: Rows, keep: Sequence[str]) -> li
     column = found[max(found)]
     text = (
         f"rows repeat a value of {quoted(column.name)}, mostly with a similar label; if it "
-        "names a patient or another subject, the scores hold for known subjects only, unless you "
-        f"add #subject={printable(column.name)}"
+        "names a patient or another subject, the scores hold for known subjects only, unless "
+        "you add " + option("subject", printable(column.name))
     )
     repeated = len(rows) - count_of(column.values[rows])
     return [Note("subjects", where, column.name, repeated, len(rows), text)]
@@ -245,9 +253,9 @@ def time_notes(where: str, times: Sequence[Column], labels: RowLabels, rows: Row
         trend = abs(_correlation(y[order[steps]], steps)) if least < 1 else 0
         if least < 1 and max(trend, _correlation(y[order[steps]], y[order[steps + 1]])) > least:
             text = (
-                f"rows are split at random, but neighbours in {quoted(column.name)} have similar "
-                "labels, so scores promise too much for later rows; to test on those, add "
-                f"#split_by_time={printable(column.name)}"
+                f"rows are split at random, but neighbours in {quoted(column.name)} have "
+                "similar labels, so scores promise too much for later rows; to test on "
+                "those, add " + option("split_by_time", printable(column.name))
             )
             return [Note("time", where, column.name, len(rows), len(rows), text)]
     return []

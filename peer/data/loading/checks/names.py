@@ -21,17 +21,24 @@ from peer.data.encoding.columns import (
 from peer.data.encoding.inputs import UNSEEN, category_places
 from peer.data.encoding.summary import LEAST_ROWS, MOST_CATEGORIES, category_key
 from peer.data.loading.checks.notes import Note, Wording, quoted, sampled
+from peer.data.loading.checks.remedies import adding
 from peer.data.loading.labels import near, recoding, shift_of
 from peer.data.sources.mending import mending_option
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.tables.data import ColumnEncoding, Encoding
+from peer.wording import Phrase, either
 
 _CODE = re.compile(r"\w{1,3}[a-z][A-Z]\w?")
 
 
 def check_columns(
-    table: Table, encoding: Encoding, spare: Sequence[str], site: str = "", *, worded: Wording = str
+    table: Table,
+    encoding: Encoding,
+    spare: Sequence[str],
+    site: str = "",
+    *,
+    worded: Wording = Phrase,
 ) -> None:
     """Name the rule for a column that a table lacks, if it has `spare` ones that the encoding
     lacks. Raises UserError unless that column is optional."""
@@ -39,13 +46,13 @@ def check_columns(
         is_only = len(spare) == 1 and _could_be(table, spare[0], wanted)
         guess = near(wanted.name, spare) or (spare[0] if is_only else "COLUMN")
         found = f"{table.source}: no column {quoted(wanted.name)}"
-        hint = f"if that column is among {shown(spare)}, add "
-        hint += mending_option("rename", (guess, wanted.name), site=site)
+        hint = f"if that column is among {shown(spare)}, "
+        hint += adding(mending_option("rename", (guess, wanted.name), site=site))
         if not wanted.optional:
             taken = shown([own.name for own in encoding.columns])
             has = f"{table.source} has {shown(table.header)}"
-            raise UserError(found, f"the model takes the columns {taken}; {has}; {hint}")
-        warn_once(f"{found} in {len(table):,} rows; {worded(hint)}")
+            raise UserError(found, f"the model takes the columns {taken}; {has}; " + hint)
+        warn_once(f"{found} in {len(table):,} rows; " + worded(hint))
 
 
 def _could_be(table: Table, name: str, wanted: ColumnEncoding) -> bool:
@@ -99,15 +106,17 @@ def unknown_notes(
     if not told and not common:
         return []
     if is_full:
-        text = f"are beyond the {len(listed)} categories that {model} can tell apart; "
-        text += f"merge some by {mending_option('recode', (name, 'OLD', 'NEW'))}, or list up to "
-        text += "1,000 in the plan's [encoding]"
+        text = f"are beyond the {len(listed)} categories that {model} can tell apart"
+        merging = (
+            "; merge some by " + mending_option("recode", (name, "OLD", "NEW")) + ", or list up to "
+        )
+        text += either(merging + "1,000 in the plan's [encoding]", rows="")
     else:
         examples = shown([f"{own} ({unknown[own]:,})" for own in names], 4)
         option = recoding(name, told or names, [*known, *unknown], listed, site)
         text = f"hold categories that {model} does not know{why}: {examples}; it knows "
-        text += f"{shown(listed, 6)}; for another spelling, add {option}"
-    text = f"cells of {quoted(name)} {text}"
+        text += f"{shown(listed, 6)}; for another spelling, " + adding(option)
+    text = f"cells of {quoted(name)} " + text
     return [Note("unknown categories", where, name, unknown.total(), len(rows), text)]
 
 
@@ -145,8 +154,8 @@ def spelling_notes(
             who = "one side changes its spelling, as this site would by"
         text = (
             f"{'labels in' if label else 'cells of'} {quoted(name)} are "
-            f"{shown(sorted(own, key=natural), 6)}, and none is {shown(absent, 6)}, which other "
-            f"sites have; if these mean the same, {who} {option}"
+            f"{shown(sorted(own, key=natural), 6)}, and none is {shown(absent, 6)}, which "
+            f"other sites have; if these mean the same, {who} " + option
         )
         notes.append(Note("spellings", where, name, own.total(), own.total(), text))
     return notes

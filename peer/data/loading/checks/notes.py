@@ -12,6 +12,7 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.encoding.columns import Rows
+from peer.wording import Phrase
 
 SAMPLE = 4000
 """[choice] Rows that a check looks at. It counts on all rows what it has found in these."""
@@ -25,7 +26,7 @@ INFLATING = re.compile(
 SKEWED = re.compile("(?i)area|price|cost|income|salary|amount|sales|revenue|population")
 """Names of quantities that have no usual size."""
 Wording = Callable[[str], str]
-"""Puts a note's advice into the terms of its reader; `str` leaves the options of a file."""
+"""Puts a note's advice into the terms of its reader; `Phrase` leaves the options of a file."""
 
 
 class Note(NamedTuple):
@@ -52,7 +53,7 @@ def quoted(name: str) -> str:
     return repr(printable(name))
 
 
-def tell(notes: Iterable[Note], worded: Wording = str) -> None:
+def tell(notes: Iterable[Note], worded: Wording = Phrase) -> None:
     """Warn of the notes. Equal ones of several sites become one, and so do many of one kind."""
     kinds: dict[str, dict[str, list[Note]]] = defaultdict(lambda: defaultdict(list))
     for note in notes:
@@ -63,7 +64,7 @@ def tell(notes: Iterable[Note], worded: Wording = str) -> None:
             where = shown([note.where for note in equal], 3)
             found, total = sum(note.found for note in equal), sum(note.total for note in equal)
             where = printable(equal[0].where, 200) if len(equal) == 1 else where
-            warn_once(f"{where}: {found:,} of {total:,} {worded(equal[0].text)}")
+            warn_once(f"{where}: {found:,} of {total:,} " + worded(equal[0].text))
         if rest := [note for equal in groups[_MOST_NOTES:] for note in equal]:
             where = shown(list(dict.fromkeys(note.where for note in rest)))
             columns = shown(list(dict.fromkeys(note.column for note in rest)))

@@ -13,8 +13,10 @@ from peer.data.dataset.dataset import Array
 from peer.data.encoding.columns import dates_of
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
+from peer.data.loading.checks.remedies import adding
 from peer.data.sources.mending import mending_option
 from peer.data.tables.table import Column
+from peer.wording import Phrase, option
 
 _USUAL_CODE = re.compile(r"-[1-9]|9|-?(9+[6-9]|77+|88+|99+\.9+|999\.25)|-32768|32767|65535")
 _CODE_NAME = re.compile(
@@ -107,11 +109,11 @@ def code_note(where: str, name: str, values: Array, codes: list[float]) -> list[
     if not codes:
         return []
     written = [f"{code:.7g}" if code % 1 else f"{code:.15g}" for code in codes]
-    option = mending_option("missing", *((name, code) for code in written))
+    missing = mending_option("missing", *((name, code) for code in written))
     count = int(np.isin(values, codes).sum())
     text = f"cells of {quoted(name)} are {shown(written)}"
     text += ", apart from all other values" * (count < len(values))
-    text += f"; if that stands for a missing value, add {option}"
+    text += "; if that stands for a missing value, " + adding(missing)
     return [Note("codes for missing values", where, name, count, len(values), text)] * bool(count)
 
 
@@ -124,8 +126,8 @@ def date_notes(where: str, column: Column) -> Iterator[Note]:
         date = str(np.datetime64(int(day), "D"))
         if abs(day - nearest) > 3653 and date.endswith(("01-01", "12-30", "12-31")):
             text = f"cells of {quoted(column.name)} are {date}, apart from all other dates; if "
-            text += "that stands for a missing date, add "
-            text += mending_option("missing", (column.name, date))
+            text += "that stands for a missing date, "
+            text += adding(mending_option("missing", (column.name, date)))
             count, total = int((column.values == day).sum()), len(column.values)
             yield Note("codes for missing values", where, column.name, count, total, text)
 
@@ -164,12 +166,14 @@ def number_notes(where: str, column: Column, order: str, *, kept: bool) -> Itera
     if kept or len(seen) < 3:
         return
     if is_dated(column):
-        what = f"dates; #dates={order} reads them as dates, with season and weekday"
+        what = "dates; " + option("dates", order) + " reads them as dates, with season and weekday"
     elif seen[0] > 1e5 and _is_other_date(seen):
-        what = "dates; write them as 2022-01-31, or leave them out: #omit=" + printable(name)
+        what = Phrase(
+            "dates; write them as 2022-01-31, or leave them out: ", option("omit", printable(name))
+        )
     elif (column.padded and not _CLOCK_NAME.search(name)) or _CODE_NAME.search(name):
-        what = f"codes; #categorical={printable(name)} makes them categories"
+        what = "codes; " + option("categorical", printable(name)) + " makes them categories"
     else:
         return
-    text = f"cells of {quoted(name)} are read as quantities, but look like {what}"
+    text = f"cells of {quoted(name)} are read as quantities, but look like " + what
     yield Note("codes and dates", where, name, int((~np.isnan(values)).sum()), len(values), text)

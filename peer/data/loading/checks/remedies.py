@@ -1,38 +1,33 @@
-"""Advice for rows that come from a program. The options that mend a file cannot follow those."""
+"""Advice that names an option of the data, and what a program does instead to its own rows."""
 
 from __future__ import annotations
 
-import re
-
+from peer.base.names import printable
 from peer.data.loading.checks.notes import quoted
+from peer.data.sources.spec import encoded
 from peer.data.tables.rules import Rule, parsed
 from peer.errors import UserError
-
-_ADD_RULES = re.compile(r"""add #(rename|recode|convert|missing)=([^\s#&,;()'"]+)""")
-_OTHER_ADVICE = {
-    r"; #recode=\S+ translates a file's code": "",
-    r"#omit=COLUMN leaves a column out": "omit the other columns",
-    r"; merge some by #recode=.*": "",
-    r"(?<=replace its words by )#recode=.*": "numbers",
-    r"(?<=leave the column out): #omit=.*": "",
-    r"(add|write all dates in one order, and name it:) #dates=.*": "write dates as 2022-01-31",
-    r"(add|name the decimal mark:) #decimal=.*": "give numbers in place of their texts",
-}
+from peer.wording import either, option, options_in
 
 
-def without_options(text: str) -> str:
-    """Return a note or a hint that says what to change in the rows, where it named an option."""
-    for advice, replacement in _OTHER_ADVICE.items():
-        text = re.sub(advice, replacement, text)
-    return _ADD_RULES.sub(_changes, text)
+def column_option(role: str, *columns: str) -> str:
+    """Mention the option that gives some columns a role, with the escapes that a spec needs."""
+    names = [printable(column) for column in columns]
+    return option(role, names, written="|".join(map(encoded, names)))
 
 
-def _changes(option: re.Match[str]) -> str:
+def adding(mending: str) -> str:
+    """Advise to add a `mending_option`. No option can follow a program's rows, so for those the
+    advice says what to change in them."""
     try:
-        rules = [parsed(option[1], text) for text in option[2].split("|")]
-    except UserError:  # a cell of the user's only looks like an option
-        return option[0]
-    return " and ".join(dict.fromkeys(map(_change, rules)))
+        changes = [
+            _change(parsed(key, str(text)))
+            for _, key, value in options_in(mending)
+            for text in (value if isinstance(value, list) else [value])
+        ]
+    except UserError:  # a column without a name fits into no rule
+        return "add " + mending
+    return either("add " + mending, rows=" and ".join(dict.fromkeys(changes)))
 
 
 def _change(rule: Rule) -> str:

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from peer.base.names import name_key, printable, shown
+from peer.base.names import name_key, shown
 from peer.data.loading.checks.notes import MOST_COLUMNS, Note, quoted
+from peer.data.loading.checks.remedies import column_option
 from peer.data.loading.sites import Site
 from peer.data.loading.splitting import SIDES
 from peer.data.sources.mending import mending_option
-from peer.data.sources.spec import encoded
 from peer.data.tables.cells import is_missing
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan.tables.data import Encoding, TablePlan
+from peer.wording import together
 
 _HELD_OUT = frozenset(("val", "valid", "validation", "dev", "eval", "holdout", "hold-out"))
 """Other names of rows that are not trained on. A split column takes them after a recode."""
@@ -28,7 +29,7 @@ def side_notes(sites: Sequence[Site], roles: TablePlan) -> Iterator[Note]:
                 continue
             count = sum(int((column.values == column.levels.index(w)).sum()) for w in words)
             text = f"cells of {quoted(column.name)} are {shown(words)}, but the column is a "
-            text += f"feature, which new rows will lack; {_remedy(column, words, roles)}"
+            text += "feature, which new rows will lack; " + _remedy(column, words, roles)
             yield Note("splits", site.table.source, column.name, count, len(site.table), text)
 
 
@@ -54,13 +55,15 @@ def _side_words(cells: Sequence[str]) -> list[str]:
 
 
 def _remedy(column: Column, words: Sequence[str], roles: TablePlan) -> str:
-    name = encoded(printable(column.name))
     if roles.split_column or roles.split_by_time or roles.test:
-        return f"the rows are split otherwise, so leave it out: #omit={name}"
+        return "the rows are split otherwise, so leave it out: " + column_option(
+            "omit", column.name
+        )
     has_test = any(SIDES.get(word.lower()) for word in words)
     side = "train" if has_test else "test"
     rules = [(column.name, word, side) for word in words if word.lower() in _HELD_OUT]
     if len(words) < len(column.levels):
         rules.append((column.name, "", "train"))
-    recode = "&" + mending_option("recode", *rules).removeprefix("#") if rules else ""
-    return f"to split the rows by it, add #split_column={name}{recode}"
+    recode = mending_option("recode", *rules)
+    split = column_option("split_column", column.name)
+    return "to split the rows by it, add " + together([split, recode])

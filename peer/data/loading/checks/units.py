@@ -14,6 +14,7 @@ from peer.data.encoding.summary import CLIP, Moments
 from peer.data.encoding.tails import skew_of
 from peer.data.loading.checks.notes import SKEWED, Note, quoted, sampled
 from peer.data.loading.checks.numbers import NEVER_ZERO, missing_codes
+from peer.data.loading.checks.remedies import adding
 from peer.data.sources.mending import mending_option
 from peer.plan.tables.data import ColumnEncoding, LogScale, Scale
 
@@ -88,7 +89,7 @@ def unit_notes(
         units, factor, offset, share = guess
         rule = (name, f"{factor:.6g}", *[f"{offset:.6g}"] * bool(offset))
         text = f"do not fit the scale of {model} {means}; is it another unit? "
-        text += f"If they are {units}, add {mending_option('convert', rule, site=site)}"
+        text += f"If they are {units}, " + adding(mending_option("convert", rule, site=site))
         text += ", unless the other half of the sites converts" * (share == 1 / 2)
     elif (far.mean() > 0.3 and is_telling) or (tiny and len(seen) >= _FEW and own.deviation):
         if not tiny:
@@ -99,10 +100,10 @@ def unit_notes(
             text += ", which clips them" * bool((np.abs(seen - scale.centre) > reach).any())
         option = mending_option("convert", (name, "FACTOR", "OFFSET"), site=site)
         if not (is_of_zeros and scale.scale == 1):
-            text += f"; are they in the same unit? If not, add {option}"
+            text += "; are they in the same unit? If not, " + adding(option)
     else:
         return []
-    return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} {text}")]
+    return [Note("scales", where, name, count, len(values), f"values of {quoted(name)} " + text)]
 
 
 def _fits_as_long_tail(values: Array, scale: Scale, logs: LogScale | None) -> bool:

@@ -19,6 +19,7 @@ from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
 from peer.data.dataset.lazy_rows import Array
 from peer.errors import UserError
+from peer.wording import option
 
 _TRIED: Final = 4
 """[choice] Samples whose pairs a `collate_fn` is tried on."""
@@ -125,7 +126,9 @@ class Loader:
                 raise UserError(
                     f"{self._name}: collate_fn gives a sample other values alone than in a pair, "
                     "and peers collate each sample alone",
-                    "neither mix samples nor use statistics of the batch; #standardise=yes scales",
+                    "neither mix samples nor use statistics of the batch; "
+                    + option("standardise", True)
+                    + " scales",
                 )
 
     def _collated(self, items: list[Any], draw: int) -> dict[str, Array]:

@@ -38,6 +38,7 @@ from peer.data.sources.torch_data.class_names import named
 from peer.data.sources.torch_data.loaders import Loader
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
+from peer.wording import option
 
 LABELS = ("label", "labels", "y", "target", "targets")
 """The keys under which a dict has its label, unless #label names one."""
@@ -103,7 +104,9 @@ def _samples(readers: Sequence[_Reader], sides: int, request: Request) -> Sample
         raise UserError(
             f"data: {request.argument}: a sample has the inputs {shown([f.name for f in fields])}, "
             f"and the model {request.model} takes one",
-            "leave out the others with #omit=KEY|KEY, or give a model of your own",
+            "leave out the others with "
+            + option("omit", ["KEY", "KEY"])
+            + ", or give a model of your own",
         )
     return samples
 
@@ -257,7 +260,8 @@ class _Reader(RowSource):
             keys = [options["label"]] if "label" in options else [k for k in LABELS if k in inputs]
             if len(keys) != 1 or keys[0] not in inputs:
                 raise UserError(
-                    f"{what}: which key is the label?", f"add #label=KEY; it has {shown([*inputs])}"
+                    f"{what}: which key is the label?",
+                    "add " + option("label", "KEY") + f"; it has {shown([*inputs])}",
                 )
             label = inputs.pop(keys[0])
         elif isinstance(item, tuple | list) and len(item) >= 2:

@@ -28,6 +28,7 @@ from peer.data.tables.options import (
 )
 from peer.data.tables.table import Table
 from peer.errors import UserError
+from peer.wording import either, option
 
 _INT96 = {"coerce_int96_timestamp_unit": "us"}
 """Spark's timestamps. As nanoseconds, those outside 1677 to 2262 would overflow."""
@@ -166,7 +167,8 @@ def _of_one_type(name: str, columns: dict[Path, Any], *, is_read: bool) -> dict[
     first, second, *_ = (f"{kind} in {file}" for kind, file in files.items())
     raise UserError(
         f"the column {printable(name)!r} is {first}, but {second}",
-        f"write all parts with one type, or leave the column out: #omit={printable(name)}",
+        "write all parts with one type, or leave the column out"
+        + either(": " + option("omit", printable(name)), rows=""),
     )
 
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from peer.errors import UserError
+from peer.wording import flag
 
 _EXPORT, _UNPACK = "export the table as CSV", "unpack it, or use gzip"
 _R = ("a data file of R", "save the table by write.csv")
@@ -38,7 +39,9 @@ _BINARY = {
     rb"\x80[\x02-\x05]|\([dl]p\d\n|c(copy_reg|pandas[\w.]+)\n": (
         "a pickle, which could run code", "save the table by to_parquet or to_csv"
     ),
-    rb"\x93NUMPY": ("a NumPy array", "save x and y by numpy.savez, and give --data FILE.npz"),
+    rb"\x93NUMPY": (
+        "a NumPy array", "save x and y by numpy.savez, and give " + flag("data", "FILE.npz")
+    ),
     rb"Obj\x01": ("an Avro file", _EXPORT),
     rb"ORC.*\0": ("an ORC file", _EXPORT),
     rb".{8}ENCRYPTEDSAV": ("an encrypted SPSS file", "save it without a password"),
@@ -93,4 +96,6 @@ def _refuse(kinds: Mapping[bytes, tuple[str, str]], data: bytes, path: Path) -> 
 
 
 def _refusal(path: Path, kind: str, hint: str) -> UserError:
-    return UserError(f"cannot read {str(path)!r} as a table: it is {kind}", hint)
+    return UserError(
+        f"cannot read {str(path)!r} as a table: it is {kind}", hint, option="data", value=str(path)
+    )

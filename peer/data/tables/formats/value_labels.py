@@ -78,7 +78,7 @@ def labelled(values: npt.NDArray[Any], declared: Declared, name: str, options: O
         if ruled.isdisjoint((code.casefold(), label.casefold()))
         if (note := _note(name, code, label, rows[code], is_replaced=code in replaced))
     ]
-    notes = [f"{options.source}: {note}" for note in notes]
+    notes = [f"{options.source}: " + note for note in notes]
     if not replaced:
         return Labelled(values, {}, False, notes)
     names = [replaced.get(cell, written(code)) for cell, code in zip(cells, codes, strict=True)]
@@ -156,10 +156,10 @@ def _note(name: str, code: str, label: str, count: int, *, is_replaced: bool) ->
     )
     if not is_replaced and _NO_ANSWER.search(label):
         remedy = options_text([Rule("missing", name, (code,))])
-        return f"{found}, but counts as a number; {remedy} makes it missing"
+        return f"{found}, but counts as a number; " + remedy + " makes it missing"
     if is_replaced and _is_gap(label):
         remedy = options_text([Rule("recode", name, (code, "NAME"))])
-        return f"{found}, which counts as missing; if it is an answer, {remedy} keeps it"
+        return f"{found}, which counts as missing; if it is an answer, " + remedy + " keeps it"
     return None
 
 

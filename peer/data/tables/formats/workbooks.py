@@ -207,6 +207,8 @@ def _check_size(data: bytes, source: str) -> None:
             raise UserError(
                 f"cannot read {source!r} as a table: it is a zip file, but not xlsx or ods",
                 "unpack it, or save the table as xlsx or CSV",
+                option="data",
+                value=source,
             )
         check_bytes(source, sum(part.file_size for part in archive.infolist()), workbook=True)
         for name in names:

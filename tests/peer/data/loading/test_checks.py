@@ -7,16 +7,16 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from peer.base.logs import warn_once
+from peer.base.logs import collected_warnings, warn_once
 from peer.cli.inspection import inspect
 from peer.data.encoding.summary import merge
-from peer.data.loading.checks.remedies import without_options
 from peer.data.loading.labels import infer_task
 from peer.data.loading.loading import read_data
 from peer.errors import UserError
 from peer.export.prediction import model_inputs, read_inputs
 from peer.plan import Plan
 from peer.plan.tables.data import TablePlan
+from peer.wording import for_rows
 from tests.support.tables import card_of
 
 ROWS = 250
@@ -416,11 +416,12 @@ def test_rows_to_predict_are_checked(change, option, rows, told):
     card = card_of(alone(patients(1)).dataset())
     frame = patients(0, rows).drop(columns="y").assign(**change)
     frame.to_csv(file := Path("new.csv"), index=False)
-    read_inputs(file, card)
-    notes = told()
+    with collected_warnings() as notes:
+        read_inputs(file, card)
+    assert told() == notes
     assert list(map(option_in, notes)) == [option] * bool(option)
     model_inputs(frame, card)
-    assert told() == [without_options(note).replace("new.csv", "the inputs") for note in notes]
+    assert told() == [for_rows(note).replace("new.csv", "the inputs") for note in notes]
 
 
 @pytest.mark.parametrize("as_json", [False, True])
