@@ -46,8 +46,8 @@ def coefficients(card: ModelCard, tensors: LocalState) -> Any:
     linear = _stored_linear(card, tensors)
     if rules := conversions(card):
         warn_once(
-            "the coefficients are in the federation's units and words, as this site's table is "
-            f"after {options_text(rules)}"
+            "the coefficients are in the federation's units and words, as this site's table "
+            "is after " + options_text(rules)
         )
     if (groups := groups_in(tensors)) and len(groups[0].groups) > 1:
         warn_once(

@@ -26,6 +26,7 @@ from peer.base.files.cache import cache_folder
 from peer.base.progress import counted
 from peer.errors import UserError
 from peer.metrics.formatting import human_bytes
+from peer.wording import option
 
 Array = npt.NDArray[Any]
 Indices = npt.NDArray[np.int64]
@@ -256,7 +257,9 @@ class Spool(RowSource):
         return UserError(
             f"{self._folder} has no room for {count:,} inputs of shape {self.shape} "
             f"({human_bytes(count * self._bytes)})",
-            "make images smaller with #size=N, or set PANMESH_CACHE to a folder on a larger disk",
+            "make images smaller with "
+            + option("size", "N")
+            + ", or set PANMESH_CACHE to a folder on a larger disk",
         )
 
 

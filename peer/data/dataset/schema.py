@@ -88,7 +88,8 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
     if theirs.colour != ours.colour:
         yield Difference(
             _colour(theirs.colour), _colour(ours.colour),
-            "bring all images to one colour mode: #colour=grey or #colour=rgb",
+            "bring all images to one colour mode: "
+            + option("colour", "grey") + " or " + option("colour", "rgb"),
         )  # fmt: skip
     if theirs.shape != ours.shape:
         yield Difference(
@@ -155,9 +156,9 @@ def _colour(colour: str | None) -> str:
 
 def _shape_hint(ours: Schema) -> str:
     if ours.text:
-        return "give all peers the same #window=L"
+        return "give all peers the same " + option("window", "L")
     if ours.colour is not None:
-        return "bring the images of all peers to one size: #size=N"
+        return "bring the images of all peers to one size: " + option("size", "N")
     return "the inputs of all peers must have the same shape"
 
 
@@ -165,7 +166,9 @@ def _classes(theirs: Schema, ours: Schema) -> Difference:
     if ours.text:
         words = "another vocabulary of {} words".format
         return Difference(
-            words(theirs.classes), words(ours.classes), "give all peers the same #vocabulary=FILE"
+            words(theirs.classes),
+            words(ours.classes),
+            "give all peers the same " + option("vocabulary", "FILE"),
         )
     if theirs.class_names is None or ours.class_names is None:
         said = (

@@ -51,7 +51,9 @@ class ArrayData(LocalData):
         if samples.text and self.plan.class_names is not None:
             raise UserError(
                 f"{name}: the classes of text are the words of its vocabulary",
-                "leave class_names out of the plan; #vocabulary=FILE gives peers the same words",
+                "leave class_names out of the plan; "
+                + option("vocabulary", "FILE")
+                + " gives peers the same words",
             )
         if samples.text and self.standardise:
             raise UserError(
@@ -338,10 +340,12 @@ def check_image_size(name: str, shape: tuple[int, ...], count: int, plan: Plan) 
     needed = 4 * (_MODELS * _parameters(plan.model, shape) + _BATCHES * batch)
     if needed > (free := free_memory()):
         raise UserError(
-            f"{name}: images of {shape[2]} x {shape[1]} pixels need over {human_bytes(needed)} of "
-            f"memory with the model {plan.model}, and {human_bytes(free)} are free; #size=N makes "
-            "them smaller",
-            'add #size=64, say; or start from a pretrained model: model = "hf:NAME"',
+            f"{name}: images of {shape[2]} x {shape[1]} pixels need over "
+            f"{human_bytes(needed)} of memory with the model {plan.model}, and "
+            f"{human_bytes(free)} are free; " + option("size", "N") + " makes them smaller",
+            "add "
+            + option("size", 64)
+            + ', say; or start from a pretrained model: model = "hf:NAME"',
         )
 
 

@@ -212,7 +212,7 @@ def _checked(tables: Sequence[Table], request: Request, roles: TablePlan) -> tup
         if request.labelled and not roles.labels:
             raise UserError(
                 f"{table.source}: which column is the label?",
-                "add " + option("label", "COLUMN") + f"; {_has(table)}",
+                "add " + option("label", "COLUMN") + "; " + _has(table),
             )
         if max(map(len, table.header)) > MAX_NAME:
             raise UserError(f"{table.source}: a column's name has over {MAX_NAME} characters")
@@ -255,7 +255,7 @@ def column_of(
     a column to a name that others use, the hint gives the rule. The error blames the `role`."""
     if (column := table.find(name)) is None:
         near = get_close_matches(name, table.header[:10_000], 1, cutoff=0.7)
-        hint = f"is it {printable(near[0])!r}? {_has(table)}" if near else _has(table)
+        hint = f"is it {printable(near[0])!r}? " + _has(table) if near else _has(table)
         if may_rename:
             rule = mending_option("rename", (near[0] if near else "COLUMN", name))
             hint += "; if it has another name here, add " + rule
@@ -267,7 +267,11 @@ def column_of(
 
 def _has(table: Table) -> str:
     if table.dialect.header == "no":
-        return f"it has no header, so its columns are 1 to {len(table.header)} (else #header=yes)"
+        return (
+            f"it has no header, so its columns are 1 to {len(table.header)} (else "
+            + option("header", True)
+            + ")"
+        )
     return f"its columns are {shown(table.header)}"
 
 

@@ -13,6 +13,7 @@ from peer.data.tables.cells import clean, is_missing, is_numeric, whole
 from peer.data.tables.options import Options, check_shape, ordinal
 from peer.data.tables.spellings import is_value
 from peer.errors import UserError
+from peer.wording import option
 
 Record = tuple[int, list[str]]
 """The line or row in which a record begins, and its cells."""
@@ -96,7 +97,9 @@ def find_layout(head: list[Record], options: Options, unit: str) -> Layout:
     """Return the layout that the records of `head_of` show. Raises UserError."""
     source, line = options.source, ordinal(options.dialect.header)
     if line and (not head or head[0][0] != line):
-        raise UserError(f"{source} has no header in {unit} {line}", "correct #header=LINE")
+        raise UserError(
+            f"{source} has no header in {unit} {line}", "correct " + option("header", "LINE")
+        )
     if not head:
         raise UserError(f"{source}: the file is empty", "a table has a row for each sample")
     top = _Head(head, options)
@@ -113,7 +116,11 @@ def find_layout(head: list[Record], options: Options, unit: str) -> Layout:
         return Layout(names, line, len(row), False, top.valued, tuple(notes))
     names, below = list(map(clean, row)), top.rows[place + 1 :]
     if not options.dialect.header and top.is_guess(row):
-        notes.append(f"{source}, {unit} {line}: read as the header; add #header=no if it is data")
+        notes.append(
+            f"{source}, {unit} {line}: read as the header; add "
+            + option("header", False)
+            + " if it is data"
+        )
     if names[0] == "#" and len(names) == top.width + 1:  # as numpy.savetxt writes it
         del names[0]
     elif name_key(names[0]) not in options.expect and (

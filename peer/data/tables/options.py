@@ -11,6 +11,7 @@ from peer.data.tables.rules import Fitted, fitted, for_site, names_of_file, rule
 from peer.data.tables.table import Column, Dialect
 from peer.errors import UserError
 from peer.plan.tables.data import MAX_COLUMNS
+from peer.wording import option
 
 MAX_BYTES = 1 << 32
 """Bytes of a file, unpacked."""
@@ -162,7 +163,11 @@ def check_bytes(source: str, size: int, *, workbook: bool = False) -> None:
 
 def not_utf_8(source: str) -> str:
     """Return the note on a file whose encoding was guessed."""
-    return f"{source}: not UTF-8, read as Windows-1252; #encoding=NAME names another encoding"
+    return (
+        f"{source}: not UTF-8, read as Windows-1252; "
+        + option("encoding", "NAME")
+        + " names another encoding"
+    )
 
 
 def unreadable(source: str, kind: str, error: BaseException) -> UserError:

@@ -27,6 +27,7 @@ from peer.data.tables.options import MARKS, Options, check_shape
 from peer.data.tables.table import Column, Table
 from peer.data.tables.totals import NO_SUMS, TOTAL, typed_without_totals
 from peer.errors import UserError
+from peer.wording import option
 
 BATCH = 20_000
 """Cells that are converted together."""
@@ -248,7 +249,7 @@ class Rows:
             return row[:width] + [""] * (width - len(row))
         hint = "every line has a cell for every column"
         if len(row) > width:
-            hint = "quote cells that hold the separator, or name it: #separator=NAME"
+            hint = "quote cells that hold the separator, or name it: " + option("separator", "NAME")
         raise UserError(
             f"{self.options.source}, {self.unit} {line}: {len(row)} cell{'s' * (len(row) > 1)}, "
             f"but the {'header' if self.layout.headed else 'first row'} has {width}",

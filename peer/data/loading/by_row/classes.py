@@ -16,6 +16,7 @@ from peer.data.tables.cells import canonical, is_missing, whole
 from peer.data.tables.table import Table
 from peer.errors import UserError
 from peer.plan.tables.data import TablePlan
+from peer.wording import option
 
 _LIST_THEM = (
     'the operator lists them in the plan, as class_names = ["ill", "healthy"]; for labels from 0 '
@@ -62,7 +63,7 @@ def check_classes(samples: Samples, reading: Reading) -> bool:
         if request.text.startswith("text:") and "vocabulary" not in request.options:
             raise UserError(
                 "under noise the vocabulary must not come from this site's texts",
-                "give all peers the same public list of words: #vocabulary=FILE",
+                "give all peers the same public list of words: " + option("vocabulary", "FILE"),
             )
         return True
     count, names = request.classes.count, request.classes.names

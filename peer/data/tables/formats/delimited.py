@@ -28,6 +28,7 @@ from peer.data.tables.rows import Rows, read_rows
 from peer.data.tables.spellings import is_value
 from peer.data.tables.table import THREADS, Table
 from peer.errors import UserError
+from peer.wording import option
 
 Content = bytes | mmap.mmap
 
@@ -79,7 +80,7 @@ def decoded(content: Content, options: Options) -> tuple[Content, str | None]:
             line = data.count(b"\n", 0, getattr(error, "start", 0)) + 1
             raise UserError(
                 f"{options.source}, line {line}: not {printable(encoding)} text",
-                "name its encoding: #encoding=NAME",
+                "name its encoding: " + option("encoding", "NAME"),
             ) from None
     elif not data.isascii():
         data, encoding = _narrow(data, options)
@@ -267,8 +268,9 @@ class _Cursor:
         if not self.warned and {own.count(self.separator.encode()) for own in lines} == {width - 1}:
             self.warned = True
             warn_once(
-                f"{self.source}, line {line}: a quoted cell joins {len(lines)} lines that look "
-                "like rows; if quotes are ordinary characters in this file, add #quotes=no"
+                f"{self.source}, line {line}: a quoted cell joins {len(lines)} lines that "
+                "look like rows; if quotes are ordinary characters in this file, add "
+                + option("quotes", False)
             )
 
     def _reader(self, *, strict: bool) -> Iterator[list[str]]:
@@ -295,7 +297,8 @@ class _Cursor:
             why = "a quote that begins here is not closed"
         raise UserError(
             f"{self.source}, line {line}: {why}",
-            "quotes are closed before a separator, and doubled within a cell; or add #quotes=no",
+            "quotes are closed before a separator, and doubled within a cell; or add "
+            + option("quotes", False),
         ) from None
 
     def _lines(self) -> Iterator[str]:

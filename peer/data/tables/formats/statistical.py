@@ -30,6 +30,7 @@ from peer.data.tables.options import (
 from peer.data.tables.spellings import DAY
 from peer.data.tables.table import Table
 from peer.errors import UserError, install
+from peer.wording import option
 
 
 class Format(NamedTuple):
@@ -166,7 +167,9 @@ def _member(data: bytes, options: Options) -> bytes:
         place = ordinal(wanted) - 1
     else:
         cause = f"has no table {printable(wanted)!r}" if wanted else f"holds {len(names)} tables"
-        raise UserError(f"{source} {cause}", f"choose by #sheet=NAME among {shown(names)}")
+        raise UserError(
+            f"{source} {cause}", "choose by " + option("sheet", "NAME") + f" among {shown(names)}"
+        )
     library, part = members[place]
     return library + data[part]
 
@@ -199,7 +202,7 @@ def _parsed(
     except Exception as error:  # what a damaged file does to the library, it says in many ways
         cause = unreadable(source, kind.program, error).message
         if isinstance(error, UnicodeError) or re.search("encod|character set", str(error)):
-            hint = "name the encoding of its text, such as #encoding=cp1250"
+            hint = "name the encoding of its text, such as " + option("encoding", "cp1250")
             raise _UndecodableError(cause, hint) from None
         raise UserError(cause, "save it again") from None
     return columns, about

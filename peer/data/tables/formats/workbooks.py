@@ -22,6 +22,7 @@ from peer.data.tables.options import MAX_SHEET_CELLS, Options, check_bytes, ordi
 from peer.data.tables.rows import read_rows
 from peer.data.tables.table import Table
 from peer.errors import UserError
+from peer.wording import option
 
 _CELL = re.compile(rb"""<(?:\w+:)?c\s[^<>]*?\br=["']([A-Za-z]{1,9})(\d{1,12})["'][^<>]*(?<!/)>""")
 _FORMULA = re.compile(
@@ -74,7 +75,7 @@ def _read(data: bytes, options: Options) -> Table:
         return table
     note = (
         f"{options.source}: read the sheet {printable(sheet.name)!r}, not "
-        f"{printable(', '.join(others))}; #sheet=NAME reads another"
+        f"{printable(', '.join(others))}; " + option("sheet", "NAME") + " reads another"
     )
     return replace(table, notes=(note, *table.notes))
 
