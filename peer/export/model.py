@@ -264,10 +264,14 @@ class LearnedModel:
         [m] in the label's unit, or a language model's perplexity [m, 1]. Raises UserError."""
         return self.scores_of(self._read(inputs))
 
+    def outputs_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
+        """Return what the task's loss gets, of inputs [m, *shape] as the model takes them."""
+        with self._lock:
+            return cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
+
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return the `scores` of inputs [m, *shape] as the model takes them."""
-        with self._lock:
-            outputs = cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
+        outputs = self.outputs_of(inputs)
         if self.card.task == LANGUAGE_MODEL:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         with user_code_errors("the task's scores failed"):

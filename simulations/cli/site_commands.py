@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from peer.base.files.user_files import user_path
-from peer.base.sources import Sources
 from peer.cli import table_options as table
 from peer.cli.process import harmless
 from peer.errors import UserError
+from peer.plan.catalog import CUSTOM
 from simulations.cli.options import (
     ComputeDevice,
     Modules,
@@ -51,10 +51,15 @@ def sites(
     model: Annotated[
         str | None,
         typer.Option(
-            help="A pretrained model for texts or images: hf:NAME (may download it) or hf:FOLDER."
+            help="MODULE:CLASS of your own network; or a pretrained model for texts or images: "
+            "hf:NAME (may download it) or hf:FOLDER."
         ),
     ] = None,
     train: StepSpec = None,
+    size: Annotated[
+        str | None, typer.Option(help="Pixels that images are brought to: N or WIDTHxHEIGHT.")
+    ] = None,
+    colour: Annotated[str | None, typer.Option(help="Colour mode of images: grey or rgb.")] = None,
     text: table.Texts = None,
     device: OnDevice = ComputeDevice.CPU,
     columns: table.ColumnFlags,
@@ -84,6 +89,7 @@ def sites(
     # The workers come first, so that they load their libraries while this process loads its own.
     with Workers(modules or ()) as workers:
         from peer.data.tables.table import Dialect
+        from peer.runtime.python.objects import sources_of
         from simulations.experiments.grid import parse_seeds, parse_single
         from simulations.experiments.sites import planning
         from simulations.running.jobs import on_ctrl_c
@@ -95,7 +101,12 @@ def sites(
         changes: dict[str, Any] = {"rounds": rounds, "task.metric": metric}
         changes["model"] = model_option(model)
         if model is not None and changes["model"] is None:
-            raise UserError(f"--model {model} is no pretrained model", "write hf:NAME or hf:FOLDER")
+            if ":" not in model:
+                raise UserError(
+                    f"--model {model} is no pretrained model, and no import path",
+                    "write hf:NAME, hf:FOLDER or MODULE:CLASS",
+                )
+            changes["model"] = CUSTOM
         changes |= {"share": share and share.value, "epsilon": epsilon}
         changes |= dict(map(parse_single, overrides or []))
         planning.check_out(out, overwrite=overwrite)
@@ -105,11 +116,16 @@ def sites(
         spec = table.table_spec(files, Dialect(**dialect), roles)
         if label is None:
             spec = _images_spec(files, model)
+        elif size or colour:
+            raise UserError("--size and --colour are for folders of images", "leave them out")
+        sources = sources_of(
+            spec, {"size": size, "colour": colour}, model=model, task=task, step=train
+        )
         with on_ctrl_c(lambda: planning.kept_in(out)), table.in_terms_of_flags() as notes:
             from simulations.experiments.sites.experiment import Experiment
 
             experiment = Experiment(
-                Sources(spec, model, task, train),
+                sources,
                 roles,
                 methods=None if methods == _METHODS else names,
                 seeds=numbers,
@@ -138,7 +154,7 @@ def _run_and_print(
         audience = Audience(
             notes, progress=count_steps, introduce=lambda lines: console.out(*lines, sep="\n")
         )
-        findings = experiment.run(out, workers, audience)
+        findings = experiment.run(out, lambda _trial: workers, audience)
     print_findings(findings, notes, console)
     print(f"\n{written_line(out)}")
     tell_divergence(run_summaries(out))
@@ -150,7 +166,8 @@ def _images_spec(files: list[Path], model: str | None) -> str:
     if model is None or not folders:
         raise UserError(
             "which column is the label?",
-            "give --label COLUMN; folders of images need no label, but they need --model hf:NAME",
+            "give --label COLUMN; folders of images need no label, but they need --model hf:NAME "
+            "or --model MODULE:CLASS",
         )
     for file in (file for file in files if file not in folders):
         if not user_path(file).exists():

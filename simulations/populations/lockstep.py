@@ -60,6 +60,7 @@ class Lockstep(Population):
     def __init__(self, plan: Plan, method: str) -> None:
         """Raises UserError for a method that there is not."""
         self.plan, self.method = plan, method
+        self.indices: Sequence[int] = range(plan.n)  # peers that exchange nothing may run apart
         first = MatcherSettings.from_plan(plan, 0)
         self.matchers = [create_matcher(method, replace(first, index=i)) for i in range(plan.n)]
         self.evidence = self.matchers[0].evidence
@@ -71,15 +72,15 @@ class Lockstep(Population):
         self.t += 1
         plan, manifest = self.plan, self.manifest
         programs = [
-            round_of(plan, i, matcher, self.t, others(plan.n, i))
-            for i, matcher in enumerate(self.matchers)
+            round_of(plan, i, self.matchers[i], self.t, others(plan.n, i)) for i in self.indices
         ]
-        requests = self._advance(programs, [None] * plan.n)
+        requests = self._advance(programs, [None] * len(programs))
         while not isinstance(requests[0], Evaluate):
-            requests = self._advance(programs, self._answer(requests) or [None] * plan.n)
+            requests = self._advance(programs, self._answer(requests) or [None] * len(programs))
         payload = rules.Payload.of(plan, self.evidence, manifest.size, manifest.trainable)
-        scores = self._evaluate() if evaluate else [None] * plan.n
-        return [self._row(i, end, scores[i], payload) for i, end in enumerate(requests)]
+        scores = self._evaluate() if evaluate else [None] * len(programs)
+        ends = zip(self.indices, requests, scores, strict=True)
+        return [self._row(i, end, own, payload) for i, end, own in ends]
 
     @abstractmethod
     def _advance(self, programs: Sequence[Program], answers: Sequence[object]) -> list[Any]:

@@ -219,7 +219,7 @@ def run_population(
         last: list[MetricRow] = []
         chosen = Chosen(attackers)
         rounds = population.run(evaluate_every=evaluate_every)
-        for rows in _metric_rows(rounds, plan.n, attackers):
+        for rows in metric_rows(rounds, plan.n, attackers):
             for metric, topology in rows:
                 writer.append(metric, topology)
                 if on_row is not None:
@@ -234,7 +234,7 @@ def run_population(
             marks = making.export_marks(plan)
             for i, model in enumerate(population.exported):
                 writer.write_model(i, population.tensors(i, model), marks)
-        extra: dict[str, Any] = {**_traffic(plan, last), "products": compute.precision}
+        extra: dict[str, Any] = {**traffic(plan, last), "products": compute.precision}
         extra |= making.crossing
         if threat is not None:
             extra |= {"attack": threat.label, "attackers": attackers, "chosen": chosen.share}
@@ -312,7 +312,7 @@ def compare(
         curve: list[tuple[int, float]] = []
         variant = changed(plan, {"method": method})
         population = ReferencePopulation(variant, method)
-        for rows in _metric_rows(population.run(), plan.n):
+        for rows in metric_rows(population.run(), plan.n):
             metrics += [metric for metric, _ in rows]
             choices = [topology for _, topology in rows]
             t = rows[0][0].t
@@ -320,14 +320,14 @@ def compare(
                 curve.append((t, fmean(scores)))
             if progress is not None:
                 progress(method, t)
-        extra = _traffic(variant, [metric for metric, _ in rows])
+        extra = traffic(variant, [metric for metric, _ in rows])
         summary = summarise(variant, metrics, choices, wall_s=time.monotonic() - began, extra=extra)
         comparison[method] = {**summary, "curve": curve}
     write_json(out / COMPARISON, comparison)
     return comparison
 
 
-def _metric_rows(
+def metric_rows(
     rounds: Iterable[list[Row]], n: int, attackers: Sequence[int] = ()
 ) -> Iterator[list[tuple[MetricRow, TopologyRow]]]:
     """Yield the rows of every round of a population, by index, their bytes summed up."""
@@ -352,7 +352,7 @@ def _metric_rows(
         yield pairs
 
 
-def _traffic(plan: Plan, last: Sequence[MetricRow]) -> dict[str, int]:
+def traffic(plan: Plan, last: Sequence[MetricRow]) -> dict[str, int]:
     """Return the byte counts that a population's rows do not contain.
 
     Rows of gossip count received bytes only: nothing is lost, so as many were sent.

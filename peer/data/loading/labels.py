@@ -21,7 +21,7 @@ from peer.data.dataset.dataset import Array, Samples
 from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.data.encoding.summary import category_key
 from peer.data.sources.mending import mending_option
-from peer.data.sources.objects import read_object
+from peer.data.sources.objects import has_folders, read_object
 from peer.data.sources.registry import reader_of
 from peer.data.sources.tables import column_of, read_tables
 from peer.data.tables.cells import canonical, first_padded, is_missing, is_numeric, whole
@@ -313,7 +313,7 @@ def infer_task(data: Sources | str, roles: TablePlan) -> tuple[str, str]:
     """
     sources = as_sources(data)
     spec = sources.texts.data or ""
-    if spec.startswith("images:"):
+    if spec.startswith("images:") or has_folders(sources.data):
         return "classification", "a folder a class"
     if roles.positive:
         return "classification", "--positive makes two classes"

@@ -32,7 +32,7 @@ def called(function: Callable[[], Any], request: Request, failure: str) -> Any:
     Loaders are kept for the next reading, since new ones would have to be scanned again.
     """
     scans = request.sources.scans
-    key = ("loaders of", request.argument)
+    key = ("loaders of", request.argument, request.sources.texts.data)
     if key in scans:
         return scans[key]
     with user_code_errors(failure):

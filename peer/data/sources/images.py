@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import hashlib
 import logging
+import os
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -22,7 +23,7 @@ from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.base.progress import counted, mapped
 from peer.data.dataset.classes import numbered
-from peer.data.dataset.dataset import Samples
+from peer.data.dataset.dataset import Samples, SampleSites
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, lazy, turned
 from peer.data.dataset.schema import Schema
 from peer.data.sources.spec import Request
@@ -30,6 +31,7 @@ from peer.data.sources.tables import Tables, own_roles
 from peer.data.tables.cells import canonical
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
+from peer.wording import option
 
 log = logging.getLogger(__name__)
 
@@ -94,18 +96,79 @@ def read_images(request: Request) -> Samples:
     """Read FOLDER/<class>/<image>, or FOLDER/train/<class> and FOLDER/test/<class>.
 
     [choice] Without `size` all have the first image's size, and without `colour` all are rgb where
-    any is: nothing that an image shows is lost. No pixel is decoded yet. Raises UserError.
+    any is: nothing that an image shows is lost. No pixel is decoded yet. Several folders are sites.
+    Raises UserError.
     """
-    classes, files = _files(Path(request.argument))
-    _check_empty(set(classes), files, request)
-    paths = [path for part in files for path in part]
-    headers = [*counted(map(_header, paths), len(paths), "looking at images")]
+    if len(request.parts) > 1 and not Path(request.argument).is_dir():
+        folders = [Path(part).absolute() for part in request.parts]
+        common = os.path.commonpath([folder.parent for folder in folders])
+        sites = {str(folder.relative_to(common)): (folder,) for folder in folders}
+        return read_image_sites(sites, request)
+    return _samples([_listing([Path(request.argument)])], request)
+
+
+def read_image_sites(sites: Mapping[str, tuple[Path, ...]], request: Request) -> Samples:
+    """Read a folder of each site as `read_images` does, or its two folders for training and for
+    testing. A site may lack some classes. Raises UserError."""
+    # A device reads its own folders again when they change.
+    scans = request.sources.scans if request.dealt else {}
+    for folders in sites.values():
+        if ("images", folders) not in scans:
+            scans["images", folders] = _listing(folders)
+    listings = [scans["images", folders] for folders in sites.values()]
+    tested = {bool(own.test): printable(name) for name, own in zip(sites, listings, strict=True)}
+    _check_all_tested(tested)
+    numbers = np.arange(len(sites))
+    owners = [numbers.repeat([len(own.train) for own in listings])]
+    if True in tested:
+        owners.append(numbers.repeat([len(own.test) for own in listings]))
+    return _samples(listings, request)._replace(sites=SampleSites(tuple(sites), *owners))
+
+
+class _Listing(NamedTuple):
+    """A site's classes, and the headers of its training and test images by path."""
+
+    classes: list[str]
+    train: dict[Path, _Header]
+    test: dict[Path, _Header]
+
+
+def _listing(folders: Sequence[Path]) -> _Listing:
+    found = [_files(folder) for folder in folders]
+    parts = [part for _, files in found for part in files]
+    if len(parts) > 2:
+        raise UserError(
+            f"{folders[0]} or {folders[1]} has the folders train and test already",
+            "give that folder alone",
+        )
+    train, *test = (
+        {path: _header(path) for path in counted(part, len(part), "looking at images")}
+        for part in parts
+    )
+    classes = [name for names, _ in found for name in names]
+    return _Listing(classes, train, test[0] if test else {})
+
+
+def _check_all_tested(tested: Mapping[bool, str]) -> None:
+    """Raise UserError if there is both a site with test images and one without."""
+    if len(tested) > 1:
+        raise UserError(
+            f"{tested[True]} has a folder of test images, and {tested[False]} has none",
+            "give all sites the folders train and test, or none",
+        )
+
+
+def _samples(sites: Sequence[_Listing], request: Request) -> Samples:
+    parts = [*(site.train for site in sites), *(site.test for site in sites)]
+    paths = [path for part in parts for path in part]
+    _check_empty({name for site in sites for name in site.classes}, [paths], request)
+    headers = [header for part in parts for header in part.values()]
     form = _form(headers, request)
     y, class_names = numbered(
         [path.parent.name for path in paths], lambda i: str(paths[i].parent), request.classes
     )
     x = lazy(ImageFiles(paths, form, deep=any(header.deep for header in headers)), len(paths))
-    count = len(files[0])
+    count = sum(len(site.train) for site in sites)
     return Samples(
         (x[:count], y[:count]),
         (x[count:], y[count:]) if len(paths) > count else None,
@@ -137,11 +200,7 @@ def list_images(request: Request) -> Tables:
         }
         columns = tuple(_column(name, own) for name, own in cells.items())
         tables.append(Table(folder, (*cells,), columns, 1 + np.arange(len(cells["file"])), "image"))
-    if len(tested) > 1:
-        raise UserError(
-            f"{tested[True]} has a folder of test images, and {tested[False]} has none",
-            "give all sites the folders train and test, or none",
-        )
+    _check_all_tested(tested)
     side = "side" if True in tested else None
     roles = own_roles(request, text=("file",), label="class", split_column=side, omit=("side",))
     return Tables(tuple(tables), roles, images=True)
@@ -295,11 +354,10 @@ def _form(headers: list[_Header], request: Request) -> Form:
         return Form(size_of(wanted), colour)
     size = headers[0].size
     if any(header.size != size for header in headers):
-        log.warning(
-            "%s: the images have several sizes; all are brought to that of the first, %d x %d. "
-            "#size=N sets another",
-            request.text, *size,
-        )  # fmt: skip
+        warn_once(
+            f"{request.text}: the images have several sizes; all are brought to that of the first, "
+            f"{size[0]} x {size[1]}. " + option("size", "N") + " sets another"
+        )
     return Form(size, colour)
 
 

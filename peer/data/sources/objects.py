@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from dataclasses import replace
 from enum import Enum
@@ -9,9 +10,10 @@ from typing import Any
 
 import numpy as np
 
+from peer.base.files.user_files import user_path
 from peer.base.names import printable
 from peer.base.sources import is_object
-from peer.base.user_code import check_importable, user_code_errors
+from peer.base.user_code import HELD, check_importable, user_code_errors
 from peer.data.dataset.dataset import Dataset, Samples, SampleSites
 from peer.data.sources.arrays import from_arrays
 from peer.data.sources.functions import as_arrays, called, from_result, is_named, is_torch_data
@@ -21,7 +23,11 @@ from peer.data.tables.reading import is_frame
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 
-_FORMS = "give a data frame, a DataLoader, a pair (train, test) of either, or arrays (x, y)"
+IMAGE_OPTIONS = ("size", "colour")
+_FORMS = (
+    "give a data frame, a DataLoader, a folder of images, a pair (train, test) of these, or "
+    "arrays (x, y)"
+)
 
 
 class Form(Enum):
@@ -31,6 +37,7 @@ class Form(Enum):
     FRAMES_AND_LABELS = "frames and labels"
     LOADERS = "loaders"
     ARRAYS = "arrays"
+    FOLDERS = "folders of images"
 
 
 def sites_in(data: Any) -> dict[str, Any] | None:
@@ -57,6 +64,8 @@ def form_of(site: Any) -> Form | None:
     parts = _parts(site)
     if len(parts) in (1, 2) and all(map(is_torch_data, parts)):
         return Form.LOADERS
+    if len(parts) in (1, 2) and all(isinstance(part, str | os.PathLike) for part in parts):
+        return Form.FOLDERS
     # A second frame of one column holds the labels.
     if len(parts) in (1, 2) and all(map(is_frame, parts)):
         width = getattr(parts[-1], "shape", (0, 0))[1]
@@ -69,6 +78,11 @@ def form_of(site: Any) -> Form | None:
     return Form.ARRAYS if all(getattr(x, "ndim", 0) for x in parts[::2]) else None
 
 
+def has_folders(data: Any) -> bool:
+    """Tell whether data are sites with folders of images."""
+    return any(form_of(site) is Form.FOLDERS for site in (sites_in(data) or {}).values())
+
+
 def _parts(site: Any) -> tuple[Any, ...]:
     return tuple(site) if isinstance(site, tuple | list) else (site,)
 
@@ -78,7 +92,7 @@ def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
     its frames. Raises UserError."""
     data = request.sources.data
     if not is_object(data):
-        check_importable(request.argument, "data")
+        check_importable(HELD, "data")
     if callable(data):
         data = called(data, request, "data: the function failed")
     sites = sites_in(data)
@@ -86,6 +100,15 @@ def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
         return from_result(data, request)
     form = common_form(data)
     parts = {name: _parts(site) for name, site in (sites or {request.text: data}).items()}
+    if form is Form.FOLDERS:
+        from peer.data.sources.images import read_image_sites
+
+        folders = {name: tuple(map(user_path, site)) for name, site in parts.items()}
+        samples = read_image_sites(folders, request)
+        return samples if sites else samples._replace(sites=None)
+    for key in IMAGE_OPTIONS:
+        if key in request.options:
+            raise UserError(f"{key} is for folders of images", "leave it out")
     if form is Form.FRAMES:
         found = read_site_frames(request, parts, quiet=quiet)
     elif form is Form.FRAMES_AND_LABELS:

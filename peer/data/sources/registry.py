@@ -53,11 +53,12 @@ SOURCES: dict[str, Source] = {
     "npz": Source(arrays.read_npz, ("standardise",)),
     # The content of a file says what its format is.
     **dict.fromkeys(("table", "csv", "parquet", "xlsx", "arff"), _TABLE),
-    "images": Source(_read_images, ("size", "colour")),
+    "images": Source(_read_images, objects.IMAGE_OPTIONS),
     "text": Source(texts.read_text, ("words", "window", "vocabulary", "topic")),
 }
 OBJECT_OPTIONS = (*ROLES, *FORMS, "decimal", "dates", "standardise")
 _IMPORT = Source(functions.read_import, OBJECT_OPTIONS)
+_OBJECT = Source(objects.read_object, (*OBJECT_OPTIONS, *objects.IMAGE_OPTIONS))
 
 
 def reader_of(sources: Sources) -> tuple[Reader, Request]:
@@ -82,7 +83,7 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
     if name not in SOURCES and ":" not in text:
         known = ", ".join(SOURCES)
         raise UserError(f"there is no data source {text!r}", f"there are {known}, module:function")
-    source = SOURCES.get(name, _IMPORT)
+    source = _OBJECT if text.startswith(HELD) else SOURCES.get(name, _IMPORT)
     allowed = (*source.options, *COMMON_OPTIONS)
     for key in options:
         if key not in allowed:
@@ -90,8 +91,8 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
                 f"{name} takes no option {key!r} (in {spec!r})",
                 f"there are {', '.join(allowed)}; # and & in a name are written %23 and %26",
             )
-    if text.startswith(HELD):  # messages call it by the name of the argument
-        return objects.read_object, Request("data", text, options, classes)
+    if source is _OBJECT:  # its stored name would mean nothing in a message
+        return source.read, Request("data", "the given object", options, classes)
     if name not in SOURCES:
         return source.read, Request(text, decoded(text), options, classes, split_list(text))
     argument = text.partition(":")[2]

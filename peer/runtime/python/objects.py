@@ -6,14 +6,16 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
+from peer.base.files.user_files import parquet_parts, user_path
 from peer.base.sources import Sources, is_object
 from peer.base.user_code import takes, user_code_errors
+from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.registry import OBJECT_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.data.tables.rules import FORMS
 from peer.errors import UserError
 
-DATA_OPTIONS = (*OBJECT_OPTIONS, "test")
+DATA_OPTIONS = (*OBJECT_OPTIONS, *IMAGE_OPTIONS, "test")
 """The options of a spec that a call takes as arguments."""
 
 
@@ -24,7 +26,9 @@ def sources_of(data: Any, options: Mapping[str, Any], **code: Any) -> Sources:
     or a dict of such by site. `options` are among `DATA_OPTIONS`. Raises UserError.
     """
     if isinstance(data, os.PathLike):
-        data = encoded(os.fspath(data))
+        path = user_path(os.fspath(data))
+        has_images = path.is_dir() and not any(parquet_parts(path))
+        data = "images:" * has_images + encoded(os.fspath(data))
     if not is_object(data):
         return Sources(_with_options(data, options), **code)
     written = _with_options("", options) or ""

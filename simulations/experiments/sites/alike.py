@@ -19,7 +19,9 @@ from peer.base.progress import counted
 from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import to_inputs
+from peer.learning.blend.comparison import sample_losses
 from peer.learning.training.tasks import unscaled
+from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE
 from simulations.experiments.sites.jobs import Trial, site_models
 
@@ -44,7 +46,12 @@ def groups_by_networks(trial: Trial) -> list[list[str]] | None:
     errors: list[list[Array]] = [[] for _ in tests]
     for model in counted(site_models(trial, ALONE), plan.n, "comparing the sites"):
         for at_site, rows in zip(errors, tests, strict=True):
-            scores = model.scores_of(np.asarray(to_inputs(data.test_x[rows], data.scale)))
+            x = np.asarray(to_inputs(data.test_x[rows], data.scale))
+            if plan.task.kind == CUSTOM:
+                outputs = model.outputs_of(x)
+                at_site.append(sample_losses(trial.scorer(plan), outputs, data.test_y[rows]))
+                continue
+            scores = model.scores_of(x)
             labels = unscaled(data.test_y[rows], data.target)
             if data.target is None:
                 labels = labels[:, None] == np.arange(data.classes)

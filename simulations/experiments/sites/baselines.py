@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import numpy as np
 
+from peer.base.user_code import user_code_errors
 from peer.data.dataset.dataset import Array, Dataset
-from peer.learning.blend.access import finishing_in
+from peer.learning.blend.alone import OwnModels
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK
-from peer.learning.build import prepare
-from peer.learning.training.tasks import unscaled
+from peer.learning.blend.progress import OWN
+from peer.learning.training.tasks import Task, unscaled
 from peer.plan import Plan
-from simulations.running.maker import ComputeOptions
+from peer.plan.catalog import CUSTOM
 
 BEST = "best-alone"
 OWN_ESTIMATORS = [
@@ -18,22 +21,35 @@ OWN_ESTIMATORS = [
 ]
 
 
+class Scored(NamedTuple):
+    """A model's `scores` of its site's test rows, and then of those of the sites without a peer.
+
+    A custom task's verdict needs the raw `outputs` of the former, which its scores may not tell.
+    """
+
+    scores: Array
+    outputs: Array | None = None
+
+
 def alone(
-    plan: Plan, dataset: Dataset, index: int, others: Array, compute: ComputeOptions
-) -> tuple[dict[str, Array], str]:
-    """Return the scores of a site's own estimators by name, and under `BEST` those of its blend
+    own: OwnModels, plan: Plan, task: Task, dataset: Dataset, others: Array
+) -> tuple[dict[str, Scored], str]:
+    """Return the scores of a site's `own` estimators by name, and under `BEST` those of its blend
     alone, with that blend's kind. They are of its test rows, and then of the inputs `others`."""
-    learner = prepare(
-        plan, index, dealt=True, dataset=dataset, sources=compute.sources, device=compute.device
-    )[0]
-    finishing = finishing_in(learner)
-    assert finishing is not None
-    own, found = finishing.alone, {}
     if NETWORK in own.shares:
-        own.train(plan.last + plan.training.fine_tune)
+        own.train(plan.last + plan.training.fine_tune, OWN)
+    if plan.task.kind == CUSTOM:  # it has no estimators, and its scores cannot be blended
+        networks = own.networks(None)
+        outputs = [networks.outputs(own.network(OWN), x) for x in (own.tests().shared, others)]
+        with user_code_errors("the task's scores failed"):
+            scores = task.scores(np.concatenate(outputs), dataset.target)
+        return {BEST: Scored(scores, outputs[0])}, own.kind
+    found = {}
     kinds = {kind: {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}
     for name, shares in (kinds | {BEST: own.shares}).items():
         blend = own.blend(shares)
         scores = np.concatenate([own.scores(blend, x) for x in (own.tests(), own.behind(others))])
-        found[name] = scores if dataset.target is None else unscaled(scores[:, 0], dataset.target)
+        if dataset.target is not None:
+            scores = unscaled(scores[:, 0], dataset.target)
+        found[name] = Scored(scores)
     return found, own.kind

@@ -17,6 +17,7 @@ from peer.base.sources import Sources, is_object
 from peer.base.user_code import HELD
 from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import uses_base
+from peer.data.sources.objects import has_folders
 from peer.learning.build import tell_of_limits
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
@@ -106,8 +107,13 @@ class Experiment:
         for method in self.methods:
             self.compute.check(changed(self._plan, {"method": method}))
 
-    def run(self, out: Path, workers: Workers, audience: Audience) -> Findings:
-        """Run all seeds into `out`, which `check_out` has allowed. Raises UserError."""
+    def run(
+        self, out: Path, workers_for: Callable[[Trial], Workers], audience: Audience
+    ) -> Findings:
+        """Run all seeds into `out`, which `check_out` has allowed. Raises UserError.
+
+        `workers_for` chooses the workers by the first trial.
+        """
 
         def show(seeds_done: int, jobs_done: float, jobs: int) -> None:
             audience.progress(seeds_done * jobs + jobs_done, len(self.seeds) * jobs)
@@ -118,6 +124,7 @@ class Experiment:
             if results is None:
                 results = Results(trial, self.methods)
                 self._introduce(trial, data, audience)
+                workers = workers_for(trial)
             run_trial(trial, self.methods, workers, partial(show, place))
             results.add(trial, data)
             write_output(out / PREDICTIONS, csv_text(results.predictions))
@@ -148,7 +155,8 @@ class Experiment:
         sources = {}
         if isinstance(data, TableData) and not is_object(self._sources.data):
             sources = {site.name: site.table.source for site in data.sites}
-        _begin(trial, sources)
+        is_spec_of_images = str(trial.compute.data).startswith("images:")
+        _begin(trial, sources, is_folders=is_spec_of_images or has_folders(self._sources.data))
         audience.introduce(introduction(self.planned, trial))
 
 
@@ -173,7 +181,7 @@ def _write_findings(findings: Findings) -> None:
         write_json(out / VERDICTS, facts | choice | {"methods": findings.figures})
 
 
-def _begin(trial: Trial, sources: dict[str, str]) -> None:
+def _begin(trial: Trial, sources: dict[str, str], *, is_folders: bool) -> None:
     """Remove an earlier experiment's files, and no others; write the plan."""
     out = trial.out
     plan = with_sums(trial.plan, trial.plan.final.sums)
@@ -185,9 +193,8 @@ def _begin(trial: Trial, sources: dict[str, str]) -> None:
     names = [plan.name_of(index) for index in range(plan.n)]
     sites = [{"index": i, "name": name, "file": sources.get(name)} for i, name in enumerate(names)]
     write_json(out / SITES, {"version": 1, "data": trial.compute.data, "sites": sites})
-    is_folders = (trial.compute.data or "").startswith("images:")
     flags = "--data images:FOLDER" if is_folders else "--data FILE"
-    if HELD in (trial.compute.data or "") and not trial.dataset.features:
+    if HELD in (trial.compute.data or "") and not (trial.dataset.features or is_folders):
         flags = "--data MODULE:FUNCTION"
     if plan.model == CUSTOM and trial.dataset.base is None:
         flags += " --model MODULE:FUNCTION"

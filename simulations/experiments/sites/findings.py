@@ -16,7 +16,7 @@ class Findings:
     """The conclusions from the first seed of some `results`.
 
     Attributes:
-        tables: the verdicts of each method; none for a custom task, which has no model alone.
+        tables: the verdicts of each method.
         figures: the same for programs, as verdicts.json has them.
         best: the recommended method, if any has won.
         groups: the answer of the test for groups, which all methods with sums share.

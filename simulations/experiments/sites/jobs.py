@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -13,22 +14,32 @@ from typing import Any
 import numpy as np
 from safetensors.numpy import load_file
 
+from peer.base.logs import collected_warnings, warn_once
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
+from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import to_inputs
 from peer.data.tables.table import Dialect
 from peer.export.model import LearnedModel, model_of_tensors
-from peer.learning.blend.progress import plan_alone
+from peer.learning.blend.access import finishing_in
+from peer.learning.blend.alone import OwnModels
+from peer.learning.blend.progress import OWN, TRIAL, plan_alone
 from peer.learning.blend.reuse import Store, reusing
 from peer.learning.build import prepare
+from peer.learning.learner import Learner, LocalState
+from peer.learning.training.scoring import Scorer
+from peer.learning.training.tasks import task_for
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
 from peer.storage.run_directory import MODELS
 from simulations.experiments.sites import baselines, pooling
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
+from simulations.experiments.sites.baselines import Scored
+from simulations.experiments.sites.local_runs import LocalRun, run_site, write_run
 from simulations.experiments.sites.planning import with_sums
 from simulations.experiments.sites.store import stored_in
-from simulations.experiments.sites.workers import Workers
+from simulations.experiments.sites.workers import MOST_WORKERS, Workers
 from simulations.running.maker import ComputeOptions, PopulationMaker
 from simulations.running.plans import simulated
 from simulations.running.run import Progress, changed, run_population
@@ -55,6 +66,8 @@ class Trial:
     sums: bool | None = None
     """See `with_sums`."""
     scores: dict[str, Array] = field(default_factory=dict)
+    outputs: dict[str, list[Array]] = field(default_factory=dict)
+    """Of a custom task, the raw outputs of each site's test rows by method."""
     chosen: list[str] = field(default_factory=list)
     pooled: str = ""
     """The name in `scores` of the best model of all sites' rows; empty if there is none."""
@@ -68,16 +81,41 @@ class Trial:
 
     def card(self, method: str) -> ModelCard:
         """Return the card of a method's models, after a trial step. Raises UserError."""
+        return self.prepare(self.plan_of(method), 0)[1]
+
+    def prepare(self, plan: Plan, index: int) -> tuple[Learner, ModelCard]:
+        """Return an unused learner of a site, and its card. Raises UserError."""
         compute = self.compute
-        plan = self.plan_of(method)
         return prepare(
             plan,
-            0,
+            index,
             dealt=True,
             dataset=self.dataset,
             sources=compute.sources,
             device=compute.device,
-        )[1]
+        )
+
+    @property
+    def has_costly_networks(self) -> bool:
+        """Whether networks may take any time, as with the user's code, or with images."""
+        if self.dataset.base is not None or self.plan.model in ESTIMATORS:
+            return False
+        is_own = CUSTOM in (self.plan.model, self.plan.task.kind) or self.compute.step is not None
+        return is_own or not self.dataset.features
+
+    @property
+    def suits_workers(self) -> bool:
+        """Whether other processes can do the jobs. Each would take memory of its own on a GPU."""
+        sources = self.compute.sources
+        paths = [own for own in (sources.model, sources.task, sources.step) if isinstance(own, str)]
+        if self.compute.device != "cpu" or any(path.startswith("__main__:") for path in paths):
+            return False
+        return not any(map(_is_frozen_by_pickle, (self.dataset.train_x, self.dataset.test_x)))
+
+    def scorer(self, plan: Plan) -> Scorer:
+        """Return what scores raw outputs by the trial's task."""
+        task = task_for(plan, self.compute.sources.task)
+        return Scorer(plan, task, self.dataset.classes, self.dataset.target)
 
     def test_inputs(self, index: int | None) -> Array:
         """Return the inputs [m, *shape] of the rows `tests_of(index)`, as a model takes them."""
@@ -106,77 +144,155 @@ class Trial:
         return total
 
 
+def _is_frozen_by_pickle(x: Array) -> bool:
+    """Tell whether inputs that are large or random would reach a worker as one array."""
+    rows = unread(x)
+    return rows is not None and rows.is_streamed and not unread(copy.copy(rows[:0]))
+
+
+@dataclass
+class _Found:
+    """What jobs have found: `scored` by method and site, and by site the kind of its blend alone
+    and its run of `local`."""
+
+    scored: dict[tuple[str, int], Scored] = field(default_factory=dict)
+    chosen: dict[int, str] = field(default_factory=dict)
+    local: dict[int, LocalRun] = field(default_factory=dict)
+
+    def add(self, other: _Found) -> None:
+        self.scored |= other.scored
+        self.chosen |= other.chosen
+        self.local |= other.local
+
+
 def run_trial(
     trial: Trial, methods: Sequence[str], workers: Workers, done: Callable[[float, int], None]
 ) -> None:
     """Fill a trial's results. `done` is told how many jobs are finished, and how many there are.
 
-    A custom task has no baselines from scikit-learn. Raises UserError.
+    Raises UserError.
     """
-    n = trial.plan.n
-    parts = {}
-    if trial.compute.task is None:
-        shares = np.array_split(np.arange(n), min(n, _PARTS))
-        parts = {f"own models, part {at}": own.tolist() for at, own in enumerate(shares, 1)}
-    found: dict[str, Any] = {}
+    if not trial.suits_workers:
+        workers = Workers((), in_process=True)
+    results: dict[str, Any] = {}
 
     def after_round(_method: str, t: int) -> None:
-        done(len(found) + t / (trial.plan.rounds + 1), len(jobs))
+        done(len(results) + t / (trial.plan.rounds + 1), len(jobs))
 
-    progress = after_round if workers.in_process else None
     with TemporaryDirectory(prefix="panmesh-", ignore_cleanup_errors=True) as folder:
         # The blend of the plan's own method has the very models that the baselines are.
         first = trial.plan.method
-        store = partial(stored_in, Path(folder)) if parts and trial.plan_of(first).blends else None
-        jobs: dict[str, Callable[[], Any]] = {
-            name: partial(_method, trial, name, store if name == first else None, progress)
-            for name in methods
-        }
-        # That method begins with the first site, so these jobs come to meet it from the last.
-        jobs |= {name: partial(_alone, trial, parts[name], store) for name in reversed(parts)}
-        if ALONE in jobs:  # no other job gains from it
-            jobs[ALONE] = jobs.pop(ALONE)
-        # Tensors of any shape are no fair input for boosting or a linear model.
-        if parts and (trial.dataset.features or trial.dataset.base):
-            jobs[_POOLING] = partial(pooling.pooled, trial.plan, trial.dataset)
-        for name, result in workers.run(jobs):
-            found[name] = result
-            done(len(found), len(jobs))
-    by_peer = {name: found[name] for name in methods}
-    if own := [site for name in parts for site in found[name]]:
-        for kind in own[0][0]:
-            by_peer[kind if kind == BEST else f"local-{kind}"] = [site[kind] for site, _ in own]
-        trial.chosen = [kind for _, kind in own]
-    trial.scores = {name: trial.joined(scores) for name, scores in by_peer.items()}
-    if _POOLING in found:
-        trial.scores |= found[_POOLING].scores
-        trial.pooled = found[_POOLING].best
+        store = partial(stored_in, Path(folder)) if trial.plan_of(first).blends else None
+        jobs = _jobs(trial, methods, store, after_round if workers.in_process else None)
+        if workers.in_process and store is not None and trial.has_costly_networks:
+            jobs[first] = jobs.pop(first)  # it can take the networks of `local`, but not give them
+        noting = {name: partial(_with_notes, job) for name, job in jobs.items()}
+        for name, (result, notes) in workers.run(noting):
+            results[name] = result
+            for note in notes:
+                warn_once(note)
+            done(len(results), len(jobs))
+    pooled = results.pop(_POOLING, None)
+    found = _Found()
+    for result in results.values():
+        found.add(result)
+    _fill(trial, methods, found)
+    if pooled is not None:
+        trial.scores |= pooled.scores
+        trial.pooled = pooled.best
+
+
+def _fill(trial: Trial, methods: Sequence[str], found: _Found) -> None:
+    sites = range(trial.plan.n)
+    if found.local:
+        write_run(trial.plan_of(ALONE), trial.folder(ALONE), [found.local[i] for i in sites])
+    trial.chosen = [found.chosen[i] for i in sites]
+    for name in dict.fromkeys([*methods, *(name for name, _ in found.scored)]):
+        parts = [found.scored[name, i] for i in sites]
+        trial.scores[name] = trial.joined([part.scores for part in parts])
+        trial.outputs[name] = [part.outputs for part in parts if part.outputs is not None]
+
+
+def _with_notes(job: Callable[[], Any]) -> tuple[Any, list[str]]:
+    """Return a job's result and its notes, which nobody would hear in a worker."""
+    with collected_warnings() as notes:
+        return job(), notes
+
+
+def _jobs(
+    trial: Trial, methods: Sequence[str], store: Store | None, progress: Progress | None
+) -> dict[str, Callable[[], Any]]:
+    """Return the jobs by name, in the order in which workers take them."""
+    plan = trial.plan
+    jobs: dict[str, Callable[[], Any]] = {
+        name: partial(_method, trial, name, store if name == plan.method else None, progress)
+        for name in methods
+        if name != ALONE
+    }
+    count = min(plan.n, MOST_WORKERS if trial.has_costly_networks else _PARTS)
+    # The plan's method begins with the first site, so these jobs come to meet it from the last.
+    parts = [part.tolist() for part in np.array_split(np.arange(plan.n)[::-1], count)]
+    if trial.has_costly_networks and store is not None:
+        jobs["networks for the validation"] = partial(_validation_networks, trial, store)
+    is_split = trial.has_costly_networks and not plan.by_sums
+    is_shared = is_split and _local_is_alone(trial)
+    for part in parts:
+        work = _local_and_alone if is_shared else _alone
+        jobs[f"own models of {part}"] = partial(work, trial, part, store)
+    # No other job gains from `local` here, so it comes late.
+    if not is_split:
+        jobs[ALONE] = partial(_method, trial, ALONE, None, progress)
+    elif not is_shared:
+        jobs |= {f"{ALONE} at {part}": partial(_local, trial, part) for part in parts}
+    # Tensors of any shape are no fair input for boosting or a linear model.
+    if plan.task.kind != CUSTOM and (trial.dataset.features or trial.dataset.base):
+        jobs[_POOLING] = partial(pooling.pooled, plan, trial.dataset)
+    return jobs
+
+
+def _local_is_alone(trial: Trial) -> bool:
+    """Tell whether `local` trains the very network that a site trains for its verdict."""
+    plan = trial.plan_of(ALONE)
+    has_own_encoding = bool(trial.dataset.features) and plan.task.kind != CUSTOM
+    changes_network = plan.outer_momentum or plan.quantisation or plan.has_personal_model
+    differs = has_own_encoding or changes_network or plan.has_noise or plan.rolls
+    return trial.plan.prior == plan.prior and not differs
 
 
 def _method(
     trial: Trial, method: str, store: Store | None = None, progress: Progress | None = None
-) -> list[Array]:
+) -> _Found:
     """Run a method as live peers would, bit by bit; return each peer's scores."""
-    plan, dataset, compute = trial.plan_of(method), trial.dataset, trial.compute
-    folder = trial.folder(method)
-    with PopulationMaker(compute, dataset=dataset) as maker, reusing(store):
-        every = max(1, plan.rounds // _EVALUATIONS)
+    plan = trial.plan_of(method)
+    with PopulationMaker(trial.compute, dataset=trial.dataset) as maker, reusing(store):
         run_population(
-            plan, folder, maker=maker, evaluate_every=every, models=True, progress=progress
+            plan,
+            trial.folder(method),
+            maker=maker,
+            evaluate_every=_evaluated_every(plan),
+            models=True,
+            progress=progress,
         )
-    names = _file_names(plan)
-    scores = []
-    for index, model in enumerate(site_models(trial, method)):
-        rows, encoding = trial.tests_of(index), model.card.own
-        x = trial.test_inputs(index)
-        if encoding is not None and dataset.test_cells is not None:
-            x = np.hstack([x, encoding.inputs(dataset.test_cells[rows])])
-        asked = (x, trial.test_inputs(None))
-        scores.append(np.concatenate([model.scores_of(part) for part in asked]))
-        if trial.exports:
-            (trial.out / MODELS / method).mkdir(parents=True, exist_ok=True)
-            model.export(trial.out / MODELS / method / f"{names[index]}.safetensors", "safetensors")
-    return scores
+    models = enumerate(site_models(trial, method))
+    return _Found({(method, i): _scored(trial, method, i, model) for i, model in models})
+
+
+def _evaluated_every(plan: Plan) -> int:
+    return max(1, plan.rounds // _EVALUATIONS)
+
+
+def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Scored:
+    """Score the final model of a site, and export it if the trial does."""
+    cells = trial.dataset.test_cells
+    x = trial.test_inputs(index)
+    if model.card.own is not None and cells is not None:
+        x = np.hstack([x, model.card.own.inputs(cells[trial.tests_of(index)])])
+    scores = np.concatenate([model.scores_of(part) for part in (x, trial.test_inputs(None))])
+    if trial.exports:
+        folder = trial.out / MODELS / method
+        folder.mkdir(parents=True, exist_ok=True)
+        model.export(folder / f"{_file_names(trial.plan)[index]}.safetensors", "safetensors")
+    return Scored(scores, model.outputs_of(x) if trial.plan.task.kind == CUSTOM else None)
 
 
 def site_models(trial: Trial, method: str) -> Iterator[LearnedModel]:
@@ -184,15 +300,15 @@ def site_models(trial: Trial, method: str) -> Iterator[LearnedModel]:
     plan = trial.plan_of(method)
     common = trial.card(method)
     for index in range(plan.n):
-        dialect = trial.dialects[index] if trial.dialects else None
-        card = replace(common, dialect=dialect, site=trial.dataset.site_table_of(index))
-        yield model_of_tensors(
-            card,
-            trial.tensors(method, index),
-            plan.digest,
-            plan.rounds,
-            device=trial.compute.device,
-        )
+        yield _site_model(trial, plan, index, common, trial.tensors(method, index))
+
+
+def _site_model(
+    trial: Trial, plan: Plan, index: int, card: ModelCard, tensors: LocalState
+) -> LearnedModel:
+    dialect = trial.dialects[index] if trial.dialects else None
+    card = replace(card, dialect=dialect, site=trial.dataset.site_table_of(index))
+    return model_of_tensors(card, tensors, plan.digest, plan.rounds, device=trial.compute.device)
 
 
 def _file_names(plan: Plan) -> list[str]:
@@ -203,13 +319,65 @@ def _file_names(plan: Plan) -> list[str]:
     return [f"{index}-{name}" for index, name in enumerate(names)]
 
 
-def _alone(
-    trial: Trial, indices: Sequence[int], store: Store | None
-) -> list[tuple[dict[str, Array], str]]:
-    plan, data = changed(trial.plan, {"final.verdict": True}), trial.dataset
-    others = trial.test_inputs(None)
+def _own_models(trial: Trial, index: int, store: Store | None) -> OwnModels:
     with reusing(store):
-        found = {
-            i: baselines.alone(plan, data, i, others, trial.compute) for i in reversed(indices)
-        }
-    return [found[i] for i in indices]
+        learner, _ = trial.prepare(changed(trial.plan, {"final.verdict": True}), index)
+    finishing = finishing_in(learner)
+    assert finishing is not None
+    return finishing.alone
+
+
+def _validation_networks(trial: Trial, store: Store) -> _Found:
+    """Train the networks by which the plan's method weighs its blend, before it needs them."""
+    for index in reversed(range(trial.plan.n)):
+        own = _own_models(trial, index, store)
+        if own.estimators:  # the blend alone needs these networks, too, and so `_alone` makes them
+            break
+        own.train(trial.plan.last, TRIAL)
+    return _Found()
+
+
+def _alone(trial: Trial, indices: Sequence[int], store: Store | None) -> _Found:
+    """Return the baselines of some sites."""
+    task = task_for(trial.plan, trial.compute.sources.task)
+    others = trial.test_inputs(None)
+    found = _Found()
+    for index in indices:
+        own = _own_models(trial, index, store)
+        by_kind, found.chosen[index] = baselines.alone(own, trial.plan, task, trial.dataset, others)
+        for kind, scored in by_kind.items():
+            found.scored[kind if kind == BEST else f"local-{kind}", index] = scored
+    return found
+
+
+def _local(trial: Trial, indices: Sequence[int]) -> _Found:
+    """Run `local` at some sites."""
+    plan = trial.plan_of(ALONE)
+    found = _Found()
+    for index in indices:
+        learner, card = trial.prepare(plan, index)
+        run = run_site(plan, index, learner, _evaluated_every(plan))
+        model = _site_model(trial, plan, index, card, run.tensors)
+        found.local[index] = run
+        found.scored[ALONE, index] = _scored(trial, ALONE, index, model)
+    return found
+
+
+def _local_and_alone(trial: Trial, indices: Sequence[int], store: Store | None) -> _Found:
+    """Run `local` at some sites, and make their baselines of its networks."""
+    found = _local(trial, indices)
+    last = trial.plan.rounds + trial.plan.training.fine_tune
+    # After a round that diverged, `local` goes on by other rules than a network alone does.
+    trained = {
+        f"{index}-{OWN}-{last}": run.tensors
+        for index, run in found.local.items()
+        if not any(row["diverged"] for row in run.rows)
+    }
+
+    def with_trained(name: str, make: Callable[[], LocalState]) -> LocalState:
+        if name in trained:
+            make = trained[name].copy
+        return make() if store is None else store(name, make)
+
+    found.add(_alone(trial, indices, with_trained))
+    return found

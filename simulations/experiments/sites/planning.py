@@ -127,8 +127,9 @@ def plan_sites(
     data = read_sites(sources, plan, task, device)
     peers = [site for site in data.sites if len(site.train)]
     if len(peers) < 2:
+        named = f": {printable(peers[0].name)}" if peers else ""
         raise UserError(
-            f"there is one site only: {printable(peers[0].name)}",
+            f"there is one site only{named}",
             "give the data of each site apart, or name the column of the sites: --site COLUMN",
         )
     if not any(len(site.test) for site in peers):

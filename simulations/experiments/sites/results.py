@@ -14,13 +14,14 @@ from peer.data.dataset.partition import deal
 from peer.data.loading.table_data import TableData
 from peer.export.printing import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
-from peer.learning.blend.comparison import compare, errors_of, with_parts
-from peer.learning.training.scoring import Scorer
+from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
+from peer.learning.learner import columns_of
 from peer.learning.training.tasks import Metrics, task_for, unscaled
 from peer.metrics.headline import headline_named, headline_of, positive_of
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
+from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import read_topology
 from peer.views.web.intervals import PooledModel
@@ -63,10 +64,8 @@ class Results:
     def add(self, trial: Trial, data: TableData | SampleData) -> None:
         """Take in a finished trial of the sites of `data`."""
         plan, dataset = trial.plan, trial.dataset
-        task, y = (
-            task_for(plan, trial.compute.sources.task),
-            unscaled(dataset.test_y, dataset.target),
-        )
+        task = task_for(plan, trial.compute.sources.task)
+        y = unscaled(dataset.test_y, dataset.target)
         tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
         places = places_of_tests(data)
         self.chosen[plan.seed] = trial.chosen
@@ -75,6 +74,11 @@ class Results:
             if method in self.methods:  # only the rows have the loss, and metrics of one's own
                 for index, score in final_scores(trial.folder(method), self.headline).items():
                     found[index].setdefault(self.headline.name, score)
+            elif plan.task.kind == CUSTOM:
+                for index, outputs in enumerate(trial.outputs[method]):
+                    own = evaluate(trial.scorer(plan), outputs, dataset.test_y[tests[index]])
+                    row = MetricRow(t=plan.rounds, index=index, **columns_of(own))
+                    found[index].setdefault(self.headline.name, self.headline.of(row))
             self.metrics.setdefault(method, {})[plan.seed] = found
             cells = prediction_cells(task.predict(scores), dataset.class_names, dataset.target)
             self.predictions += [
@@ -202,15 +206,16 @@ def _value(values: Iterable[float | None]) -> Value:
 
 
 def verdicts_of(results: Results, method: str) -> VerdictTable | None:
-    """Return the table of a method in the first seed; None where there is no best model alone."""
+    """Return the table of a method in the first seed."""
     trial = results.first
     plan, data = trial.plan_of(method), trial.dataset
-    if BEST not in trial.scores:
-        return None
-    scorer, target = Scorer(plan, task_for(plan), data.classes, data.target), data.target
+    scorer = trial.scorer(plan)
+    target = data.target
 
-    def outputs(name: str, rows: Array) -> Array:
-        scores = trial.scores[name][rows]
+    def outputs(name: str, index: int) -> Array:
+        if plan.task.kind == CUSTOM:
+            return trial.outputs[name][index]
+        scores = trial.scores[name][trial.tests_of(index)]
         if target is None:
             return np.asarray(np.log(scores.clip(LEAST_PROBABLE)))
         return np.asarray((scores[:, None] - target.centre) / target.scale)
@@ -219,13 +224,14 @@ def verdicts_of(results: Results, method: str) -> VerdictTable | None:
     pooled_errors = {}
     has_pooled = trial.pooled in trial.scores
     for index, kind in enumerate(trial.chosen):
-        own = np.flatnonzero(data.test_group == index)
-        pair = outputs(plan.method, own), outputs(BEST, own)
+        pair = outputs(plan.method, index), outputs(BEST, index)
         site = deal(data, plan, index, own=False)
         verdict = compare(scorer, index, site, *pair, kind=kind)
         verdict = with_parts(verdict, shares_of(trial.tensors(plan.method, index)))
         rows.append(MetricRow(t=plan.rounds, index=index, verdict=verdict))
-        if has_pooled and (errors := errors_of(scorer, site, outputs(trial.pooled, own), pair[1])):
+        if has_pooled and (
+            errors := errors_of(scorer, site, outputs(trial.pooled, index), pair[1])
+        ):
             pooled_errors[index] = errors.federated
     pooled = None
     if has_pooled:

@@ -101,7 +101,7 @@ def check_data(data: Any, label: Any, site: Any) -> bool:
     has_names = sites_in(data) is not None
     if form is Form.FRAMES and label is None:
         raise UserError("label is missing", "name the column to predict: label='COLUMN'")
-    if form in (Form.ARRAYS, Form.FRAMES_AND_LABELS) and label is not None:
+    if form in (Form.ARRAYS, Form.FRAMES_AND_LABELS, Form.FOLDERS) and label is not None:
         raise UserError("label: these data bring their labels", "leave it out")
     if has_names and site is not None:
         raise UserError("site: the keys of data name the sites already", "leave it out")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from difflib import get_close_matches
@@ -12,24 +13,27 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import numpy as np
 import torch
 from threadpoolctl import threadpool_limits
 
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
 from peer.data.pretrained.base import planned_model
+from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
 from peer.learning.training.tasks import Task
 from peer.metrics import METRICS
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, MODELS
-from peer.plan.methods import AUTO, METHODS
+from peer.plan.methods import ALONE, AUTO, METHODS
 from peer.plan.tables.data import TablePlan
 from peer.runtime.python.calls import in_python_terms, python_call
 from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
+from simulations.experiments.sites.jobs import Trial
 from simulations.experiments.sites.planning import check_out
 from simulations.experiments.sites.python import arguments
 from simulations.experiments.sites.python.result import SitesResult, result_of
@@ -41,6 +45,8 @@ _ELSEWHERE = (
 )
 _STEPS_WITHOUT_WORKERS = 30_000
 """[choice] Up to so many training steps, workers take longer to load torch than they save."""
+_SECONDS_WITHOUT_WORKERS = 10.0
+"""[choice] The same for work whose time is measured."""
 _RUNS_OF_A_BLEND = 8
 """[choice] `auto` and the baselines cost about as much as so many plain methods."""
 
@@ -69,7 +75,8 @@ def simulate_sites(
 
     Args:
         data: a frame of pandas or polars, the path of a table, or a dict by site name. A site has
-            a frame, a DataLoader, a Dataset, a pair (train, test) of these, or arrays (x, y).
+            a frame, a DataLoader, a Dataset, a folder of images, a pair (train, test) of these, or
+            arrays (x, y). Folders take the options `size` and `colour`.
         label: the column to predict.
         site: the column that names a row's site.
         model: a callable that returns a torch module, without arguments or of (shape, outputs);
@@ -140,8 +147,13 @@ def simulate_sites(
             )
         reword = partial(in_python_terms, arguments=_NAMES)
         audience = Audience(notes, progress=show, reword=reword)
-        with Workers((), in_process=not (is_table and _gains_by_workers(experiment))) as workers:
-            findings = experiment.run(folder, workers, audience)
+        with ExitStack() as running:
+
+            def workers_for(trial: Trial) -> Workers:
+                gains = _gains_by_workers(experiment, trial)
+                return running.enter_context(Workers((), in_process=not gains))
+
+            findings = experiment.run(folder, workers_for, audience)
         tell_divergence(run_summaries(folder), warn_once)
         return result_of(findings, audience)
 
@@ -170,22 +182,40 @@ def _plain(value: Any) -> Any:
 def _without_roles(options: Mapping[str, Any]) -> TablePlan:
     """Return the [table] of data that are none. Raises UserError for an option of tables."""
     for name in options:
-        if name not in ("label", "omit", "test", "standardise"):
+        if name not in ("label", "omit", "test", "standardise", *IMAGE_OPTIONS):
             raise UserError(f"{name} is for tables, and the data have no columns", "leave it out")
     return TablePlan()
 
 
-def _gains_by_workers(experiment: Experiment) -> bool:
-    """Tell whether the work is long, and needs none of the code that only this process has."""
-    plan = experiment.planned.plan
+def _gains_by_workers(experiment: Experiment, trial: Trial) -> bool:
+    """Tell whether the work is long, and needs no method or metric that only this process has."""
+    plan = trial.plan
     methods = experiment.methods
-    if experiment.compute.step or experiment.compute.device != "cpu":
+    if METRICS or not METHODS.keys() >= set(methods) or not trial.suits_workers:
         return False
-    if CUSTOM in (plan.model, plan.task.kind) or METRICS or not METHODS.keys() >= set(methods):
-        return False
-    runs = (len(methods) + _RUNS_OF_A_BLEND * (AUTO in methods)) * len(experiment.seeds)
+    rounds = len(experiment.seeds) * plan.n * plan.rounds
+    if trial.has_costly_networks:
+        runs = len(methods) + (AUTO in methods)
+        return _round_takes(trial, _SECONDS_WITHOUT_WORKERS / (runs * rounds))
+    runs = len(methods) + _RUNS_OF_A_BLEND * (AUTO in methods)
     steps = plan.training.steps
-    return steps is None or runs * plan.n * plan.rounds * steps > _STEPS_WITHOUT_WORKERS
+    return steps is None or runs * rounds * steps > _STEPS_WITHOUT_WORKERS
+
+
+def _round_takes(trial: Trial, seconds: float) -> bool:
+    """Tell whether a round of the median site takes over so many seconds. Only a measurement shows
+    what a user's network, loader and step cost."""
+    sizes = np.bincount(np.asarray(trial.dataset.train_group))
+    index = int(sizes.argsort()[len(sizes) // 2])
+    # The first time may include imports.
+    for _ in range(2):
+        learner, _card = trial.prepare(trial.plan_of(ALONE), index)
+        began = time.perf_counter()
+        learner.fit(learner.initial(), 1)
+        taken = time.perf_counter() - began
+        if not seconds < taken < _SECONDS_WITHOUT_WORKERS:
+            break
+    return taken > seconds
 
 
 @contextmanager
