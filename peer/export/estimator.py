@@ -32,6 +32,8 @@ class Learned(Protocol):
 def frozen_estimator(model: Learned) -> Any:
     """Return what `LearnedModel.estimator` does. Raises UserError for a task of another kind."""
     kinds = {"classification": Classifier, "regression": Regressor}
+    if model.card.is_tallied:
+        raise UserError("this model answers with arrays, as no estimator does", "call its predict")
     if (task := model.card.task) not in kinds:
         raise UserError(
             f"a model of the task {task!r} is neither a classifier nor a regressor",

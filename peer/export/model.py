@@ -27,6 +27,7 @@ from peer.base.progress import counted
 from peer.base.sources import is_object
 from peer.base.user_code import BARE, HELD, check_importable, user_code_errors
 from peer.data.dataset.card import ModelCard, card_text, read_card
+from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import Base, predicted_tokens
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
@@ -54,6 +55,7 @@ from peer.learning.learner import (
 )
 from peer.learning.personal import PartlyPersonal
 from peer.learning.task_check import TASK_METRICS
+from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, task_of
 from peer.plan.catalog import HUB, LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
@@ -189,8 +191,10 @@ class LearnedModel:
         """Return a copy of the whole model as a torch module on the CPU, in evaluation mode.
 
         It takes a table's `cells`, a frozen base's features, or else scaled inputs [m, *shape];
-        several inputs of a sample come packed by `inputs`. It gives logits [m, classes], or values
-        [m, 1] in the label's unit. Raises UserError for a LoRA adapter and a model without torch.
+        your own module's come in their own types, in order or by name. It gives logits
+        [m, classes], or values [m, 1] in the label's unit.
+
+        Raises UserError for a LoRA adapter and a model without torch.
         """
         from peer.export.modules import copied
 
@@ -200,7 +204,8 @@ class LearnedModel:
 
     def network(self) -> nn.Module:
         """Return a copy of the trained network, of the class that its factory makes, on the CPU and
-        in evaluation mode. It takes encoded inputs, and a regression's outputs are standardised.
+        in evaluation mode. It takes your batches, and answers in the label's unit. That of a table
+        takes encoded inputs, and gives a standardised number.
 
         Of a blend it is the network with the largest weight. Where `predict` uses more than this
         network, a PanmeshWarning says what. Raises UserError as `module` does.
@@ -223,12 +228,14 @@ class LearnedModel:
     def inputs(self, inputs: Any) -> npt.NDArray[Any]:
         """Return what `predict` takes as the model takes it, [m, *shape]: of a frozen base, the
         features. Raises UserError."""
-        return self._read(inputs)
+        found = self._read(inputs)
+        return np.asarray(found) if makes_batches(found) else found
 
     def _read(self, inputs: Any) -> npt.NDArray[Any]:
         """Return the `inputs` for a public method, whose caller is warned of an array's order."""
         card = self.card
-        inputs = without_tensors(inputs)
+        if not (card.fields and card.calling):
+            inputs = without_tensors(inputs)
         if card.base is not None:
             with self._lock, collected_warnings(), in_python_terms():
                 return model_inputs(inputs, card)
@@ -275,7 +282,9 @@ class LearnedModel:
         if self.card.task == LANGUAGE_MODEL:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
         with user_code_errors("the task's scores failed"):
-            return task_of(self.card.sources.task).scores(outputs, self.card.target)
+            return task_of_labels(task_of(self.card.sources.task), self.card.calling).scores(
+                outputs, self.card.target
+            )
 
     def interval(self, inputs: Any, level: float = LEVEL) -> npt.NDArray[Any]:
         """Return the lower and upper bound [m, 2] of a regression's label, in its unit, for inputs
@@ -329,6 +338,7 @@ class LearnedModel:
 
         header = ["row", "prediction"]
         if predicted.ndim > 1:
+            predicted = predicted.reshape(len(predicted), -1)
             header[1:] = headings("prediction", predicted.shape[1], card.labels)
         if scores.ndim != 2 or np.array_equal(scores, predicted):
             scores = np.empty((len(inputs), 0))
@@ -371,7 +381,16 @@ class LearnedModel:
 
     def _write_safetensors(self, out: Path) -> None:
         metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
-        write_output(out, save(self.arrays, metadata=metadata), mode=OWNER_ONLY)
+        arrays = self.arrays
+        tied = {name: arrays[first] for name, first in self._tied().items() if first in arrays}
+        write_output(out, save(arrays | tied, metadata=metadata), mode=OWNER_ONLY)
+
+    def _tied(self) -> dict[str, str]:
+        """Return the further names of tied weights, all of which `load_state_dict` asks for."""
+        if self.card.factory is None:
+            return {}
+        learner: Any = self._torch_model()[0]
+        return dict(getattr(learner, "whole", learner).tied_names())
 
     @property
     def has_adapter(self) -> bool:
@@ -416,7 +435,13 @@ class LearnedModel:
     def _traceable(self) -> programs.Traceable:
         """Return what an exporter traces. Raises UserError."""
         self._check_no_adapter()
-        if len(self.card.fields) > 1:
+        calling = self.card.calling
+        if calling is not None and not calling.is_batch_first:
+            raise UserError(
+                "a model is exported as a program only if axis 0 of its inputs counts the samples",
+                "export it as safetensors, or give network() to torch.export",
+            )
+        if len(self.card.fields) > 1 and calling is None:
             raise UserError(
                 "a model with several inputs is not exported as a program",
                 "export it as safetensors, and use load_state_dict",
@@ -595,7 +620,7 @@ def _own_model_of_tensors(
     with suppress(ValueError):
         learned = model_of_tensors(card, tensors, plan, t, device=device)
         frozen = frozen_tensors(learned._learner)
-        if learned.arrays.keys() == tensors.keys() and all(
+        if learned.arrays.keys() == tensors.keys() - learned._tied().keys() and all(
             np.array_equal(weights, tensors[name]) for name, weights in frozen.items()
         ):
             return learned

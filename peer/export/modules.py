@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, cast
 
 import numpy as np
@@ -13,13 +14,15 @@ from torch import Tensor, nn
 from peer.base.user_code import user_code_errors
 from peer.data.encoding.inputs import Layout
 from peer.data.encoding.own import OwnEncoding
+from peer.data.sources.own_module.batches import logits_of, mapped
+from peer.data.sources.own_module.label_unit import scale_of, take_in_scale
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend, encoding_of
 from peer.learning.blend.estimators import Estimator
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.logarithm import LINK, Exponential
 from peer.learning.blend.networks import Network
 from peer.learning.learner import Vector, local_state, restore
-from peer.learning.modules.calling import unwrapped
+from peer.learning.modules.calling import Logits
 from peer.learning.training.prior import PRIOR
 from peer.learning.training.torch_learner import TorchLearner
 from peer.plan.tables.data import Encoding, Scale
@@ -35,8 +38,10 @@ def final_module(
     exported, prior = Network(model, state), state.get(PRIOR)
 
     def network(own: Any, part: Network | None) -> nn.Module:
-        own.restore((part or exported).local)
+        own.restore(own.local_state() | (part or exported).local)
+        is_plain = own.is_called_plainly()
         module: nn.Module = own.module((part or exported).vector)
+        module = module if is_plain else Logits(module, own.caller).eval()
         return module if prior is None else _Shifted(module, prior).eval()
 
     if not isinstance(learner, Finishing) or (blend := learner.progress.blend) is None:
@@ -63,7 +68,20 @@ def bare_network(learner: TorchLearner | Finishing, model: Vector) -> nn.Module:
     """Return a copy of the network with the weights of `model` [e], which takes and gives what its
     own class does. Raises UserError."""
     whole = cast(TorchLearner, learner.whole if isinstance(learner, Finishing) else learner)
-    return unwrapped(copied(whole.module(model)))
+    network = copied(whole.module(model))
+    calling = whole.caller.calling
+    if (target := whole.caller.target) is None or not calling.inputs or calling.unit == "label":
+        return network
+    if calling.last_layers:
+        take_in_scale(network, calling.last_layers, target)
+    else:
+        network.register_forward_hook(partial(_in_unit, scale_of(calling.unit, target)))
+    return network
+
+
+def _in_unit(scale: Scale, _module: nn.Module, _inputs: object, output: Any) -> Any:
+    answer = logits_of(output)
+    return mapped(lambda own: own * scale.scale + scale.centre if own is answer else own, output)
 
 
 class _Shifted(nn.Module):

@@ -104,7 +104,8 @@ def image_inputs(files: list[Path], card: ModelCard) -> Array:
         return _base_inputs(files, card)
     if card.data_version == 1:
         return np.concatenate([read_inputs(file, card) for file in files])
-    return to_inputs(read_image_inputs(files, card.schema), SCALE)
+    takes_bytes = [field.dtype for field in card.fields] == ["uint8"]
+    return to_inputs(read_image_inputs(files, card.schema), 1.0 if takes_bytes else SCALE)
 
 
 def _base_inputs(items: Items, card: ModelCard) -> Array:
@@ -166,6 +167,10 @@ def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> A
     inputs = _by_column(inputs, card)
     if card.base is not None:
         return _base_inputs(items_of(inputs, card), card)
+    if card.fields and card.calling is not None:
+        from peer.export.own_inputs import given_inputs  # it imports torch
+
+        return given_inputs(inputs, card.calling, what)
     if card.fields:
         inputs = packed_batch(inputs, card.fields, what)
     if schema.features is not None and is_frame(inputs):
@@ -177,12 +182,20 @@ def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> A
     x = _numbers(inputs, card, what)
     if schema.features is not None and card.encoding is not None:
         return _encoded_cells(x, card, card.encoding, what)
+    return _array_inputs(x, card, what)
+
+
+def _array_inputs(x: Array, card: ModelCard, what: str) -> Array:
+    """Return the `model_inputs` of numbers [m, ...] that are no cells of a table."""
+    schema = card.schema
     finite = np.isfinite(x).all(axis=tuple(range(1, x.ndim)))
     if not finite.all():
         raise UserError(f"{what}: input {int(np.argmin(finite))} (from 0) is not finite")
     if schema.text:
         return _token_ids(x, schema, what)
     is_one = x.shape == schema.shape
+    if card.calling is not None and "flat" in card.calling.conversions and not is_one:
+        x = x.reshape(len(x), -1)
     if x.shape[1:] != schema.shape:  # a torch Dataset's samples keep their axes in training
         x = channels_first(x)
     # One row a sample serves flat tables of images, too.
@@ -197,6 +210,8 @@ def model_inputs(inputs: Any, card: ModelCard, *, what: str = "the inputs") -> A
         x = card.statistics.apply(x if x.dtype == np.uint8 else x.astype(np.float32))
         _warn_of_unit(x, what)
         return x
+    if card.calling is not None and "numbers" in card.calling.conversions:
+        return to_inputs(x.astype(np.float32), 1.0)
     return to_inputs(x, _scale(x, schema, what))
 
 

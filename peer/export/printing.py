@@ -26,7 +26,9 @@ def described(card: ModelCard) -> str:
     """Say in a line what a model predicts, and from what. Classes have the numbers that `predict`
     answers with."""
     text = card.task + (f" of {shown(card.labels, _MOST_NAMES)}" if card.labels else "")
-    if card.task == "classification":
+    if card.is_tallied:
+        text += " (an array for each sample)"
+    elif card.task == "classification":
         names = card.schema.class_names or ()
         if all(name == str(number) for number, name in enumerate(names)):
             text += f" ({card.schema.classes} classes)"
@@ -50,11 +52,13 @@ def beside_network(card: ModelCard, tensors: LocalState) -> str:
     shares = shares_of(tensors)
     is_blend = len(shares) > 1 or own_encoding_in(tensors) is not None
     is_blend |= any(not isinstance(CANDIDATES[name], NetworkCandidate) for name in shares)
+    is_in_unit = card.calling is not None and bool(card.calling.inputs)
     uses = {
         "the other models of a blend": is_blend,
         "the site's shares of the classes": PRIOR in tensors,
         "an encoding of the inputs": bool(card.columns or card.statistics or card.base),
-        "the scale of the label": card.target is not None or LEAST in tensors or MOST in tensors,
+        "the scale of the label": card.target is not None and not is_in_unit,
+        "the bounds of the label": is_in_unit and (LEAST in tensors or MOST in tensors),
     }
     return " and ".join(name for name, is_used in uses.items() if is_used)
 
@@ -75,7 +79,7 @@ def prediction_cells(
 ) -> list[list[str]]:
     """Return predictions [m] or [m, labels] as text. Class numbers become their `names`, and other
     numbers get the digits that a label of the scale `target` needs."""
-    rows = (predicted[:, None] if predicted.ndim == 1 else predicted).tolist()
+    rows = predicted.reshape(len(predicted), math.prod(predicted.shape[1:])).tolist()
     if predicted.dtype.kind == "f":
         digits = digits_for(target, 8)
         return [[f"{value:.{digits}g}" for value in row] for row in rows]

@@ -28,11 +28,12 @@ _OUTPUTS = {"classification": "logits", "regression": "prediction"}
 
 
 class Traceable(NamedTuple):
-    """A torch module with its weights, an example batch [2, ...], and its free dimension."""
+    """A torch module with its weights, the arguments of an example batch, and their free axes."""
 
     module: Any
-    example: Any
+    example: tuple[Any, ...]
     dynamic: Any
+    named: dict[str, Any] | None = None
 
 
 def cell_type(card: ModelCard) -> np.dtype[Any]:
@@ -46,6 +47,7 @@ def traceable(module: Any, card: ModelCard) -> Traceable:
     import torch
 
     from peer.export.modules import Encoded, Unscaled
+    from peer.export.own_inputs import OwnInputs, examples
     from peer.learning.modules.models import Standardised
 
     schema = card.schema
@@ -56,13 +58,19 @@ def traceable(module: Any, card: ModelCard) -> Traceable:
         shape = (len(card.columns),)
     elif card.statistics is not None:
         module = Standardised(module, card.statistics, shape).eval()
-    if card.target and isinstance(task_of(card.task), Regression):
+    if card.target and isinstance(task_of(card.sources.task), Regression):
         module = Unscaled(module, card.target, double=is_double).eval()
+    if card.fields and card.calling is not None:
+        module = OwnInputs(module, card.fields).eval()
+        inputs, free = examples(card.calling) if card.calling.is_batch_first else ({}, None)
+        if card.calling.passing == "in order" or len(inputs) == 1:
+            return Traceable(module, tuple(inputs.values()), free)
+        return Traceable(module, (), free, inputs)
     example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))
     if is_double and card.columns:
         example = example.double()
     # torch 2.6 cannot trace the encoding of a table for batches without a bound.
-    return Traceable(module, example, ({0: torch.export.Dim("batch", max=2**31 - 1)},))
+    return Traceable(module, (example,), ({0: torch.export.Dim("batch", max=2**31 - 1)},))
 
 
 def inputs_text(card: ModelCard) -> str:
@@ -72,6 +80,12 @@ def inputs_text(card: ModelCard) -> str:
         return (
             f"is a head, and takes the features [rows, {schema.shape[0]}] of {card.base.title}: "
             "panmesh.load_model(STATE).inputs(...) makes them"
+        )
+    if card.fields and card.calling is not None:
+        shapes = (", ".join(map(str, ("rows", *own.shape))) for own in card.fields)
+        inputs = zip(card.fields, shapes, strict=True)
+        return "takes " + ", ".join(
+            f"input {printable(own.name)} as {own.dtype} [{shape}]" for own, shape in inputs
         )
     if not card.columns:
         shape = ", ".join(map(str, ("rows", *schema.shape)))
@@ -93,7 +107,7 @@ def write_torch(model: Traceable, card: ModelCard, out: Path) -> None:
         warnings.simplefilter("ignore", UserWarning)
         try:
             program = torch.export.export(
-                model.module, (model.example,), dynamic_shapes=model.dynamic
+                model.module, model.example, model.named, dynamic_shapes=model.dynamic
             )
         except Exception as error:  # what torch cannot trace, it says in many ways
             raise UserError(
@@ -102,9 +116,19 @@ def write_torch(model: Traceable, card: ModelCard, out: Path) -> None:
         for part in program.graph_module.modules():
             for node in part.graph.nodes if isinstance(part, torch.fx.GraphModule) else ():
                 node.meta.pop("stack_trace", None)
+        if card.fields:
+            _allow_other_types(program)
         extra = {f"{name}.json": text for name, text in _descriptions(card).items()}
         torch.export.save(program, file, extra_files=extra)
     write_output(out, file.getvalue(), mode=OWNER_ONLY)
+
+
+def _allow_other_types(program: Any) -> None:
+    """Let a program convert its inputs. Callers of release 0.5.0 give token ids as floats."""
+    for node in [*program.graph.nodes]:
+        if "_assert_tensor_metadata" in str(node.target) and node.args[0].op == "placeholder":
+            program.graph.erase_node(node)
+    program.graph_module.recompile()
 
 
 def write_onnx(model: Traceable, card: ModelCard, out: Path) -> None:
@@ -121,7 +145,9 @@ def write_onnx(model: Traceable, card: ModelCard, out: Path) -> None:
         with warnings.catch_warnings(action="ignore", category=FutureWarning):
             program = torch.onnx.export(
                 model.module,
-                (model.example,),
+                model.example,
+                kwargs=model.named,
+                input_names=[*model.named] if model.named else None,
                 dynamo=True,
                 dynamic_shapes=model.dynamic,
                 verbose=False,

@@ -18,6 +18,7 @@ from peer.export.columns import site_columns
 from peer.export.estimator import class_labels
 from peer.export.json_server import MOST_BYTES, TOO_LARGE, JsonServer, Reply, refusal
 from peer.export.model import LearnedModel
+from peer.export.prediction import model_inputs
 from peer.export.stored_rules import conversions, standing_notes
 from peer.network.wire.address import is_loopback, parse_address
 from peer.storage.made_alone import MADE_ALONE
@@ -36,6 +37,11 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
         raise UserError("a value of the request is a list or an object", _HOW)
     if card.columns or (card.base is not None and card.base.reads == "text"):
         inputs = model.inputs(rows)
+    elif card.fields and card.calling is not None:
+        by_name = (
+            {name: [row.get(name) for row in rows] for name in rows[0]} if names_columns else {}
+        )
+        inputs = model_inputs(by_name or rows, card)
     else:
         try:  # a model of images would take a text for a path on this machine
             numbers = np.array(rows) + 0
@@ -43,7 +49,7 @@ def answers(model: LearnedModel, asked: Any) -> list[dict[str, Any]]:
             raise UserError("the model takes arrays of numbers", "send a list of them") from None
         inputs = model.inputs(numbers)
     found = {"prediction": (predicted := model.classes_of(inputs)).tolist()}
-    if card.task == "classification":
+    if card.task == "classification" and not card.is_tallied:
         labels, scores = class_labels(card), model.scores_of(inputs).tolist()
         found["prediction"] = labels[predicted].tolist()
         names = model.labels(np.arange(len(labels)))
@@ -73,7 +79,7 @@ def description(model: LearnedModel) -> dict[str, Any]:
         "conversions": [options_text([rule]).removeprefix("#") for rule in conversions(card)],
         "threshold": card.threshold,
     }
-    if card.task == "classification":
+    if card.task == "classification" and not card.is_tallied:
         found["classes"] = class_labels(card).tolist()
     return found
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard, Preprocessing
 from peer.data.dataset.dataset import Dataset, is_text
@@ -94,6 +95,7 @@ def prepare(
     if dataset is None:
         dataset = load_data(plan, sources, shared=not own, index=index, device=device)
     check_inputs(plan.model, dataset)
+    tell_of_batch(plan, dataset)
     share = deal(dataset, plan, index, own=own, poison=poison, cluster=cluster, part=part)
     card = replace(card_of(plan, dataset, sources), site=dataset.site_table_of(index))
     make = partial(
@@ -117,6 +119,16 @@ def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
     if is_table and task in ("classification", "regression"):
         outputs = output_count(task_of(task), dataset.classes)
         warn_of_limits(plan, dataset.shape[0], outputs, rows, pretrained=dataset.base is not None)
+
+
+def tell_of_batch(plan: Plan, dataset: Dataset) -> None:
+    """Warn where panmesh's step takes batches of another size than the user's DataLoader."""
+    has_step = dataset.calling is not None and dataset.calling.has_step
+    if dataset.batch_size not in (1, plan.training.batch) and not has_step:
+        warn_once(
+            f"batches have {plan.training.batch} samples, as the plan's training.batch says, and "
+            f"not the DataLoader's {dataset.batch_size}"
+        )
 
 
 def card_of(plan: Plan, dataset: Dataset, sources: Sources) -> ModelCard:
@@ -248,6 +260,8 @@ def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> 
     takes a local `state` of these names. Raises UserError when it cannot be built."""
     schema = card.schema
     blank = blank_inputs(2, schema.shape, text=schema.text)
+    if card.calling is not None and card.fields:
+        blank += 1  # a length or a mask of zeros would make many a module fail
     labels = np.zeros(2, dtype=np.int64)  # nothing is trained or evaluated on them
     data = PeerData(
         blank,
@@ -258,6 +272,9 @@ def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> 
         schema.shape,
         target=card.target,
         coded=card.is_coded,
+        fields=card.fields,
+        calling=card.calling,
+        is_blank=True,
     )
     plan, make = Plan(n=2, seed=card.seed), partial(_learner, card, 0, device=device)
     if any(name.startswith((FINAL, MAKING)) for name in state):
@@ -312,7 +329,9 @@ def module_of(card: ModelCard, shape: tuple[int, ...] | None = None) -> nn.Modul
     """Return the torch module of a card, with w_0; for inputs of another `shape` if one is given.
     Raises UserError."""
     from peer.compute.architectures import head
-    from peer.learning.modules import calling, models
+    from peer.compute.factories import instantiate
+    from peer.data.sources.own_module.batches import factory_shape
+    from peer.learning.modules import models
 
     shape = shape or card.schema.shape
     outputs = output_count(task_of(card.sources.task), card.schema.classes)
@@ -322,7 +341,8 @@ def module_of(card: ModelCard, shape: tuple[int, ...] | None = None) -> nn.Modul
         classifies = card.task != LANGUAGE_MODEL
         return Adapted(Base.of_card(card.base), outputs if classifies else None, card.seed)
     if card.base is not None:
-        return models.instantiate(head, shape, outputs, card.seed)
-    shape = calling.factory_shape(card.fields) if card.fields else shape
-    module = models.build_model(card.model, shape, outputs, card.seed, factory=card.sources.model)
-    return calling.unpacking(module, card.fields) if card.fields else module
+        return instantiate(head, shape, outputs, card.seed)
+    shape = factory_shape(card.fields) if card.fields else shape
+    if card.calling is not None:
+        outputs = card.calling.outputs or outputs
+    return models.build_model(card.model, shape, outputs, card.seed, factory=card.sources.model)

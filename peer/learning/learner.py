@@ -33,6 +33,8 @@ FINAL = "final/"
 """Prefix of the tensors of a `LocalState` that panmesh adds to a model: prior and blend."""
 MAKING = "making/"
 """Prefix of those that a blend and a verdict are made of, and that are no part of a model."""
+STEP = "step/"
+"""Prefix of the state of the optimisers that a user's training step keeps."""
 
 
 @dataclass(frozen=True)

@@ -24,10 +24,14 @@ from peer.learning.learner import Manifest, Vector
 from peer.network.wire.messages import Task
 from peer.network.wire.vectors import decode_vector, encode_vector
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 from peer.rounds.permutation import Permutation
 from peer.rounds.rules import has_diverged
 
 Sent = TypeVar("Sent")
+_NUDGE = 0.03
+"""[choice] Shuffling would destroy a pretrained model, so its copies go only this share of the way
+to their shuffled forms. Peers still choose among them by the direction of their gradients."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -56,7 +60,18 @@ class Translation:
         """Return an initial model [e] of a draw, rounded as if the coordinator had sent it."""
         precision = self.plan.network.precision
         model = initial_model(self.initial, self.manifest, self.plan.seed, number, draw)
+        if self.plan.start or (self.plan.model == CUSTOM and self._may_be_trained()):
+            trained = slice(self.manifest.trainable)
+            shuffled = model
+            model = self.initial.copy()
+            model[trained] += _NUDGE * (shuffled[trained] - model[trained])
         return decode_vector([encode_vector(model, precision)], model.size, precision, math.inf)
+
+    def _may_be_trained(self) -> bool:
+        """Tell whether w_0 has a weight beyond the bound of torch's usual initialisation."""
+        tensors = self.manifest.unflatten(self.initial).values()
+        matrices = [own for own in tensors if own.ndim > 1 and own.size]
+        return any(np.abs(own).max() > 1.001 / math.sqrt(own[0].size) for own in matrices)
 
     def model(
         self, number: int, draw: int, received: Vector | None, p: Permutation | None = None

@@ -115,7 +115,7 @@ class DataSource:
         spec = settings.data or plan.data
         bound = card and (
             card.encoding or card.schema.standardised or card.schema.features or card.data_version
-            or card.base
+            or card.base or card.factory
         )  # fmt: skip
         _, source, options = split_spec(spec)
         is_former = checkpoint is not None and checkpoint.has_former_split

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from peer.data.dataset.schema import Schema
 from peer.errors import StateError, UserError
-from peer.learning.learner import FINAL, MAKING, Learner, local_state
+from peer.learning.learner import FINAL, MAKING, STEP, Learner, local_state
 from peer.learning.personal import PartlyPersonal
 from peer.plan import Plan
 from peer.plan.history import is_digest_of
@@ -70,6 +70,8 @@ def in_common(schema: Schema | None, learner: Learner) -> Schema | None:
 
     Those of a text are its words, which the inputs are made of, too.
     """
+    if schema and schema.is_ragged:
+        schema = replace(schema, shape=())
     if schema and not schema.text and isinstance(learner, PartlyPersonal) and learner.has_own_head:
         return replace(schema, classes=0, class_names=None)
     return schema
@@ -89,7 +91,7 @@ def check_learner(
         )
     checkpoint.check_frozen(learner.manifest, path)
     layouts = [
-        {n: (v.shape, v.dtype) for n, v in state.items() if not n.startswith((FINAL, MAKING))}
+        {n: (v.shape, v.dtype) for n, v in state.items() if not n.startswith((FINAL, MAKING, STEP))}
         for state in (checkpoint.local, local_state(learner))
     ]
     if layouts[0] != layouts[1]:

@@ -13,7 +13,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.partition import deal
 from peer.errors import UserError
-from peer.learning.build import check_inputs, module_of
+from peer.learning.build import check_inputs, module_of, tell_of_batch
 from peer.learning.learner import Manifest, Vector, digest
 from peer.learning.personal import with_personal
 from peer.learning.training import sklearn_learner
@@ -49,6 +49,7 @@ def describe(
     `counts` are all peers' numbers of training samples. Raises UserError when it cannot be trained.
     """
     check_inputs(plan.model, dataset)
+    tell_of_batch(plan, dataset)
     data = deal(dataset, plan, 0, own=False)
     if model_of(plan.model).library == "sklearn":
         if device != "cpu":
@@ -70,6 +71,9 @@ def describe(
     if step is not None or hasattr(module, "training_step"):
         if mixed:
             raise UserError("a training step chooses its own precision", "leave out --precision")
+    elif not torch_learner.is_called_plainly():
+        if mixed:
+            raise UserError("these inputs or outputs have no bfloat16", "leave out --precision")
     elif plan.task.kind in TASKS and plan.adapter is None:
         stack = stackable(module, manifest, dataset.shape, mixed=mixed)
     elif mixed:

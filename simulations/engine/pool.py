@@ -16,11 +16,13 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.sources import Sources
+from peer.data.dataset.lazy_rows import makes_batches
+from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.build import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
 from peer.learning.training.budget import spent_by
-from peer.learning.training.schedule import samples_per_round
+from peer.learning.training.schedule import samples_per_round, with_eps
 from peer.learning.trial import check_samples
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
@@ -127,7 +129,14 @@ class Engine(Commands):
             holdings = [Holding(i, plan.cluster_of(i)) for i in shard]
         sources = sources or Sources(data, model, task)
         dataset = load_data(plan, sources, dealt=True, device=device)
-        self.card, shares = (card_of(plan, dataset, sources), Shares.deal(dataset, plan, holdings))
+        self.card = card_of(plan, dataset, sources)
+        shares = Shares.deal(dataset, plan, holdings)
+        held: list[PeerData] = []
+        if makes_batches(dataset.train_x) and most is None and shard is None:
+            # The user's loaders make the batches, and no shared memory can hold a loader.
+            held = [own.data_in(dataset, plan) for own in holdings or Holding.of_all(plan)]
+            shares = shares.without_inputs()
+            workers = 0
         shares.check_held(most)
         mixed = precision == "bfloat16"
         if mixed and plan.privacy.enabled:
@@ -140,21 +149,10 @@ class Engine(Commands):
         # Gradients by sample are the device's own affair.
         self.stacked = stack is not None and not exact and not plan.privacy.enabled
         channels_last = self.stacked and stack is not None and stack.images
-        n, e, trainable = len(self.peers), self.manifest.size, self.manifest.trainable
-        fields = shares.fields(channels_last=channels_last) | {
-            "models": ((n, e), "<f4"),
-            "trained": ((n, e), "<f4"),
-            "initial": ((1, e), "<f4"),
-            "asked": ((_ASKED, e), "<f4"),
-            "sketches": ((n, 2, plan.sketch_buckets(trainable)), "<f4"),
-            "norms": ((n,), "<f8"),
-        }
-        if plan.outer_momentum:
-            fields["previous"] = ((n, e), "<f4")
-        if plan.has_personal_model:
-            fields["personal"] = ((n, e), "<f4")
-        if shard is not None:
-            fields["lent"] = ((max(LENT, e),), "<f4")
+        n, e = len(self.peers), self.manifest.size
+        fields = shares.fields(channels_last=channels_last) | self._model_fields(
+            is_shard=shard is not None
+        )
         if workers is None:
             workers = min(cores(), n) if device == "cpu" else 0
         if workers and device != "cpu":
@@ -174,10 +172,10 @@ class Engine(Commands):
         modules = tuple(dict.fromkeys(own.__module__ for own in METRICS.values()))
         jobs = [
             Job(
-                plan, self.card, self.stacked, exact,
+                with_eps(plan, dataset.calling), self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
                 self.peers.start, own, part, modules, sources, dataset.target,
-                {i: dataset.own_of(i) for i in self.peers[slice(*own)]},
+                {i: dataset.own_of(i) for i in self.peers[slice(*own)]}, held,
             )
             for own, part in zip(peers, self._columns, strict=True)
         ]  # fmt: skip
@@ -194,6 +192,27 @@ class Engine(Commands):
         self._scores = dict.fromkeys(range(n), UNTESTED)
         self._on_device = device != "cpu"
         self.begin()
+
+    def _model_fields(self, *, is_shard: bool) -> dict[str, tuple[tuple[int, ...], str]]:
+        """Return the shape and dtype of the arena's arrays of models."""
+        plan = self.plan
+        n = len(self.peers)
+        e = self.manifest.size
+        fields: dict[str, tuple[tuple[int, ...], str]] = {
+            "models": ((n, e), "<f4"),
+            "trained": ((n, e), "<f4"),
+            "initial": ((1, e), "<f4"),
+            "asked": ((_ASKED, e), "<f4"),
+            "sketches": ((n, 2, plan.sketch_buckets(self.manifest.trainable)), "<f4"),
+            "norms": ((n,), "<f8"),
+        }
+        if plan.outer_momentum:
+            fields["previous"] = ((n, e), "<f4")
+        if plan.has_personal_model:
+            fields["personal"] = ((n, e), "<f4")
+        if is_shard:
+            fields["lent"] = ((max(LENT, e),), "<f4")
+        return fields
 
     @property
     def initial(self) -> Vector:

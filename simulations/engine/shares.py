@@ -14,7 +14,7 @@ import os
 import tempfile
 import weakref
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -28,6 +28,7 @@ from peer.data.dataset.partition import (
     Dealer,
     PeerData,
     Poison,
+    deal,
     thinned,
     to_inputs,
 )
@@ -144,6 +145,16 @@ class Holding:
     part: float = 1.0
     poison: Poison | None = None
 
+    @classmethod
+    def of_all(cls, plan: Plan) -> list[Holding]:
+        """Return what each peer of a plan holds, if nothing else is said."""
+        return [cls(i, plan.cluster_of(i)) for i in range(plan.n)]
+
+    def data_in(self, dataset: Dataset, plan: Plan) -> PeerData:
+        """Return these samples as a device has them."""
+        how: dict[str, Any] = {"poison": self.poison, "cluster": self.cluster, "part": self.part}
+        return deal(dataset, plan, self.index, own=False, **how)
+
 
 @dataclass(frozen=True)
 class Shares:
@@ -164,7 +175,7 @@ class Shares:
         Without holdings it is all peers'. Raises UserError when the data do not fit the partition.
         """
         if holdings is None:
-            holdings = [Holding(i, plan.cluster_of(i)) for i in range(plan.n)]
+            holdings = Holding.of_all(plan)
         dealer = Dealer(dataset, plan)
         dealt = {i: dealer.share(i) for i in {own.index for own in holdings}}
         count = plan.partition.clusters
@@ -179,6 +190,16 @@ class Shares:
         )
         return cls(dataset, plan, train, test, poisoned)
 
+    def without_inputs(self) -> Shares:
+        """Return the shares with one pixel for each input, which every transform takes."""
+        data = self.dataset
+        train_x, test_x = (
+            np.zeros((len(y), 1, 1, 1), np.uint8) for y in (data.train_y, data.test_y)
+        )
+        blank = replace(data, train_x=train_x, test_x=test_x, shape=(1, 1, 1))
+        poisoned = tuple(replace(own, poison=None) for own in self.poisoned)
+        return replace(self, dataset=blank, poisoned=poisoned)
+
     def check_held(self, most: int | None) -> None:
         """Raise StreamedDataError for inputs that must be read batch by batch: those that change at
         random, and unread ones of over `most` values."""
@@ -187,8 +208,9 @@ class Shares:
         values = sum(map(len, (*self.train.rows, *self.test.rows))) * math.prod(x.shape[1:])
         # The blend of a peer that streams vectors has no estimators; the engine would add them.
         is_large = most is not None and (values > most or (x.ndim == 2 and x.is_streamed))
-        if x.source.draws or is_large:
+        if x.source.draws or x.source.makes_batches or is_large:
             why = "change at random" if x.source.draws else "are too large for shared memory"
+            why = "come in the batches of your loader" if x.source.makes_batches else why
             raise StreamedDataError(
                 f"the inputs {why}, so every peer must read its own, batch by batch",
                 "use --backend processes",

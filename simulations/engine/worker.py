@@ -108,6 +108,8 @@ class Job:
     target: Scale | None
     own: dict[int, OwnEncoding | None]
     """The own encodings of this worker's peers, by the plan's index."""
+    held: Sequence[PeerData] = ()
+    """The data of each holding, where the arena cannot have them."""
 
 
 class Pairs(NamedTuple):
@@ -158,6 +160,7 @@ class Worker(Gauges):
         self._task = task_for(job.plan, job.sources.task)
         self._own_step = job.sources.load_step()
         self._arena = arena
+        self._held = [*job.held]
         self._models, self._trained, self._initial = (
             self._matrix(name) for name in ("models", "trained", "initial")
         )
@@ -176,6 +179,8 @@ class Worker(Gauges):
     def hold(self, i: int, place: int) -> None:
         """From now on peer i has what holding `place` says, one after the n-th."""
         self._rows[i], self._test_rows[i] = self._rows[place], self._test_rows[place]
+        if self._held:
+            self._held[i] = self._held[place]
         former = self._learners.pop(i, None)
         if former is not None:
             state = local_state(former)
@@ -615,6 +620,8 @@ class Worker(Gauges):
 
     def _data(self, i: int, *, labels_only: bool = False) -> PeerData:
         """Return a copy of what peer i holds, as a device has it; or its training labels only."""
+        if self._held:
+            return self._held[i]
         job, rows = self._job, (self._rows[i], self._test_rows[i])
         schema, arrays = job.card.schema, self._arena.arrays
         taken = (rows[0][:0], rows[1][:0]) if labels_only else rows
@@ -627,6 +634,8 @@ class Worker(Gauges):
             pretrained=job.card.base is not None,
             encoding=job.card.encoding,
             coded=job.card.is_coded,
+            fields=job.card.fields,
+            calling=job.card.calling,
             in_time=bool(arrays["in_time"][job.first + i]),
             own=job.own.get(job.first + i),
         )

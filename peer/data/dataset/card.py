@@ -15,6 +15,7 @@ from pydantic import SerializerFunctionWrapHandler, TypeAdapter, model_serialize
 
 from peer.base.files.formats import CARD
 from peer.base.sources import Sources
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.fields import Field
 from peer.data.dataset.schema import COLOURS, Schema, Statistics
 from peer.data.encoding.inputs import with_optional
@@ -88,11 +89,18 @@ class Preprocessing:
     base: BaseCard | None = None
     fields: tuple[Field, ...] = ()
     lacking: tuple[str, ...] = ()
+    calling: Calling | None = None
+    """How a user's module is called; None for other models, and by the rules up to 0.5.0."""
 
     @property
     def target(self) -> Scale | None:
         """The scale by which the labels of a regression were standardised."""
         return None if self.encoding is None else self.encoding.target
+
+    @property
+    def is_tallied(self) -> bool:
+        """Whether each label is an array, of a task that is built in; see `Calling`."""
+        return self.calling is not None and self.calling.is_tallied
 
     @property
     def is_coded(self) -> bool:
@@ -149,7 +157,7 @@ class ModelCard(Preprocessing):
         """Keep the order of the keys: a card's bytes enter the digest of a model to start from."""
         first = "model factory seed schema left_out statistics encoding dialect labels task"
         stored = dict.fromkeys(first.split()) | dump(self)
-        for key in ("lacking", "site", "threshold"):
+        for key in ("lacking", "site", "threshold", "calling"):
             if not getattr(self, key):
                 stored.pop(key, None)
         return stored
@@ -175,7 +183,9 @@ _CARD, _CARD_1, _OBJECT = TypeAdapter(ModelCard), TypeAdapter(_Card1), TypeAdapt
 
 def card_fields(card: ModelCard) -> dict[str, Any]:
     """Return a card as a JSON object with its version."""
-    return {**CARD.fields, **_CARD.dump_python(card, mode="json")}
+    # Version 8 adds only `calling`, so devices of 0.5.0 can still read all other cards.
+    version = CARD.fields if card.calling is not None else {CARD.key: 7}
+    return {**version, **_CARD.dump_python(card, mode="json")}
 
 
 def card_text(card: ModelCard) -> str:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
 
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.card import BaseCard, Preprocessing, SiteTable
 from peer.data.dataset.fields import Field
+from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.dataset.schema import Schema
 from peer.data.encoding.own import OwnEncoding
 
@@ -54,9 +56,14 @@ class Dataset(Preprocessing):
     test_cells: Array | None = field(default=None, kw_only=True)
     own: tuple[OwnEncoding | None, ...] = field(default=(), kw_only=True)
     site_tables: tuple[SiteTable, ...] = field(default=(), kw_only=True)
+    batch_size: int = field(default=1, kw_only=True)
+    """That of the median site's DataLoader, for a user's module."""
 
     def in_memory(self) -> Dataset:
-        """Return the data set with arrays as its inputs. Raises UserError."""
+        """Return the data set with arrays as its inputs, unless a loader must make their batches.
+        Raises UserError."""
+        if makes_batches(self.train_x):
+            return self
         return replace(self, train_x=np.asanyarray(self.train_x), test_x=np.asanyarray(self.test_x))
 
     def is_in_time(self, index: int) -> bool:
@@ -89,6 +96,8 @@ class Dataset(Preprocessing):
             standardised=self.statistics is not None,
             encoding=None if encoding is None else encoding.digest,
             base=None if self.base is None else self.base.digest,
+            is_ragged=self.calling is not None and self.calling.is_ragged,
+            keeps_unit=self.calling is not None and self.calling.unit != "standardised",
         )
 
 
@@ -123,6 +132,12 @@ class Samples(NamedTuple):
     base: BaseCard | None = None
     fields: tuple[Field, ...] = ()
     sites: SampleSites | None = None
+    calling: Calling | None = None
+    decide_unit: Callable[..., Calling] | None = None
+    """Completes a regression's `calling`, once the scale of the label is known."""
+    batch_size: int = 1
+    task: tuple[str, str] | None = None
+    """The task that a user's module and the labels make together, and why."""
 
 
 def is_text(x: Array) -> bool:

@@ -16,6 +16,12 @@ from peer.errors import UserError
 _EXACT = 1 << 24
 """Whole numbers up to it are exact in float32."""
 
+DType = Literal[
+    "float16", "bfloat16", "float32", "float64", "complex64", "complex128", "bool",
+    "uint8", "uint16", "uint32", "uint64", "int8", "int16", "int32", "int64", "object",
+]  # fmt: skip
+"""A type of torch, or `object` for an input that is no tensor."""
+
 
 @dataclass(frozen=True)
 class Field:
@@ -24,7 +30,7 @@ class Field:
 
     name: str
     shape: tuple[int, ...]
-    dtype: Literal["float32", "int64", "bool"] = "float32"
+    dtype: DType = "float32"
 
 
 def packed_shape(fields: Sequence[Field]) -> tuple[int, ...]:

@@ -48,6 +48,10 @@ class RowSource(ABC):
     shape: tuple[int, ...]
     dtype: np.dtype[Any] = np.dtype(np.float32)
     draws = costly = compact = pictures = False
+    makes_batches = False
+    """Whether a user's module must get them in batches that a user's loader has made."""
+    is_portable = False
+    """Whether another process is sent the source, and not its values."""
 
     @abstractmethod
     def each(self, rows: Indices, turns: int, draw: int) -> Iterable[Array]:
@@ -56,6 +60,10 @@ class RowSource(ABC):
 
     def keys(self, rows: Indices) -> Iterable[bytes] | None:  # noqa: ARG002
         """Return what identifies each sample, None where its input does."""
+        return None
+
+    def hashes(self, rows: Indices) -> Array | None:  # noqa: ARG002
+        """Return a hash [m] of each sample, if that is known without reading them."""
         return None
 
     @cached_property
@@ -104,7 +112,9 @@ class LazyRows:
         """Whether training reads them batch by batch. It goes by the whole source: a process may
         have many peers, each with a small share."""
         is_large = self.total * math.prod(self.source.shape) > HELD
-        return self.source.draws or (is_large and not self.source.compact)
+        return (
+            self.source.draws or self.source.makes_batches or (is_large and not self.source.compact)
+        )
 
     def __bool__(self) -> bool:
         """Also without rows: so the result of `unread` can be tested."""
@@ -124,6 +134,8 @@ class LazyRows:
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Another process gets the values: it has neither open files nor the user's objects."""
+        if self.source.is_portable:
+            return LazyRows, (self.source, self.rows, self.total, self.turns, self.scale)
         return np.asarray, (self.read(),)
 
     def read(self, draw: int = 0) -> Array:
@@ -174,6 +186,11 @@ def as_rows(x: LazyRows) -> Array:
 def unread(x: object) -> LazyRows | None:
     """Return inputs as `LazyRows` if they are that, else None."""
     return x if isinstance(x, LazyRows) else None
+
+
+def makes_batches(x: object) -> bool:
+    """Tell whether inputs are `LazyRows` of which a user's loader makes the batches."""
+    return isinstance(x, LazyRows) and x.source.makes_batches
 
 
 def concatenated(parts: Sequence[Array]) -> Array:
@@ -228,7 +245,7 @@ class Spool(RowSource):
     def __init__(self, shape: tuple[int, ...], dtype: npt.DTypeLike) -> None:
         self.shape, self.dtype, self.count = shape, np.dtype(dtype), 0
         self._bytes = math.prod(shape) * self.dtype.itemsize
-        self._file, self._folder = _unnamed_file()
+        self._file, self._folder = unnamed_file()
         weakref.finalize(self, self._file.close)
 
     def check_room(self, count: int) -> None:
@@ -263,7 +280,8 @@ class Spool(RowSource):
         )
 
 
-def _unnamed_file() -> tuple[IO[bytes], str]:
+def unnamed_file() -> tuple[IO[bytes], str]:
+    """Return a temporary file on a disk, and its folder."""
     if (folder := cache_folder()) is not None:
         with suppress(OSError):
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -15,7 +15,9 @@ import numpy.typing as npt
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.base.rng import Purpose, generator
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array, Dataset, Labels, is_text
+from peer.data.dataset.fields import Field
 from peer.data.dataset.lazy_rows import Indices, as_rows, unread
 from peer.data.dataset.splits import stratified
 from peer.data.encoding.own import OwnEncoding
@@ -67,6 +69,11 @@ class PeerData:
     """Whether the inputs come of a pretrained model."""
     encoding: Encoding | None = None
     """The federation's encoding, by which the inputs were made."""
+    fields: tuple[Field, ...] = ()
+    calling: Calling | None = None
+    """How a user's module takes the inputs; see `Preprocessing`."""
+    is_blank: bool = False
+    """Whether the samples are made up, for a model that is only applied."""
 
     @property
     def ties(self) -> Ties:
@@ -129,6 +136,8 @@ def deal(
         dataset.own_of(index),
         dataset.base is not None,
         dataset.encoding,
+        dataset.fields,
+        dataset.calling,
     )
 
 

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import hashlib
 import json
+import operator
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
 import numpy as np
 import numpy.typing as npt
+import pydantic
 
 from peer.base.names import MAX_SHOWN, only, printable, shown
 from peer.errors import UserError
@@ -21,6 +23,10 @@ from peer.wording import flag, option
 
 COLOURS = {1: "grey", 3: "rgb", 4: "rgba"}
 """The colour mode of images by their channels."""
+_StoredIfTrue = Annotated[bool, pydantic.Field(exclude_if=operator.not_)]
+_AS_BEFORE = "where release 0.5.0 or an earlier one began the federation, add " + option(
+    "version", 4
+)
 
 
 @dataclass(frozen=True)
@@ -46,13 +52,17 @@ class Schema:
     standardised: bool = False
     encoding: str | None = None
     base: str | None = None
+    is_ragged: _StoredIfTrue = False
+    """Whether inputs differ in shape. `shape` is then only that of one peer's largest."""
+    keeps_unit: _StoredIfTrue = False
+    """Whether a regression's module answers in another unit than the standardised one."""
 
     @property
     def canonical(self) -> bytes:
         """The one JSON text of this schema; ASCII."""
         fields = dict(vars(self))
-        for name in ("encoding", "base"):
-            if fields[name] is None:  # as peers have it that know neither
+        for name in ("encoding", "base", "is_ragged", "keeps_unit"):
+            if not fields[name]:  # as peers have it that know none of these
                 del fields[name]
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
@@ -85,6 +95,14 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
         yield Difference(_kind(theirs), _kind(ours), "give every peer data of one kind")
     if theirs.features != ours.features:
         yield _features(theirs.features, ours.features)
+    if theirs.is_ragged != ours.is_ragged:
+        said = ("inputs of one shape", "inputs of several shapes")
+        hint = "pad or cut the inputs alike at all peers; " + _AS_BEFORE
+        yield Difference(said[theirs.is_ragged], said[ours.is_ragged], hint)
+    if theirs.keeps_unit != ours.keeps_unit:
+        said = ("a model that learns the standardised label", "a model in the label's unit")
+        hint = "give all peers the same module, weights and step; " + _AS_BEFORE
+        yield Difference(said[theirs.keeps_unit], said[ours.keeps_unit], hint)
     if theirs.colour != ours.colour:
         yield Difference(
             _colour(theirs.colour), _colour(ours.colour),
@@ -112,7 +130,7 @@ def _differences(theirs: Schema, ours: Schema) -> Iterator[Difference]:
         yield Difference(
             f"inputs that are multiplied by {theirs.scale:.4g}",
             f"inputs that are multiplied by {ours.scale:.4g}",
-            "store the inputs of all peers as bytes (0 to 255), or all as floats",
+            "store the inputs of all peers as bytes (0 to 255), or all as floats; " + _AS_BEFORE,
         )
     if theirs.encoding != ours.encoding:
         yield Difference(

@@ -13,6 +13,7 @@ from peer.data.tables.table import Dialect
 
 SHARED: Final = (
     "model", "seed", "task", "schema", "encoding", "statistics", "fields", "labels", "data_version",
+    "calling",
 )  # fmt: skip
 """The fields of a card without which nobody could tell what inputs and outputs mean."""
 SHARED_OF_BASE: Final = ("name", "digest", "reads", "options", "lora", "columns")

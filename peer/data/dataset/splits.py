@@ -197,7 +197,9 @@ def renamed(sides: Sides, before: Keys, now: Keys) -> Sides:
 
 def hashes(x: Array) -> Keys:
     """Return a key [m] of each input [m, *shape]. Raises UserError."""
-    keys = rows.keys() if (rows := unread(x)) else (row.tobytes() for row in x)
+    if (rows := unread(x)) and (known := rows.source.hashes(rows.rows)) is not None:
+        return known
+    keys = rows.keys() if rows else (row.tobytes() for row in x)
     digests = b"".join(hashlib.blake2b(key, digest_size=8).digest() for key in keys)
     return np.frombuffer(digests, dtype="<u8").astype(np.uint64)
 

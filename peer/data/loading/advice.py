@@ -66,7 +66,8 @@ def _warn_of_classes(dataset: Dataset, source: str, plan: Plan) -> None:
     names = dataset.class_names or [str(number) for number in range(dataset.classes)]
     train, test = (np.bincount(y, minlength=len(names)) for y in (dataset.train_y, dataset.test_y))
     share, task = train.max() / train.sum(), plan.task
-    if share >= IMBALANCED and task.metric is None and task.class_weights is None:
+    has_own_loss = dataset.calling is not None and dataset.calling.has_step
+    if share >= IMBALANCED and not (task.metric or task.class_weights or has_own_loss):
         warn_once(
             f"{source}: {100 * share:.0f} % of the training samples are of class "
             f"{printable(names[train.argmax()])!r}, so accuracy says little; give the plan [task] "

@@ -46,7 +46,10 @@ class ArrayData(LocalData):
 
     def __init__(self, samples: Samples, reading: Reading) -> None:
         """Raises UserError for samples that cannot be used."""
+        if samples.calling is not None and samples.calling.is_tallied:
+            reading = replace(reading, request=replace(reading.request, targets="numbers"))
         super().__init__(reading)
+        self._decide_unit = samples.decide_unit
         name, seed, request = self.name, self.plan.seed, reading.request
         if samples.text and self.plan.class_names is not None:
             raise UserError(
@@ -132,6 +135,9 @@ class ArrayData(LocalData):
         train_y, test_y = (
             scaled_target(y, self.targets, encoding, self.name) for y in (data.train_y, data.test_y)
         )
+        if self._decide_unit is not None and encoding is not None:
+            calling = self._decide_unit(encoding.target, is_private=self.plan.has_noise)
+            data = replace(data, calling=calling)
         return replace(data, train_y=train_y, test_y=test_y)
 
 
@@ -152,7 +158,9 @@ def _compared(
     its share."""
     request = reading.request
     is_dealt = reading.dealt or "shard" in request.options
-    is_large = any((rows := unread(x)) and rows.is_streamed for x, _ in parts)
+    is_large = any(
+        (rows := unread(x)) and rows.is_streamed and not rows.source.makes_batches for x, _ in parts
+    )
     is_known = request.text.partition(":")[0] in DATA_SETS
     if is_known or (is_dealt and (is_large or "version" in request.options)):
         return parts, Content()
@@ -160,7 +168,8 @@ def _compared(
         parts = [(np.asanyarray(x) if _is_small(x) else _spooled(x), y) for x, y in parts]
     label = np.concatenate([y.reshape(len(y), -1)[:, 0] for _, y in parts])
     label = mixed(label.astype(np.float64).view(np.uint64))
-    is_random = any((rows := unread(x)) and rows.source.draws for x, _ in parts)
+    sources = [rows.source for x, _ in parts if (rows := unread(x))]
+    is_random = any(source.draws or source.makes_batches for source in sources)
     if is_random or request.pretrained or math.prod(parts[0][0].shape[1:]) > _NARROW:
         return parts, by_keys(np.concatenate([hashes(x) for x, _ in parts]), label)
     flat = np.concatenate([np.asarray(x).reshape(len(x), -1) for x, _ in parts]).T
@@ -248,6 +257,8 @@ def _parted(samples: Samples, reading: Reading, share: float | None) -> Dataset:
         drawn=samples.test is None,
         base=samples.base,
         fields=samples.fields,
+        calling=samples.calling,
+        batch_size=samples.batch_size,
         train_unit=units[0],
         test_unit=units[1],
     )
@@ -283,6 +294,7 @@ def _checked(
     if x.size == 0 or x.ndim < 2:
         raise UserError(f"{what}: inputs of shape {x.shape} hold no samples with features")
     several = y.ndim == 2 and (targets == "numbers" or (targets == "number" and y.shape[1] == 1))
+    several = several or (y.ndim > 2 and targets == "numbers")
     if y.shape[: 1 if several else None] != (len(x),):
         raise UserError(f"{what}: {len(x)} inputs, but labels of shape {y.shape}")
     if x.dtype.kind not in "biuf":
@@ -296,7 +308,7 @@ def _checked(
     if targets != "classes":
         if y.dtype.kind not in "biuf" or not (np.abs(y) <= np.finfo(np.float32).max).all():
             raise UserError(f"{what}: labels must be finite numbers")
-        return x, y.reshape(len(x), -1).astype(np.float64)
+        return x, y.astype(np.float32) if y.ndim > 2 else y.reshape(len(x), -1).astype(np.float64)
     if y.dtype.kind not in "iu" or int(y.min()) < 0 or int(y.max()) >= MAX_CLASSES:
         raise UserError(f"{what}: labels must be whole numbers from 0 to {MAX_CLASSES - 1}")
     return x, y.astype(np.int64)

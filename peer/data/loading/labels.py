@@ -28,7 +28,7 @@ from peer.data.tables.cells import canonical, first_padded, is_missing, is_numer
 from peer.data.tables.table import Column, Table
 from peer.errors import UserError
 from peer.plan import Plan
-from peer.plan.catalog import CUSTOM
+from peer.plan.catalog import CUSTOM, HUB
 from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
 
 MANY_CLASSES = 20
@@ -304,7 +304,7 @@ def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> 
     return tuple(names)
 
 
-def infer_task(data: Sources | str, roles: TablePlan) -> tuple[str, str]:
+def infer_task(data: Sources | str, roles: TablePlan, device: str = "cpu") -> tuple[str, str]:
     """Return classification or regression for sources or a spec, and the reason in words.
 
     Commands without a plan file use it. [choice] Numbers are a quantity if some are fractions, or
@@ -320,9 +320,11 @@ def infer_task(data: Sources | str, roles: TablePlan) -> tuple[str, str]:
     _, request = reader_of(sources)
     request = replace(request, roles=roles.model_copy(update={"text": ()}), targets="number")
     read = read_object if spec.startswith(HELD) else read_tables
-    found = read(replace(request, model=CUSTOM), quiet=True)
+    is_own = sources.model is not None and not str(sources.texts.model).startswith(HUB)
+    request = replace(request, model=CUSTOM, as_written=is_own, infers_task=True, device=device)
+    found = read(request, quiet=True)
     if isinstance(found, Samples):
-        return _task_of_samples(found.train[1])
+        return found.task or _task_of_samples(found.train[1])
     return task_of_labels([column_of(table, found.roles.labels[0]) for table in found.tables])
 
 

@@ -14,7 +14,8 @@ testing where the data have no test set of their own (0.2 if not given). `standa
 and scales every feature, by one encoding for the whole federation. FILES are paths
 and patterns (`site/*.csv`), COLUMNS names, with `|` between them; see `spec`. `version=1` reads
 the data as release f270cb2 did; it and `version=2` (5db6c07) deal class-balanced test samples.
-They and `version=3` (4d309dc) split without regard to subjects, copies and time.
+They and `version=3` (4d309dc) split without regard to subjects, copies and time. All of them and
+`version=4` (a03253c9) convert arrays and loaders for a user's module as for a built-in one.
 """
 
 from __future__ import annotations
@@ -34,8 +35,10 @@ from peer.data.loading.local_data import LocalData, Reading
 from peer.data.loading.table_data import TableData
 from peer.data.pretrained.base import Base, uses_base
 from peer.data.pretrained.items import ArrayImages
+from peer.data.sources.arrays import npz_parts, read_npz
+from peer.data.sources.functions import for_own_module
 from peer.data.sources.registry import parse_spec
-from peer.data.sources.spec import flag, fraction, shard
+from peer.data.sources.spec import Request, flag, fraction, shard
 from peer.data.sources.tables import Tables
 from peer.data.sources.version_1 import former_reader
 from peer.errors import UserError
@@ -92,8 +95,19 @@ def read_data(
     )  # fmt: skip
     if card is not None and card.data_version is not None:
         request = replace(request, options={**options, "version": str(card.data_version)})
-    if "version" in request.options:
+    if options.get("version") == "4":  # nothing but a module's own rules has come since
+        request = replace(request, options={k: v for k, v in options.items() if k != "version"})
+    elif "version" in request.options:
         read = former_reader(read, request)
+    elif has_own_module(plan, sources) and (card is None or card.calling is not None):
+        request = replace(
+            request,
+            as_written=True,
+            device=device,
+            calling=card.calling if card else None,
+            has_own_task=plan.task.kind == CUSTOM,
+        )
+        read = _read_npz_for_module if read is read_npz else read
     found, reading = read(request), Reading(spec, request, plan, dealt, index, card)
     check_draw(reading, found.roles if isinstance(found, Tables) else TablePlan())
     if request.pretrained:
@@ -103,6 +117,16 @@ def read_data(
     if (x := unread(found.train[0])) and x.ndim == 4:
         check_image_size(request.text, x.shape[1:], len(x), plan)
     return ArrayData(found, reading)
+
+
+def has_own_module(plan: Plan, sources: Sources) -> bool:
+    """Tell whether the model is a torch module of the user's."""
+    model = sources.texts.model
+    return plan.model == CUSTOM and model is not None and not uses_base(plan, model)
+
+
+def _read_npz_for_module(request: Request) -> Samples:
+    return for_own_module({"": npz_parts(request.argument)}, request)
 
 
 def _for_base(

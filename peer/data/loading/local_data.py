@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from peer import wording
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array, Dataset
 from peer.data.dataset.schema import Statistics
@@ -112,6 +113,9 @@ class LocalData(ABC):
             dataset = self._by_itself(f"under {key} no summary is made; {_IN_THE_PLAN}")
         if version := self.reading.request.options.get("version"):
             dataset = replace(dataset, data_version=int(version))
+        if self.reading.request.as_written and dataset.calling is None:
+            is_ours = bool(dataset.features) or self.name.partition(":")[0] in DATA_SETS
+            dataset = replace(dataset, calling=Calling(has_torch_eps=not is_ours))
         if not quiet:
             advise(dataset, self.reading.spec, self.plan, dealt=self.reading.dealt)
         return dataset

@@ -47,6 +47,8 @@ def from_result(result: Any, request: Request) -> Samples | Tables:
     path = request.argument
     given = result if isinstance(result, tuple | list) and len(result) == 2 else [result]
     if all(map(is_torch_data, given)):
+        if request.as_written:
+            return for_own_module({"": given}, request)
         from peer.data.sources.torch_data.reader import read_torch
 
         return read_torch(given, request)
@@ -71,7 +73,21 @@ def from_result(result: Any, request: Request) -> Samples | Tables:
             f"data: {path} returned {type(result).__name__}",
             "return a Dataset, a DataLoader, (x, y) or (x_train, y_train, x_test, y_test)",
         )
-    return from_arrays(as_arrays(result, path), path, request)
+    return from_users_arrays(as_arrays(result, path), request)
+
+
+def from_users_arrays(arrays: tuple[Array, ...], request: Request) -> Samples:
+    """Return the samples of (x, y) or (x_train, y_train, x_test, y_test). Raises UserError."""
+    if request.as_written:
+        return for_own_module({"": arrays}, request)
+    return from_arrays(arrays, request.argument, request)
+
+
+def for_own_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Samples:
+    """Return what `read_for_module` does. Only that needs torch, which is slow to import."""
+    from peer.data.sources.own_module.reader import read_for_module
+
+    return read_for_module(sites, request)
 
 
 def is_torch_data(given: Any) -> bool:

@@ -16,7 +16,14 @@ from peer.base.sources import is_object
 from peer.base.user_code import HELD, check_importable, user_code_errors
 from peer.data.dataset.dataset import Dataset, Samples, SampleSites
 from peer.data.sources.arrays import from_arrays
-from peer.data.sources.functions import as_arrays, called, from_result, is_named, is_torch_data
+from peer.data.sources.functions import (
+    as_arrays,
+    called,
+    for_own_module,
+    from_result,
+    is_named,
+    is_torch_data,
+)
 from peer.data.sources.spec import Request
 from peer.data.sources.tables import Tables, read_site_frames
 from peer.data.tables.reading import is_frame
@@ -118,7 +125,7 @@ def read_object(request: Request, *, quiet: bool = False) -> Samples | Tables:
     elif form is Form.LOADERS:
         from peer.data.sources.torch_data.reader import read_torch_sites
 
-        return read_torch_sites(parts, request)
+        return (for_own_module if request.as_written else read_torch_sites)(parts, request)
     else:
         return _arrays(parts, request)
     # A frame gives the result of its file. Only a user's model may count on the order of columns.
@@ -162,6 +169,8 @@ def _arrays(sites: Mapping[str, tuple[Any, ...]], request: Request) -> Samples:
                 raise UserError(
                     f"data[{printable(name)!r}] has {len(x)} inputs, and labels of shape {y.shape}"
                 )
+    if request.as_written:
+        return for_own_module(dict(zip(sites, arrays, strict=True)), request)
     if len({site[0].dtype == np.uint8 for site in arrays}) > 1:
         raise UserError("data: only some sites have bytes, which are scaled", "give one type")
     by_part = list(zip(*arrays, strict=True))

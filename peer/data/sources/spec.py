@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from peer.base.sources import Sources
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.classes import ClassPlan
 from peer.data.tables.rules import FORMS
 from peer.data.tables.table import Dialect
@@ -66,6 +67,14 @@ class Request:
     dealt: bool = False
     resumed: bool = False
     by_cell: bool = False
+    as_written: bool = field(default=False, kw_only=True)
+    """Whether a user's module decides how arrays and loaders are read, when tried on `device`."""
+    device: str = field(default="cpu", kw_only=True)
+    calling: Calling | None = field(default=None, kw_only=True)
+    """How the stored model calls that module."""
+    has_own_task: bool = field(default=False, kw_only=True)
+    infers_task: bool = field(default=False, kw_only=True)
+    """Whether the module's outputs are to tell the task, so that `targets` do not count."""
     codes: Mapping[str, Mapping[str, str]] | None = None
     sources: Sources = field(default_factory=Sources)
 

@@ -32,7 +32,7 @@ def former_reader(read: Reader, request: Request) -> Reader:
     if (version := request.options["version"]) in ("2", "3"):
         return read  # only the draws of samples differ
     if version != "1":
-        raise UserError(f"there is no version={version} of data", "leave it out, or write 1 to 3")
+        raise UserError(f"there is no version={version} of data", "leave it out, or write 1 to 4")
     if later := [key for key in request.options if key not in _OPTIONS]:
         raise UserError(f"{request.text}: data of version 1 take no option {later[0]!r}", _HINT)
     if request.targets != "classes" or request.encoding or request.classes.names:

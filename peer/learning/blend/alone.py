@@ -31,6 +31,7 @@ from peer.learning.learner import LocalState, local_state, restore
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices, validation
 from peer.learning.training.scoring import class_weights
+from peer.learning.training.tallied_tasks import mean_losses
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
 
@@ -55,6 +56,8 @@ MakeLearner = Callable[[Plan, PeerData], "TorchLearner | EstimatorLearner"]
 def residuals(plan: Plan, data: PeerData, scores: Array, labels: Array) -> Array:
     """Return the errors [m, k] of scores [m, k], whose squares sum to the Brier score or the
     squared error. Classes have the weights that they have in the training on `data`."""
+    if data.calling is not None and data.calling.is_tallied:
+        return np.asarray(np.sqrt(mean_losses(scores).clip(0))[:, None])
     if labels.dtype.kind == "f":
         return np.asarray(scores - labels[:, None])
     errors: Array = scores.copy()

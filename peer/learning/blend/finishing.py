@@ -49,6 +49,7 @@ from peer.learning.sums.common import Common, can_fit
 from peer.learning.sums.rows import Site
 from peer.learning.training.budget import spent_by
 from peer.learning.training.scoring import Scorer
+from peer.learning.training.tallied_tasks import Tallied, task_of_labels
 from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, output_count
 from peer.metrics.groups import Grouping, Place
 from peer.metrics.verdict import Verdict
@@ -91,6 +92,10 @@ class Finishing(Wrapper):
         make: MakeLearner,
         progress: Progress | None = None,
     ) -> None:
+        task = task_of_labels(task, data.calling)
+        if isinstance(task, Tallied) and plan.blends:  # tallies cannot be averaged
+            final = plan.final.model_copy(update={"single_network": True})
+            plan = plan.model_copy(update={"final": final})
         self.whole = whole
         self.progress = progress or Progress()
         self._plan = plan
@@ -380,12 +385,15 @@ class Finishing(Wrapper):
     def _keep(self, blend: Blend, federated: Network) -> Vector:
         """Make a blend the final model, and return the vector [e] of its heaviest network on the
         federation's inputs."""
-        parts: dict[str, Part] = {**blend.parts}
+        parts: dict[str, Part] = {
+            name: part.finished() if isinstance(part, Network) else part
+            for name, part in blend.parts.items()
+        }
         for name in sorted(parts, key=blend.weights.__getitem__, reverse=True):
             if isinstance(part := parts[name], Network) and not encoding_of(name, blend.own):
                 federated = part
                 parts[name] = None
-                restore(self.whole, part.local)
+                restore(self.whole, local_state(self.whole) | part.local)
                 break
         is_bare = (blend.least, blend.most, blend.margins, blend.groups) == (None,) * 4
         if [*parts.values()] != [None] or not is_bare:

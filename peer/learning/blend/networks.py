@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple, Self
 
 from peer.base.norms import model_norm
 from peer.data.dataset.dataset import Array
-from peer.learning.learner import LocalState, Manifest, Vector, local_state, restore
+from peer.learning.learner import STEP, LocalState, Manifest, Vector, local_state, restore
 from peer.plan import Plan
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Network(NamedTuple):
-    """A network's vector [e], and its integer tensors by name."""
+    """A network's vector [e], and by name its integer tensors and the state of its optimiser."""
 
     vector: Vector
     local: LocalState
@@ -25,9 +25,12 @@ class Network(NamedTuple):
     @classmethod
     def of(cls, tensors: LocalState, manifest: Manifest) -> Self:
         """Return the network of its `tensors`. Raises ValueError for those of another model."""
-        return cls(
-            manifest.flatten(tensors), {n: tensors[n] for n in manifest.local if n in tensors}
-        )
+        local = {n: own for n, own in tensors.items() if n in manifest.local or n.startswith(STEP)}
+        return cls(manifest.flatten(tensors), local)
+
+    def finished(self) -> Network:
+        """Return it without the state of its optimiser."""
+        return Network(self.vector, _without_step(self.local))
 
     def tensors(self, manifest: Manifest) -> LocalState:
         """Return its tensors by name."""
@@ -57,7 +60,9 @@ class Networks:
                 fitted = learner.fit(model, t)
                 norm = model_norm(fitted, learner.manifest.trainable)
                 model = fitted if norm <= plan.network.norm_limit else model
-            return self.current(model)
+            state = local_state(self.learner)
+            of_step = {name: own for name, own in state.items() if name.startswith(STEP)}
+            return Network(model, self._integers() | of_step)
 
     def outputs(self, network: Network, x: Array) -> Array:
         """Return a network's raw outputs [m, k] of inputs x [m, ...]."""
@@ -71,9 +76,13 @@ class Networks:
 
     @contextmanager
     def _as(self, network: Network) -> Iterator[None]:
-        before = self._integers()
-        restore(self.learner, network.local)
+        before = local_state(self.learner)
+        restore(self.learner, _without_step(before) | network.local)
         try:
             yield
         finally:
             restore(self.learner, before)
+
+
+def _without_step(state: LocalState) -> LocalState:
+    return {name: own for name, own in state.items() if not name.startswith(STEP)}

@@ -13,6 +13,7 @@ from torch import Tensor, nn
 from peer.base.rng import GLOBAL_RNG
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState
+from peer.learning.modules.calling import Caller, Given
 from peer.learning.modules.untouched import traceless
 
 _HELD: WeakValueDictionary[tuple[str, torch.device], Tensor] = WeakValueDictionary()
@@ -27,11 +28,11 @@ class FrozenTensors:
     without any.
     """
 
-    def __init__(self, module: nn.Module, blank: Tensor) -> None:
+    def __init__(self, module: nn.Module, blank: Given, caller: Caller) -> None:
         """Give them the memory of equal tensors of this process. `blank`: inputs [2, *shape]."""
         self._module = module
         with GLOBAL_RNG:  # peers of one process may have been given the same layer
-            self._tensors = _constant(module, blank)
+            self._tensors = _constant(module, blank, caller)
             digests = [_digest(name, tensor) for name, tensor in self._tensors.items()]
             self._held = [*map(_hold, self._tensors.values(), digests)]
         self._versions = {name: tensor._version for name, tensor in self._tensors.items()}
@@ -56,7 +57,7 @@ class FrozenTensors:
                 )
 
 
-def _constant(module: nn.Module, blank: Tensor) -> dict[str, Tensor]:
+def _constant(module: nn.Module, blank: Given, caller: Caller) -> dict[str, Tensor]:
     """Return the frozen tensors by name. The forward pass that finds them runs on copies."""
     parameters: dict[str, Tensor] = dict(module.named_parameters())
     idle = {n: p for n, p in parameters.items() if p.is_floating_point() and not p.requires_grad}
@@ -70,7 +71,7 @@ def _constant(module: nn.Module, blank: Tensor) -> dict[str, Tensor]:
             parameters[name].data = value + 1 if name in idle else value.clone()
         with traceless(module):
             with suppress(Exception):  # the trial says what is wrong with the model
-                module.train()(blank.clone())
+                caller(module.train(), blank.clone())
             now = dict(module.named_parameters())
             return {
                 name: tensor

@@ -7,11 +7,11 @@ from collections import deque
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import nn
 
 from peer.base.rng import GLOBAL_RNG
 from peer.base.user_code import user_code_errors
-from peer.learning.modules.calling import logits_of
+from peer.learning.modules.calling import Caller, Given
 from peer.learning.modules.untouched import traceless
 from peer.plan.catalog import HEAD, NORMALISATION
 
@@ -19,11 +19,11 @@ _NORM = re.compile("(Batch|Instance|Layer|Group|RMS)Norm")
 """By the names of classes: libraries of models bring their own, such as LlamaRMSNorm."""
 
 
-def layer_groups(module: nn.Module, blank: Tensor) -> dict[str, list[str]]:
+def layer_groups(module: nn.Module, blank: Given, caller: Caller) -> dict[str, list[str]]:
     """Return the names of each group's tensors, by its word. `blank`: inputs [2, *shape]."""
     names = [name for name, _ in (*module.named_parameters(), *module.named_buffers())]
     norms = {name for name, part in module.named_modules() if _normalises(part)}
-    head = _layer_of(_nearest_to_output(module, blank))
+    head = _layer_of(_nearest_to_output(module, blank, caller))
     return {
         HEAD: [n for n in names if _layer_of(n) == head or n.startswith(f"{head}.")],
         NORMALISATION: [name for name in names if _layer_of(name) in norms],
@@ -39,14 +39,14 @@ def _normalises(part: nn.Module) -> bool:
     return any(map(_NORM.search, kinds))
 
 
-def _nearest_to_output(module: nn.Module, blank: Tensor) -> str:
+def _nearest_to_output(module: nn.Module, blank: Given, caller: Caller) -> str:
     """Return the name of the trained parameter that the outputs depend on most directly.
 
     By autograd's graph: the order in which a module makes its layers need not be that of their use.
     """
     names = {id(tensor): name for name, tensor in module.named_parameters()}
     with GLOBAL_RNG, traceless(module), torch.enable_grad(), user_code_errors("the model failed"):
-        outputs = logits_of(module.eval()(blank.clone()))
+        outputs = caller(module.eval(), blank.clone())
     waiting, seen = deque[Any]([outputs.grad_fn]), set[Any]()
     while waiting:
         if (node := waiting.popleft()) is None or node in seen:

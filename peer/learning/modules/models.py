@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable
 
-import numpy as np
 import torch
 from torch import nn
 
-from peer.base.rng import GLOBAL_RNG, Purpose, generators_kept, integer_seed
-from peer.base.user_code import BARE, import_callable, takes, user_code_errors
-from peer.compute.architectures import MODELS, Factory, Shape
+from peer.compute.architectures import MODELS, Shape
+from peer.compute.factories import instantiate, load_factory
 from peer.data.dataset.schema import Statistics
 from peer.errors import UserError
 
@@ -59,42 +56,3 @@ def build_model(
     if name not in MODELS:
         raise UserError(f"there is no built-in model {name!r}", f"built in are {', '.join(MODELS)}")
     return instantiate(MODELS[name], shape, classes, seed)
-
-
-def seed_torch(number: int) -> None:
-    """Seed torch. Without a GPU, `torch.manual_seed` spends milliseconds on absent devices."""
-    has_gpu = torch.cuda.is_available() or torch.backends.mps.is_available()
-    (torch.manual_seed if has_gpu else torch.default_generator.manual_seed)(number)
-
-
-def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.Module:
-    """Call `factory` with the generators seeded for the initial weights; their state is kept.
-
-    [choice] Those of numpy and Python, too: factories that draw from them make the same model
-    everywhere.
-    Raises UserError when the factory fails or does not return a module.
-    """
-    with GLOBAL_RNG, torch.random.fork_rng(devices=[]):
-        number = integer_seed(seed, Purpose.INITIAL_WEIGHTS)
-        seed_torch(number)
-        hint = f"if it takes arguments, it gets the shape {shape} and {classes} outputs"
-        with generators_kept(), user_code_errors("the model factory failed", hint):
-            np.random.seed(number)
-            random.seed(number)
-            module = factory(shape, classes)
-    if not isinstance(module, nn.Module):
-        raise UserError(f"the model factory returned {type(module).__name__}, not an nn.Module")
-    return module
-
-
-def load_factory(path: str | Callable[..., nn.Module]) -> Factory:
-    """Return the factory of `Sources.model`, which is `module:function` or the callable itself.
-
-    Raises UserError when it cannot be had.
-    """
-    if callable(path):
-        return (lambda _shape, _outputs: path()) if takes(path, 0) else path
-    factory = import_callable(path.removesuffix(BARE), "model")
-    if path.endswith(BARE) or (takes(factory, 0) and not takes(factory, 2)):
-        return lambda _shape, _outputs: factory()
-    return factory

@@ -15,12 +15,14 @@ from torch import nn
 from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
+from peer.compute.seeding import seeded
+from peer.compute.surroundings import seed_torch
 from peer.errors import UserError
 from peer.learning.learner import Vector
-from peer.learning.modules.calling import logits_of
+from peer.learning.modules.calling import Caller, Given, first_tensor
 from peer.learning.modules.flat import IN_PLACE, FlatModule, Layout
-from peer.learning.modules.models import seed_torch
 from peer.learning.modules.untouched import kept_buffers, untouched
+from peer.learning.training.loader_inputs import LoaderInputs
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.privacy import UNTRAINABLE, PrivateSgd
 from peer.learning.training.schedule import batches
@@ -41,13 +43,15 @@ class ModelTrial:
     loss: Loss
     width: int
     private: PrivateSgd | None
+    caller: Caller
+    blank: Given
     at_once: int | None = None
     """The most inputs of a forward pass, where a batch is trained in parts."""
 
     def run(self, order: npt.NDArray[np.int64], others: Iterable[int]) -> None:
         """Try batches of the samples `order`, as `TorchLearner.try_step` says. The caller seeds
         torch, and restores weights and local state. Raises UserError."""
-        self._check_start()
+        self.check_start()
         sizes, device = self._batch_sizes(others), self.train[0].device
         with untouched(self.module):
             for size in sizes:
@@ -62,13 +66,19 @@ class ModelTrial:
         self.flat.restore(trained)
         self._check_kept(*outputs)
 
+    @property
+    def _fewest(self) -> int:
+        """A user's `collate_fn` may never have been given a single sample."""
+        return 2 if isinstance(self.train[0], LoaderInputs) else 1
+
     def _output_of_one(self) -> torch.Tensor:
         """Return the logits of one input in evaluation. Raises UserError."""
         self.module.eval()
         seed_torch(0)
         with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
-            output = logits_of(self.module(self.train[0][:1].clone()))
-        _check_logits(output, 1, self.width)
+            x = self.train[0][: self._fewest].clone()
+            output = self.caller(self.module, x)
+        _check_logits(output, len(x), self.width, self.caller)
         return output.clone()  # type: ignore[no-any-return]
 
     def _check_kept(self, output: torch.Tensor, again: torch.Tensor) -> None:
@@ -91,12 +101,12 @@ class ModelTrial:
         with GLOBAL_RNG, torch.random.fork_rng(devices=[]), untouched(self.module):
             seed_torch(integer_seed(self.plan.seed, Purpose.INITIAL_WEIGHTS))
             with torch.no_grad(), user_code_errors("the model failed in evaluation"):
-                module.eval()(self.train[0].new_zeros(2, *self.train[0].shape[1:]))
+                self.caller(module.eval(), self.blank.clone())
             outputs = []
             for each in (self.module, self.module, module):
                 seed_torch(0)
                 with torch.no_grad(), user_code_errors("the model failed in evaluation"):
-                    outputs.append(logits_of(each.eval()(self.train[0][:2].clone())))
+                    outputs.append(self.caller(each.eval(), self.train[0][:2].clone()))
         if _close(outputs[0], outputs[1]) and not _close(outputs[0], outputs[2]):
             raise UserError(
                 "the model factory makes another model every time: it computes other outputs",
@@ -120,7 +130,8 @@ class ModelTrial:
 
     def _try_batch(self, batch: torch.Tensor) -> None:
         """Train on one batch, without a change of the weights."""
-        x, y = self.train[0][batch], self.train[1][batch]
+        x = self.train[0][batch]
+        y = self.train[1][batch][: len(x)]
         private, before = self.private, self.flat.layout()
         what, hint = "the model cannot be trained", ""
         if private is not None:
@@ -131,8 +142,8 @@ class ModelTrial:
             private.clear()
         self.module.train()
         with user_code_errors(what, hint):
-            logits = logits_of(self.module(x.clone()))
-        _check_logits(logits, len(y), self.width, " in training")
+            logits = self.caller(self.module, x.clone())
+        _check_logits(logits, len(y), self.width, self.caller, " in training")
         if not logits.requires_grad:
             raise UserError(
                 "the output of the model has no gradient: it would learn nothing",
@@ -148,7 +159,7 @@ class ModelTrial:
         with user_code_errors(what, hint):
             loss = self.loss(logits, y, "mean" if private is None else "sum")
             if not math.isfinite(float(loss.detach())):
-                raise not_finite("the loss of the first batch", x)
+                raise not_finite("the loss of the first batch", first_tensor(x))
             loss.backward()  # type: ignore[no-untyped-call]
         self.flat.gather()
         self._check_layout(before)
@@ -157,9 +168,9 @@ class ModelTrial:
             with user_code_errors(what, hint):
                 private.check_gradients(x, y)
         else:
-            self._check_gradients(x)
+            self._check_gradients(first_tensor(x))
 
-    def _check_start(self) -> None:
+    def check_start(self) -> None:
         """Raise UserError when the module starts with values that are not finite."""
         arrays = self.flat.manifest.unflatten(self.initial)
         for entry in self.flat.manifest.entries:
@@ -232,15 +243,13 @@ class ModelTrial:
 
 
 class Conduct(NamedTuple):
-    """Whether a module alters its inputs or its buffers in evaluation, and whether it returns more
-    than its logits."""
+    """Whether a module alters its inputs or its buffers in evaluation."""
 
     alters_inputs: bool
     alters_state: bool
-    wraps_logits: bool
 
 
-def check_output(module: nn.Module, x: torch.Tensor, width: int, seed: int) -> Conduct:
+def check_output(module: nn.Module, x: Given, width: int, seed: int, caller: Caller) -> Conduct:
     """Run two inputs through; this also creates the parameters of torch's lazy layers.
 
     The buffers that there are stay as they were. Raises UserError unless the outputs are [2,
@@ -248,18 +257,22 @@ def check_output(module: nn.Module, x: torch.Tensor, width: int, seed: int) -> C
     """
     module.eval()
     put_back = kept_buffers(module)
-    shape = tuple(x.shape[1:])
-    version = x._version
-    with GLOBAL_RNG, torch.random.fork_rng(devices=[]), torch.no_grad():
-        seed_torch(integer_seed(seed, Purpose.INITIAL_WEIGHTS))
-        with user_code_errors(f"the model cannot take inputs of shape {shape}"):
-            output = module(x)
-    _check_logits(logits_of(output), 2, width)
-    return Conduct(x._version != version, put_back(), not isinstance(output, torch.Tensor))
+    first = first_tensor(x)
+    version = first._version
+    with (
+        seeded(integer_seed(seed, Purpose.INITIAL_WEIGHTS)),
+        torch.no_grad(),
+        user_code_errors(f"the model cannot take inputs of shape {tuple(first.shape[1:])}"),
+    ):
+        output = caller(module, x)
+    _check_logits(output, len(x), width, caller)
+    return Conduct(first._version != version, put_back())
 
 
-def _check_logits(output: Any, inputs: int, width: int, when: str = "") -> None:
+def _check_logits(output: Any, inputs: int, width: int, caller: Caller, when: str = "") -> None:
     """Raise UserError unless `output` are the logits of so many inputs."""
+    if caller.calling.label_kind != "single":  # its outputs may have any shape
+        return
     is_tensor = isinstance(output, torch.Tensor)
     given = (is_tensor and tuple(output.shape)) or type(output).__name__
     wanted = (inputs, width)

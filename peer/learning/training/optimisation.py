@@ -9,7 +9,8 @@ from typing import Literal, Protocol
 import torch
 from torch import Tensor, nn
 
-from peer.learning.training.schedule import ADAM_BETA2, ADAM_EPS
+from peer.learning.training.schedule import ADAM_BETA2, adam_eps
+from peer.learning.training.tallied_tasks import Tallied
 from peer.learning.training.tasks import (
     CLASSIFICATION,
     HUBER,
@@ -35,9 +36,11 @@ class Loss:
         if self.task is CLASSIFICATION and self.weights is None:
             # The fused reduction rounds differently, and stored runs repeat bit for bit.
             return nn.functional.cross_entropy(outputs, labels, reduction=reduction)
+        if isinstance(self.task, Tallied) and reduction == "mean":  # of all values, as in torch
+            return outputs[:, 0].sum() / outputs[:, 1].sum().clamp(min=1)
         each = self.task.loss(outputs, labels)
         if self.weights is not None:
-            each = each * self.weights[labels]
+            each = each * (self.weights[labels] if labels.ndim == 1 else labels @ self.weights)
         if reduction == "mean" and self.task is NEXT_TOKEN:
             return each.sum() / loss_units(self.task, labels)
         return each.mean() if reduction == "mean" else each.sum()
@@ -141,7 +144,7 @@ class AdamW:
     def __init__(self, flat: Weights, plan: Plan, lr: float) -> None:
         self._flat, self._plan, self._lr = flat, plan, lr
         self._mean, self._square = torch.zeros_like(flat.trained), torch.zeros_like(flat.trained)
-        self._eps = flat.trained.new_tensor(ADAM_EPS)
+        self._eps = flat.trained.new_tensor(adam_eps(plan))
         self._steps = 0
 
     def keep(self, count: int) -> None:

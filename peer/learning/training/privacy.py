@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -23,7 +24,7 @@ from torch import nn
 
 from peer.base.user_code import user_code_errors
 from peer.errors import UserError
-from peer.learning.modules.calling import logits_of
+from peer.learning.modules.calling import PLAIN, Caller, Given, first_tensor
 from peer.learning.training.budget import Budget
 from peer.learning.training.optimisation import Loss
 from peer.learning.training.secret_draws import Uniform, normal, repeatable_uniform, system_uniform
@@ -59,7 +60,14 @@ class PrivateSgd:
     """
 
     def __init__(
-        self, module: nn.Module, plan: Plan, index: int, samples: int, loss: Loss | None = None
+        self,
+        module: nn.Module,
+        plan: Plan,
+        index: int,
+        samples: int,
+        loss: Loss | None = None,
+        *,
+        caller: Caller = PLAIN,
     ) -> None:
         from opacus import GradSampleModule
         from opacus.validators import ModuleValidator
@@ -74,6 +82,7 @@ class PrivateSgd:
                 reason = reason.replace("We do not support", "Opacus does not support")
                 raise UserError(f"{UNTRAINABLE[0]}: {reason}", _hint(reason))
             self._module = GradSampleModule(module, loss_reduction="sum")
+        self._call = partial(caller, module)  # Opacus watches it through hooks
         self._trained = [p for p in module.parameters() if p.requires_grad]
         self._plan, self._index, self._samples = plan, index, samples
         self._loss = loss or Loss()
@@ -97,9 +106,16 @@ class PrivateSgd:
         (sum_i g_i min(1, C / ||g_i||) + sigma C N(0, I)) / (q N): what it is divided by is the mean
         size of a batch, since its own would tell of the data.
         """
+        return self.gradient_of([(x, y)])
+
+    def gradient_of(self, parts: Iterable[tuple[Given, torch.Tensor]]) -> torch.Tensor:
+        """Return the `gradient` of one batch that comes in any number of parts."""
         privacy = self._plan.privacy
         assert privacy.noise is not None
-        total = self._clipped_sum(x, y)
+        total = self._trained[0].new_zeros(sum(p.numel() for p in self._trained))
+        for x, y in parts:
+            if len(y):
+                total += self._clipped_sum(x, y)
         noise = standard_normal(self._uniform, len(total)).to(total.device)
         total.add_(noise, alpha=privacy.noise * privacy.clip)
         return total.div_(self._sampling.rate * self._samples)
@@ -108,7 +124,7 @@ class PrivateSgd:
         """Forget the gradients of the batch before."""
         self._module.zero_grad(set_to_none=True)
 
-    def check_gradients(self, x: torch.Tensor, y: torch.Tensor) -> None:
+    def check_gradients(self, x: Given, y: torch.Tensor) -> None:
         """After a backward pass of the sum of losses of x [m, *shape] and y [m]: raise UserError
         unless the gradients by sample add up to the plain one, and depend on their sample alone.
 
@@ -122,7 +138,7 @@ class PrivateSgd:
             plain = torch.zeros_like(p) if p.grad is None else p.grad
             parts = _by_sample(p, len(y))
             if not bool(torch.isfinite(parts).all()):
-                raise not_finite(f"the gradient of {name} in the first batch", x)
+                raise not_finite(f"the gradient of {name} in the first batch", first_tensor(x))
             if not _alike(parts.sum(dim=0), plain.flatten()):
                 raise UserError(
                     f"{UNTRAINABLE[0]}: the gradients of {name} by sample do not add up",
@@ -130,9 +146,9 @@ class PrivateSgd:
                 )
             first.append(parts[0].clone())
         self.clear()
-        before = _generator_state(x.device)
-        loss = self._loss(logits_of(self._module(x[:1])), y[:1], reduction="sum")
-        drawn = not torch.equal(before, _generator_state(x.device))
+        before = _generator_state(y.device)
+        loss = self._loss(self._call(x[:1]), y[:1], reduction="sum")
+        drawn = not torch.equal(before, _generator_state(y.device))
         loss.backward()  # type: ignore[no-untyped-call]
         alone = torch.cat([_by_sample(p, 1)[0] for p in self._trained])
         self.clear()
@@ -142,12 +158,9 @@ class PrivateSgd:
                 "GroupNorm or LayerNorm do what BatchNorm does, sample by sample",
             )
 
-    def _clipped_sum(self, x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
-        if not len(y):
-            size = sum(p.numel() for p in self._trained)
-            return torch.zeros(size, device=x.device)
+    def _clipped_sum(self, x: Given, y: torch.Tensor) -> torch.Tensor:
         self.clear()
-        loss = self._loss(logits_of(self._module(x)), y, reduction="sum")
+        loss = self._loss(self._call(x), y, reduction="sum")
         loss.backward()  # type: ignore[no-untyped-call]
         parts = [_by_sample(p, len(y)) for p in self._trained]
         self.clear()

@@ -14,6 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from peer.base.rng import Purpose, generator, integer_seed
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import UNTIED, PeerData, Ties
 from peer.data.dataset.splits import mixed
@@ -27,6 +28,20 @@ ADAM_BETA2 = 0.999
 ADAM_EPS = 1e-3
 """[choice] Far above torch's 1e-8. An optimiser that is fresh every round would otherwise move
 every weight by the whole learning rate in its first step, however small the gradient."""
+TORCH_EPS = 1e-8
+
+
+def adam_eps(plan: Plan) -> float:
+    """Return the eps of a plan's AdamW."""
+    return plan.training.eps or ADAM_EPS
+
+
+def with_eps(plan: Plan, calling: Calling | None) -> Plan:
+    """Return the plan by which a user's module is trained. Its gradients may be of any size, as
+    those of a mean of embeddings are, and `ADAM_EPS` would stop the small ones."""
+    if calling is None or not calling.has_torch_eps or plan.training.eps is not None:
+        return plan
+    return plan.model_copy(update={"training": plan.training.model_copy(update={"eps": TORCH_EPS})})
 
 
 def learning_rate(plan: Plan, t: int) -> float:
@@ -56,7 +71,7 @@ def damping(plan: Plan, x: npt.NDArray[Any]) -> float:
 
 def damping_of(plan: Plan, data: PeerData) -> float:
     """Return the `damping` of a peer's data: of vectors only, and of the first rows if unread."""
-    if data.coded or len(data.shape) != 1:
+    if data.coded or len(data.shape) != 1 or plan.task.kind != "regression":
         return 1.0
     x = data.train_x
     return damping(plan, np.asarray(x[:_FIRST_ROWS] if unread(x) else x))
@@ -93,6 +108,13 @@ def epoch_orders(
     for done in range(0, total, each):
         order = rng.permutation(samples)
         yield order[trained[order]][: min(each, total - done)]
+
+
+def trained_rows(plan: Plan, index: int, t: int, samples: int, ties: Ties = UNTIED) -> Indices:
+    """Return the samples, in their order, of which `epoch_orders` draws those of round t."""
+    rows = np.setdiff1d(np.arange(samples), held_out(plan, index, samples, ties))
+    is_validated = t <= plan.validated_until
+    return np.setdiff1d(rows, validation(plan, index, samples, ties)) if is_validated else rows
 
 
 def samples_per_round(plan: Plan, samples: int) -> int:

@@ -14,6 +14,7 @@ from peer.base.user_code import user_code_errors
 from peer.data.dataset.partition import PeerData
 from peer.errors import UserError
 from peer.learning.learner import Scores, own_figures
+from peer.learning.training.tallied_tasks import Tallied
 from peer.learning.training.tasks import (
     CLASSIFICATION,
     Array,
@@ -73,6 +74,8 @@ class Scorer:
         if not np.isfinite(reduced).all() and self.plan.task.kind == "custom":
             return Scores(None, loss)  # a model that diverged is no fault of the user's metrics
         named = self.metrics(labels, reduced)
+        if isinstance(self.task, Tallied):  # a metric of one's own needs single predictions
+            return Scores(named.pop("accuracy", None), loss, (), named)
         own = own_figures(unscaled(labels, self.target), self.predict(reduced))
         return Scores(named.pop("accuracy", None), loss, own, named)
 

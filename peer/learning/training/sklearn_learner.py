@@ -19,7 +19,7 @@ from peer.errors import UserError
 from peer.learning.learner import UNTESTED, Entry, Manifest, Scores, Vector
 from peer.learning.training.schedule import (
     ADAM_BETA2,
-    ADAM_EPS,
+    adam_eps,
     batches,
     damping,
     epoch_orders,
@@ -297,7 +297,7 @@ class EstimatorLearner:
             beta_1=training.momentum,
             beta_2=ADAM_BETA2,
             # scikit-learn adds it before the bias correction: this equals torch's first step.
-            epsilon=ADAM_EPS * math.sqrt(1 - ADAM_BETA2),
+            epsilon=adam_eps(self._plan) * math.sqrt(1 - ADAM_BETA2),
             alpha=penalty * self._batch,  # scikit-learn divides it by the batch
             batch_size=self._batch,
             learning_rate_init=learning_rate(self._plan, t) * self._damping,

@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 from peer.data.dataset.dataset import Array
 from peer.learning.training.optimisation import Loss
-from peer.learning.training.schedule import ADAM_BETA2, ADAM_EPS, Indices
+from peer.learning.training.schedule import ADAM_BETA2, Indices, adam_eps
 from peer.learning.training.tasks import HUBER, REGRESSION
 from peer.plan import Plan
 
@@ -33,6 +33,7 @@ class SmallMlp:
         self, module: nn.Module, model: Array, plan: Plan, loss: Loss, prior: Tensor | None
     ) -> None:
         self._training = plan.training
+        self._eps = adam_eps(plan)
         self._loss = loss
         self._prior = np.float32(0) if prior is None else prior.numpy()
         shapes = [parameter.shape for parameter in module.parameters()]
@@ -74,7 +75,7 @@ class SmallMlp:
                 of_mean = (1 - beta1) / (1 - beta1**step)
                 of_root = math.sqrt((1 - ADAM_BETA2) / (1 - ADAM_BETA2**step))
                 change = np.sqrt(square, out=gradient)
-                change += ADAM_EPS / of_root
+                change += self._eps / of_root
                 np.divide(mean, change, out=change)
                 change *= lr * of_mean / of_root
                 self._weights *= 1 - lr * self._training.weight_decay

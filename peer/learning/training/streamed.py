@@ -5,7 +5,9 @@ from __future__ import annotations
 import torch
 from torch import Tensor
 
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.lazy_rows import Array, LazyRows, unread
+from peer.learning.training.loader_inputs import LoaderInputs
 
 
 class Streamed:
@@ -31,14 +33,14 @@ class Streamed:
         """Return some rows, unread."""
         return Streamed(self._rows[chosen.numpy(force=True)], self.device)
 
-    def new_zeros(self, *shape: int) -> Tensor:
-        """Return zeros of the inputs' type and device."""
-        return torch.zeros(shape, device=self.device)
+
+Inputs = Tensor | Streamed | LoaderInputs
 
 
-Inputs = Tensor | Streamed
-
-
-def on_device(x: Array, device: torch.device) -> Inputs:
+def on_device(x: Array, device: torch.device, calling: Calling) -> Inputs:
     """Return inputs [m, *shape] as a learner holds them."""
-    return Streamed(rows, device) if (rows := unread(x)) else torch.from_numpy(x).to(device)
+    if (rows := unread(x)) is None:
+        return torch.from_numpy(x).to(device)
+    return (
+        LoaderInputs(rows, calling, device) if rows.source.makes_batches else Streamed(rows, device)
+    )

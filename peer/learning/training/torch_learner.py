@@ -1,4 +1,4 @@
-"""Local training of one torch module by momentum SGD or AdamW.
+"""Local training of one torch module by momentum SGD, by AdamW, or by a step of the user's.
 
 The module's parameters are views of one flat tensor, so a model enters and leaves in one copy and
 an optimiser step is a few operations, however many layers there are.
@@ -10,27 +10,36 @@ import copy
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, Self
+from functools import partial
+from typing import Any, Literal, Self
 
 import numpy as np
 import numpy.typing as npt
 import torch
 from torch import nn
+from torch.nn.parameter import is_lazy
 
+from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
+from peer.compute.seeding import seeded
+from peer.compute.steps import has_training_step
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
-from peer.learning.learner import UNTESTED, LocalState, Manifest, Scores, Vector
-from peer.learning.modules.calling import InParts, Logits, logits_of
+from peer.data.sources.own_module.batches import has_forward
+from peer.learning.learner import STEP, UNTESTED, LocalState, Manifest, Scores, Vector
+from peer.learning.modules.calling import Caller, Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatModule, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
-from peer.learning.modules.untouched import untouched
+from peer.learning.modules.untouched import traceless, untouched
 from peer.learning.task_check import check_metric
 from peer.learning.training.budget import Budget
+from peer.learning.training.feed import STEPS, Feed
+from peer.learning.training.loader_inputs import LoaderInputs
 from peer.learning.training.model_checks import (
     ModelTrial,
     check_batch,
@@ -38,27 +47,28 @@ from peer.learning.training.model_checks import (
     fewest_in_batch,
 )
 from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
+from peer.learning.training.own_step.lightning import lightning_step
+from peer.learning.training.own_step.step import OwnStep, check_plan_for_step
 from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.privacy import PrivateSgd, Sampling
 from peer.learning.training.schedule import (
-    batches,
     damping_of,
     epoch_orders,
     judging,
     learning_rate,
     loss_sample,
+    with_eps,
 )
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
-from peer.learning.training.streamed import Inputs, Streamed, on_device
-from peer.learning.training.tasks import Task, loss_units, output_count, task_for
+from peer.learning.training.streamed import Inputs, on_device
+from peer.learning.training.tallied_tasks import Tallied, check_plan_for_arrays, task_of_labels
+from peer.learning.training.tasks import CLASSIFICATION, Task, loss_units, output_count, task_for
 from peer.plan import Plan
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
 """Samples, and their values, of a forward pass when nothing is trained: they bound the memory of
 activations."""
-_STEPS = 1 << 24
-"""More than the steps of any round."""
 
 
 class TorchLearner:
@@ -89,14 +99,28 @@ class TorchLearner:
         """
         self._device = find_device(device)
         self._module = to_device(module, self._device)
-        self._plan = plan
-        self._step = step
+        self._calling = data.calling
+        self._plan = with_eps(plan, data.calling)
         self._index = index
         self._ties = data.ties
         self._damping = damping_of(plan, data)
         self._at_once = module.at_once if isinstance(module, InParts) else None
         self._chunk = self._at_once or max(1, min(_CHUNK, _CHUNK_VALUES // math.prod(data.shape)))
-        task = task or task_for(plan)
+        task = task_of_labels(task or task_for(plan), data.calling)
+        calling = data.calling or Calling()
+        is_lightning = data.calling is not None and has_training_step(module)
+        has_step = step is not None or is_lightning
+        if has_step:
+            check_plan_for_step(plan)
+        if calling.is_tallied:
+            check_plan_for_arrays(plan)
+        self.caller = Caller(
+            calling,
+            data.fields,
+            data.target,
+            is_of_two_classes=task is CLASSIFICATION and data.classes == 2,
+            task=task if isinstance(task, Tallied) else None,
+        )
         self._width = output_count(task, data.classes)
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
         weights = class_weights(plan, data)
@@ -104,27 +128,49 @@ class TorchLearner:
             task, None if weights is None else torch.tensor(weights, device=self._device)
         )
         self._prior: torch.Tensor | None = None
-        if plan.prior:
+        # A method's own prior acts inside our loss, and so only where that is what trains.
+        has_own_loss = has_step or (calling.returns_loss and not plan.training.prior)
+        if plan.prior and not (has_own_loss or calling.is_tallied):
             shift = log_prior(data.train_y, data.classes, weights)
             self._prior = torch.from_numpy(shift).to(self._device)
         self._train = self._tensors(data.train_x, data.train_y)
-        self._alters_inputs, self._alters_state, self._wraps_logits = check_output(
-            self._module, self._train[0].new_zeros(2, *data.shape), self._width, plan.seed
-        )
+        x = self._train[0]
+        self._blank: Given = torch.zeros(2, *data.shape, dtype=x.dtype, device=self._device)
+        if calling.inputs:
+            self._blank = x[torch.tensor([0, len(x) - 1], device=self._device)]
+        self._alters_inputs = self._alters_state = True
+        # A user's module gets made-up inputs only where its lazy layers need some.
+        if not (data.is_blank and calling.inputs) or any(map(is_lazy, module.parameters())):
+            self._alters_inputs, self._alters_state = check_output(
+                self._module, self._blank.clone(), self._width, plan.seed, self.caller
+            )
         self._test = self._tensors(data.test_x, data.test_y)
         self._fewest = fewest_in_batch(self._module)
         check_batch(plan, self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
-        self._blank = self._train[0].new_zeros(2, *data.shape)
-        self._bind(FrozenTensors(self._module, self._blank))
+        self._bind(FrozenTensors(self._module, self._blank, self.caller))
+        self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
+        self._step = self._own_step(step) if has_step else None
         # The round of the last `fit`, and the local state that it began with.
         self._began: tuple[int, LocalState] | None = None
         self._private: PrivateSgd | None = None
         if plan.privacy.enabled:
             self._budget = budget or Budget(plan.privacy)
             self._budget.check(*Sampling.of(plan, self.samples))
-            self._private = PrivateSgd(self._module, plan, index, self.samples, self._loss)
+            self._private = PrivateSgd(
+                self._module, plan, index, self.samples, self._loss, caller=self.caller
+            )
+
+    def _own_step(self, step: Callable[..., object] | None) -> OwnStep:
+        """Return what trains by the user's `step`, or without one by the module's own methods."""
+        plan = self._plan
+        if step is None:
+            rounds = (plan.rounds if plan.rolls else plan.last) + plan.training.fine_tune
+            step = partial(lightning_step, rounds=rounds, longest=self._feed.most_batches(plan))
+        calling = self.caller.calling
+        compares = calling.converts_for_step and calling.label_kind != "loss"
+        return OwnStep(self._module, step, compares_inputs=compares)
 
     def _bind(self, frozen: FrozenTensors | None) -> None:
         self._frozen = frozen
@@ -147,9 +193,30 @@ class TorchLearner:
         """Return the values of the frozen tensors by name; nobody may change them."""
         return {} if self._frozen is None else self._frozen.arrays()
 
+    def is_called_plainly(self) -> bool:
+        """Tell whether the module maps one tensor of inputs to the task's outputs, with nothing
+        between them."""
+        caller = self.caller
+        is_adapted = caller.calling.unit != "standardised" or caller.calling.is_tallied
+        is_adapted = is_adapted or bool(caller.fields) or not has_forward(self._module)
+        if self._at_once is not None:  # an adapter is ours, and costly to try
+            return True
+        if is_adapted or not isinstance(self._blank, torch.Tensor):
+            return False
+        with GLOBAL_RNG, traceless(self._module), torch.no_grad():
+            output = self._module.eval()(self._blank.clone())
+        return isinstance(output, torch.Tensor) and output.shape == (2, self._width)
+
+    def tied_names(self) -> dict[str, str]:
+        """Return the further names that `state_dict` has for some tensors, with their first."""
+        first: dict[int, str] = {}
+        tensors = self._module.state_dict(keep_vars=True)
+        found = {name: first.setdefault(id(tensor), name) for name, tensor in tensors.items()}
+        return {name: own for name, own in found.items() if name != own}
+
     def groups(self) -> dict[str, list[str]]:
         """Return the tensors that each word of training.personal stands for."""
-        return layer_groups(self._module, self._blank)
+        return layer_groups(self._module, self._blank, self.caller)
 
     @property
     def manifest(self) -> Manifest:
@@ -181,7 +248,8 @@ class TorchLearner:
     def following(self, plan: Plan) -> Self:
         """Return a learner of the same module and data that trains by another plan's schedule."""
         other = copy.copy(self)
-        other._plan, other._began = plan, None
+        other._plan = with_eps(plan, self._calling)
+        other._began = None
         return other
 
     def fit_near(self, model: Vector, anchor: Vector, t: int) -> Vector:
@@ -193,6 +261,8 @@ class TorchLearner:
         if self._private is not None and not self._private.begin(t, self._budget):
             return model.copy()
         self._begin(t)
+        if self._step is not None:
+            return self._fit_by_step(self._step, model, t)
         lr = learning_rate(self._plan, t) * self._damping
         x, y = self._train
         is_plain = self._written_out and anchor is None
@@ -207,26 +277,38 @@ class TorchLearner:
         self._module.train()
         optimiser = OPTIMISERS[self._plan.training.optimiser](self._flat, self._plan, lr)
         with self._seeded(t), self._flat.momentum():
-            add: Callable[[torch.Tensor, torch.Tensor], None] = self._add_gradient
-            if self._written_out:
-                add = MlpGradient(self._module, self._loss, self._prior)
-            for draw, batch in enumerate(self._batches(t), t * _STEPS):
-                rows = torch.from_numpy(batch).to(self._device)
+            written_out = self._written_out and MlpGradient(self._module, self._loss, self._prior)
+            for draw, rows in enumerate(self._batches(t), t * STEPS):
+                parts = self._feed.parts(rows, draw, is_private=self._private is not None)
                 optimiser.prepare()
-                add(
-                    x.read(rows, draw) if isinstance(x, Streamed) else _rows(x, rows),
-                    _rows(y, rows),
-                )
+                if written_out:
+                    written_out(first_tensor(parts[0][0]), parts[0][1])
+                else:
+                    self._add_gradient(parts)
                 optimiser.step(anchor)
+        return self._trained()
+
+    def _fit_by_step(self, step: OwnStep, model: Vector, t: int) -> Vector:
+        self._flat.load(model)
+        before = step.state
+        with self._seeded(t):
+            step.run(self._feed.for_step(self._plan, t), t)
+        self._flat.gather()
+        trained = self._trained()
+        if not np.isfinite(trained).all():  # the peer goes back, and so must its optimiser
+            step.state = before
+        return trained
+
+    def _trained(self) -> Vector:
         if self._frozen is not None:
             self._frozen.check()
         return self._flat.vector()
 
     def local_state(self) -> LocalState:
-        """Return a copy of the module's tensors that are no part of the vector, and of the
-        personal prior, by name."""
+        """Return the module's tensors that are no part of the vector, the personal prior, and the
+        state of a step's optimisers, by name. Training changes none of these arrays."""
         prior = {} if self._prior is None else {PRIOR: _array(self._prior).copy()}
-        return self._flat.local_state() | prior
+        return self._flat.local_state() | prior | ({} if self._step is None else self._step.state)
 
     def restore(self, state: LocalState) -> None:
         """Take over a `local_state`. Raises ValueError for that of another model."""
@@ -234,21 +316,21 @@ class TorchLearner:
             if prior.shape != (self._width,) or prior.dtype != np.float32:
                 raise ValueError(f"a prior of shape {prior.shape} for {self._width} classes")
             self._prior = torch.tensor(prior, device=self._device)
-        self._flat.restore({name: value for name, value in state.items() if name != PRIOR})
+        self._flat.restore(
+            {n: value for n, value in state.items() if not n.startswith((PRIOR, STEP))}
+        )
+        if self._step is not None:
+            self._step.state = {n: value for n, value in state.items() if n.startswith(STEP)}
         self._began = None
 
     def _begin(self, t: int) -> None:
         """Begin round t, from the same local state where it is trained once more."""
         if self._began is not None and self._began[0] == t:
-            self._flat.restore(self._began[1])
-        self._began = t, self._flat.local_state()
+            self.restore(self._began[1])
+        self._began = t, self.local_state()
 
     def _batches(self, t: int) -> Iterator[npt.NDArray[np.int64]]:
-        if self._private is not None:
-            yield from self._private.batches()
-            return
-        for order in epoch_orders(self._plan, self._index, t, self.samples, self._ties):
-            yield from batches(order, self._plan.training.batch, fewest=self._fewest)
+        return self._feed.rows(self._plan, t) if self._private is None else self._private.batches()
 
     def train_losses(self, models: list[Vector], t: int) -> list[float]:
         """Return each model's mean loss on round t's draw of training samples.
@@ -267,7 +349,7 @@ class TorchLearner:
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
         chosen = torch.from_numpy(samples).to(self._device)
         x, y = self._train[0], self._train[1][chosen]
-        x = x.subset(chosen) if isinstance(x, Streamed) else x[chosen]
+        x = x[chosen] if isinstance(x, torch.Tensor) else x.subset(chosen)
         losses = [self._mean_loss(model, x, y) for model in models]
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
 
@@ -278,7 +360,7 @@ class TorchLearner:
             return UNTESTED
         self._flat.load(model)
         unweighted, total, parts = Loss(self._loss.task), 0.0, []
-        for outputs, labels in zip(self._outputs(x), torch.split(y, self._chunk), strict=True):
+        for outputs, labels in self._with_labels(x, y):
             total += _summed(unweighted, outputs, labels)
             parts.append(self._scorer.reduce(_array(outputs)))
         loss = total / loss_units(self._loss.task, y)
@@ -301,8 +383,8 @@ class TorchLearner:
         if inputs.shape[1:] != shape:
             raise ValueError(f"inputs have shape {inputs.shape[1:]}, not {shape}")
         x: Inputs
-        if rows := unread(inputs):
-            x = Streamed(rows, self._device)
+        if unread(inputs):
+            x = on_device(inputs, self._device, self.caller.calling)
         else:
             x = torch.tensor(inputs, dtype=self._train[0].dtype, device=self._device)
         self._flat.load(model)
@@ -315,28 +397,38 @@ class TorchLearner:
         """
         self._flat.load(model)
         self._flat.part()
-        return (Logits(self._module) if self._wraps_logits else self._module).eval()
+        return self._module.eval()
 
-    def _add_gradient(self, x: torch.Tensor, y: torch.Tensor) -> None:
-        """Add the gradient of a batch to the velocity."""
+    def _add_gradient(self, parts: list[tuple[Given, torch.Tensor]]) -> None:
+        """Add the gradient of a batch, which comes in parts, to the velocity."""
         with user_code_errors("the model failed in training"):
             if self._private is not None:
-                self._flat.velocity.add_(self._private.gradient(x, y))
-            elif self._at_once is None:
-                loss = self._loss(self._shifted(self._module(x)), y)
-                loss.backward()  # type: ignore[no-untyped-call]
+                self._flat.velocity.add_(self._private.gradient_of(parts))
+            elif len(parts) == 1 and self._at_once is None:
+                self._loss_of(*parts[0], "mean").backward()  # type: ignore[no-untyped-call]
             else:
-                units = loss_units(self._loss.task, y)
-                for part, labels in zip(
-                    torch.split(x, self._at_once), torch.split(y, self._at_once), strict=True
-                ):
-                    loss = self._loss(self._shifted(self._module(part)), labels, "sum") / units
-                    loss.backward()  # type: ignore[no-untyped-call]
+                units = sum(loss_units(self._loss.task, y) for _, y in parts)
+                for x, y in parts:
+                    (self._loss_of(x, y, "sum") / units).backward()  # type: ignore[no-untyped-call]
         self._flat.gather()
 
-    def _shifted(self, output: Any) -> torch.Tensor:
-        """Return the logits in a module's output, with the prior."""
-        logits: torch.Tensor = logits_of(output)
+    def _loss_of(
+        self, x: Given, y: torch.Tensor, reduction: Literal["mean", "sum"]
+    ) -> torch.Tensor:
+        """Return the task's loss, with what the module itself returns as a loss."""
+        outputs, losses = self.caller.with_losses(self._module, x)
+        losses = [loss for loss in losses if loss.requires_grad and self._calling is not None]
+        times = 1 if reduction == "mean" else len(y)
+        if self.caller.calling.returns_loss:
+            if losses and self._prior is None and self._loss.weights is None:
+                return losses[0] * times
+        elif losses:
+            warn_once("the loss that the model returns beside its outputs is added to the task's")
+            return self._loss(self._shifted(outputs), y, reduction) + sum(losses) * times
+        return self._loss(self._shifted(outputs), y, reduction)
+
+    def _shifted(self, logits: torch.Tensor) -> torch.Tensor:
+        """Return logits with the prior."""
         return logits if self._prior is None else logits + self._prior
 
     @contextmanager
@@ -348,6 +440,10 @@ class TorchLearner:
         """
         if not self._draws:
             yield
+            return
+        if self._step is not None or self._feed.loader is not None:  # they may use any generator
+            with seeded(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t)):
+                yield
             return
         cuda = self._device.type == "cuda"
         with GLOBAL_RNG, torch.random.fork_rng(devices=[self._device] if cuda else []):
@@ -363,26 +459,34 @@ class TorchLearner:
         if self._module.training or not self._written_out:
             self._module.eval()
         before = self._flat.local_state() if self._alters_state else None
-        for start in range(0, len(x), self._chunk):
-            part = x[start : start + self._chunk]
+        parts: Iterable[Given] = (x[at : at + self._chunk] for at in range(0, len(x), self._chunk))
+        for part in x.parts(self._chunk) if isinstance(x, LoaderInputs) else parts:
             with torch.inference_mode(), user_code_errors("the model failed in evaluation"):
-                logits = self._module(part.clone() if self._alters_inputs else part)
+                logits = self.caller(self._module, part.clone() if self._alters_inputs else part)
                 logits = self._shifted(logits)
             yield logits
         if before is not None:
             self._flat.restore(before)
 
+    def _with_labels(
+        self, x: Inputs, y: torch.Tensor
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        done = 0
+        for outputs in self._outputs(x):
+            yield outputs, y[done : done + len(outputs)]
+            done += len(outputs)
+
     def _mean_loss(self, model: Vector, x: Inputs, y: torch.Tensor) -> float:
         self._flat.load(model)
         total, weights = 0.0, self._loss.weights
-        for outputs, labels in zip(self._outputs(x), torch.split(y, self._chunk), strict=True):
+        for outputs, labels in self._with_labels(x, y):
             total += _summed(self._loss, outputs, labels)
         return total / (
             loss_units(self._loss.task, y) if weights is None else float(weights[y].sum())
         )
 
     def _tensors(self, x: npt.NDArray[Any], y: npt.NDArray[Any]) -> tuple[Inputs, torch.Tensor]:
-        return on_device(x, self._device), torch.from_numpy(y).to(self._device)
+        return on_device(x, self._device, self.caller.calling), torch.from_numpy(y).to(self._device)
 
     # Whether the module can be trained
 
@@ -395,7 +499,11 @@ class TorchLearner:
         state, draws = self._flat.local_state(), self._draws
         order = next(epoch_orders(self._plan, self._index, 1, self.samples, self._ties))
         with self._seeded(0):
-            self._trial().run(order, others)
+            if self._step is None:
+                self._trial().run(order, others)
+                self._warn_of_loader()
+            else:  # it is called once a round, and may count on that
+                self._trial().check_start()
             if self._plan.task.kind == "custom":
                 x, y = self._test if len(self._test[1]) else self._train
                 with untouched(self._module):
@@ -405,6 +513,16 @@ class TorchLearner:
         self._flat.load(self._initial)
         self._flat.restore(state)
 
+    def _warn_of_loader(self) -> None:
+        if self._feed.loader is None or self._private is None:
+            return
+        scan = self._feed.loader.scan
+        if scan.loader.has_sampler or scan.renews_stream or self.caller.calling.returns_loss:
+            warn_once(
+                "privacy: DP-SGD draws the batches and computes the loss itself, so it uses no "
+                "sampler, no second pass over a stream, and no loss that the model returns"
+            )
+
     def check_same(self, module: nn.Module) -> None:
         """Raise UserError when `module`, from the same factory, computes something else: the kept
         model could not be built again. Call before the learner is used."""
@@ -413,17 +531,9 @@ class TorchLearner:
     def _trial(self) -> ModelTrial:
         return ModelTrial(
             self._module, self._flat, self._initial, self._train, self._plan, self._loss,
-            self._width, self._private, self._at_once,
+            self._width, self._private, self.caller, self._blank,
+            self._feed.at_once(is_private=self._private is not None),
         )  # fmt: skip
-
-
-def _rows(values: torch.Tensor, rows: torch.Tensor) -> torch.Tensor:
-    """Return values[rows]. index_select is faster, but would change other memory layouts."""
-    return (
-        values.index_select(0, rows)
-        if values.ndim <= 2 and values.is_contiguous()
-        else values[rows]
-    )
 
 
 def _summed(loss: Loss, outputs: torch.Tensor, labels: torch.Tensor) -> float:

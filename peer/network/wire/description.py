@@ -37,6 +37,8 @@ class _Described(BaseModel):
     standardised: bool
     encoding: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
     base: Annotated[str, Field(pattern=r"^[0-9a-f]{32}$")] | None = None
+    is_ragged: bool = False
+    keeps_unit: bool = False
 
 
 def describe(schema: Schema) -> bytes | None:

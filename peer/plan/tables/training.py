@@ -24,6 +24,13 @@ class TrainingPlan(PlanTable):
     lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
     lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor on lr after each round")
     momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
+    eps: float | None = Field(
+        default=None,
+        gt=0,
+        le=1,
+        description="AdamW's eps; if not given, 1e-8 for your own module on arrays, images or "
+        "loaders, and otherwise 0.001",
+    )
     weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
     statistics: Literal["average", "local"] = Field(
         default="average",

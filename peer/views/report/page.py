@@ -103,7 +103,7 @@ def _of_model(model: LearnedModel, found: HeldOut, plan: Plan) -> dict[str, Any]
     page: dict[str, Any] = {"rows": len(rows), "round": model.checkpoint.t, "card": card}
     if found.site is not None:
         page["differences"] = differences(found.site, card, plan)
-    if card.task not in ("classification", "regression"):
+    if card.task not in ("classification", "regression") or card.is_tallied:
         return page | {"why_not": "its task is neither a class nor a number"}
     columns = {name: own[rows] for name, own in (found.columns or {}).items() if model.columns}
     y, positive = dataset.test_y[rows], None

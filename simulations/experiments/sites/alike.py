@@ -21,7 +21,6 @@ from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import to_inputs
 from peer.learning.blend.comparison import sample_losses
 from peer.learning.training.tasks import unscaled
-from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE
 from simulations.experiments.sites.jobs import Trial, site_models
 
@@ -40,14 +39,16 @@ def groups_by_networks(trial: Trial) -> list[list[str]] | None:
     plan = trial.plan
     data = trial.dataset
     draw = generator(plan.seed, Purpose.HELD_OUT)
-    tests = [draw.permutation(trial.tests_of(index))[:MOST_SAMPLES] for index in range(plan.n)]
+    tests = [
+        np.sort(draw.permutation(trial.tests_of(index))[:MOST_SAMPLES]) for index in range(plan.n)
+    ]
     if plan.n > MOST_SITES or min(map(len, tests)) < LEAST_SAMPLES:
         return None
     errors: list[list[Array]] = [[] for _ in tests]
     for model in counted(site_models(trial, ALONE), plan.n, "comparing the sites"):
         for at_site, rows in zip(errors, tests, strict=True):
-            x = np.asarray(to_inputs(data.test_x[rows], data.scale))
-            if plan.task.kind == CUSTOM:
+            x = to_inputs(data.test_x[rows], data.scale)
+            if trial.keeps_outputs:
                 outputs = model.outputs_of(x)
                 at_site.append(sample_losses(trial.scorer(plan), outputs, data.test_y[rows]))
                 continue

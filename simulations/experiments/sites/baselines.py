@@ -38,11 +38,13 @@ def alone(
     alone, with that blend's kind. They are of its test rows, and then of the inputs `others`."""
     if NETWORK in own.shares:
         own.train(plan.last + plan.training.fine_tune, OWN)
-    if plan.task.kind == CUSTOM:  # it has no estimators, and its scores cannot be blended
+    if plan.task.kind == CUSTOM or dataset.is_tallied:  # such scores cannot be blended
         networks = own.networks(None)
         outputs = [networks.outputs(own.network(OWN), x) for x in (own.tests().shared, others)]
         with user_code_errors("the task's scores failed"):
-            scores = task.scores(np.concatenate(outputs), dataset.target)
+            scores = task.scores(
+                np.concatenate(outputs if len(others) else outputs[:1]), dataset.target
+            )
         return {BEST: Scored(scores, outputs[0])}, own.kind
     found = {}
     kinds = {kind: {kind: 1.0} for kind in OWN_ESTIMATORS if kind in own.estimators}

@@ -28,7 +28,8 @@ from peer.learning.blend.reuse import Store, reusing
 from peer.learning.build import prepare
 from peer.learning.learner import Learner, LocalState
 from peer.learning.training.scoring import Scorer
-from peer.learning.training.tasks import task_for
+from peer.learning.training.tallied_tasks import task_of_labels
+from peer.learning.training.tasks import Task, task_for
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS
 from peer.plan.methods import ALONE
@@ -112,14 +113,23 @@ class Trial:
             return False
         return not any(map(_is_frozen_by_pickle, (self.dataset.train_x, self.dataset.test_x)))
 
+    @property
+    def task(self) -> Task:
+        """What the sites learn."""
+        return task_of_labels(task_for(self.plan, self.compute.sources.task), self.dataset.calling)
+
+    @property
+    def keeps_outputs(self) -> bool:
+        """Whether verdicts need the raw `outputs`, because the task's scores do not tell them."""
+        return self.plan.task.kind == CUSTOM or self.dataset.is_tallied
+
     def scorer(self, plan: Plan) -> Scorer:
         """Return what scores raw outputs by the trial's task."""
-        task = task_for(plan, self.compute.sources.task)
-        return Scorer(plan, task, self.dataset.classes, self.dataset.target)
+        return Scorer(plan, self.task, self.dataset.classes, self.dataset.target)
 
     def test_inputs(self, index: int | None) -> Array:
         """Return the inputs [m, *shape] of the rows `tests_of(index)`, as a model takes them."""
-        return np.asarray(to_inputs(self.dataset.test_x[self.tests_of(index)], self.dataset.scale))
+        return to_inputs(self.dataset.test_x[self.tests_of(index)], self.dataset.scale)
 
     def folder(self, method: str) -> Path:
         """Return the run directory of a method."""
@@ -287,12 +297,13 @@ def _scored(trial: Trial, method: str, index: int, model: LearnedModel) -> Score
     x = trial.test_inputs(index)
     if model.card.own is not None and cells is not None:
         x = np.hstack([x, model.card.own.inputs(cells[trial.tests_of(index)])])
-    scores = np.concatenate([model.scores_of(part) for part in (x, trial.test_inputs(None))])
+    others = trial.test_inputs(None)
+    scores = np.concatenate([*map(model.scores_of, (x, others) if len(others) else (x,))])
     if trial.exports:
         folder = trial.out / MODELS / method
         folder.mkdir(parents=True, exist_ok=True)
         model.export(folder / f"{_file_names(trial.plan)[index]}.safetensors", "safetensors")
-    return Scored(scores, model.outputs_of(x) if trial.plan.task.kind == CUSTOM else None)
+    return Scored(scores, model.outputs_of(x) if trial.keeps_outputs else None)
 
 
 def site_models(trial: Trial, method: str) -> Iterator[LearnedModel]:
@@ -339,7 +350,7 @@ def _validation_networks(trial: Trial, store: Store) -> _Found:
 
 def _alone(trial: Trial, indices: Sequence[int], store: Store | None) -> _Found:
     """Return the baselines of some sites."""
-    task = task_for(trial.plan, trial.compute.sources.task)
+    task = trial.task
     others = trial.test_inputs(None)
     found = _Found()
     for index in indices:

@@ -6,7 +6,6 @@ import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from statistics import median
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -30,15 +29,13 @@ from peer.plan.catalog import OWN
 from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
 from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import Encoding, TablePlan
+from simulations.experiments.sites.own_training import BATCH, training_keys, usual_steps
 from simulations.experiments.sites.samples import SampleData
 from simulations.running.run import SITES, changed
 
 REPORT, SCORES = "report.html", "scores.csv"
 
 ROUNDS = 30
-BATCH = 32
-STEPS = range(12, 101)
-"""[choice] Every site takes as many steps in a round as the median site needs for an epoch."""
 TRAINING = TABLE_TRAINING | {"batch": BATCH}
 SAMPLE_TRAINING = {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01}
 """[choice] A user's network may be deep, so it gets smaller steps than that of a table."""
@@ -109,7 +106,9 @@ def plan_sites(
 ) -> Planned:
     """Return the plan of the first method that exchanges models. The user's `changes` of dotted
     keys come last. Raises UserError."""
-    task, reason = (task, "as given") if task else infer_task(sources, roles)
+    if task is None and as_sources(sources).model is not None and changes.get("class_names"):
+        task = "classification"
+    task, reason = (task, "as given") if task else infer_task(sources, roles, device)
     plan = Plan.model_validate(
         {
             "name": "sites", "n": 2, "rounds": ROUNDS, "data": OWN, "table": roles,
@@ -139,7 +138,7 @@ def plan_sites(
             f"no training row, so no peer and no score: {shown(others)}; the mean of all sites' "
             "models predicts these rows"
         )
-    steps = round(median(len(site.train) for site in peers) / BATCH)
+    sizes = {site.name: len(site.train) for site in peers}
     keys: dict[str, Any] = {
         "n": len(peers),
         "final.groups": True,
@@ -148,11 +147,13 @@ def plan_sites(
         "matching.k": min(plan.matching.k, max(1, (len(peers) - 1) // 2)),
     }
     if "training.epochs" not in changes:
-        keys["training.steps"] = min(max(steps, STEPS[0]), STEPS[-1])
+        keys["training.steps"] = usual_steps(sizes)
     if any(traits_of(name).several_models for name in methods):
         keys["central.clusters"] = 2
     if isinstance(data, SampleData):
         keys |= _sample_keys(data.dataset(), plan)
+        if data.dataset().calling is not None:
+            keys |= training_keys(data.dataset(), sizes, plan, changes)
     elif data.targets == "classes":
         keys |= _class_keys(data.sites, plan)
     plan = changed(changed(plan, keys), changes)
@@ -189,7 +190,9 @@ def _sample_keys(dataset: Dataset, plan: Plan) -> dict[str, Any]:
     keys: dict[str, Any] = {}
     if dataset.base is None:
         keys |= {f"training.{key}": value for key, value in SAMPLE_TRAINING.items()}
-    if plan.task.kind == "classification":
+    if dataset.calling is not None and dataset.calling.label_kind == "loss":
+        keys["task.metric"] = "loss"
+    elif plan.task.kind == "classification" and not dataset.is_tallied:
         # A real device may lack some of the classes.
         keys["class_names"] = dataset.class_names
         keys["classes"] = None if dataset.class_names else dataset.classes

@@ -16,12 +16,11 @@ from peer.export.printing import prediction_cells
 from peer.learning.blend.blend import LEAST_PROBABLE, shares_of
 from peer.learning.blend.comparison import compare, errors_of, evaluate, with_parts
 from peer.learning.learner import columns_of
-from peer.learning.training.tasks import Metrics, task_for, unscaled
+from peer.learning.training.tasks import Metrics, unscaled
 from peer.metrics.headline import headline_named, headline_of, positive_of
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_text import ONE_CLASS_MARK
 from peer.observing.overview import METHODS, OTHER_METHOD, SUMMED
-from peer.plan.catalog import CUSTOM
 from peer.plan.methods import ALONE, AUTO
 from peer.storage.run_directory import read_topology
 from peer.views.web.intervals import PooledModel
@@ -64,7 +63,7 @@ class Results:
     def add(self, trial: Trial, data: TableData | SampleData) -> None:
         """Take in a finished trial of the sites of `data`."""
         plan, dataset = trial.plan, trial.dataset
-        task = task_for(plan, trial.compute.sources.task)
+        task = trial.task
         y = unscaled(dataset.test_y, dataset.target)
         tests = [np.flatnonzero(dataset.test_group == index) for index in range(plan.n)]
         places = places_of_tests(data)
@@ -74,12 +73,14 @@ class Results:
             if method in self.methods:  # only the rows have the loss, and metrics of one's own
                 for index, score in final_scores(trial.folder(method), self.headline).items():
                     found[index].setdefault(self.headline.name, score)
-            elif plan.task.kind == CUSTOM:
+            elif trial.keeps_outputs:
                 for index, outputs in enumerate(trial.outputs[method]):
                     own = evaluate(trial.scorer(plan), outputs, dataset.test_y[tests[index]])
                     row = MetricRow(t=plan.rounds, index=index, **columns_of(own))
                     found[index].setdefault(self.headline.name, self.headline.of(row))
             self.metrics.setdefault(method, {})[plan.seed] = found
+            if dataset.is_tallied or scores.ndim > 2:  # a mask is nothing for a cell of a table
+                continue
             cells = prediction_cells(task.predict(scores), dataset.class_names, dataset.target)
             self.predictions += [
                 (method, plan.seed, *place, " ".join(own))
@@ -213,7 +214,7 @@ def verdicts_of(results: Results, method: str) -> VerdictTable | None:
     target = data.target
 
     def outputs(name: str, index: int) -> Array:
-        if plan.task.kind == CUSTOM:
+        if trial.keeps_outputs:
             return trial.outputs[name][index]
         scores = trial.scores[name][trial.tests_of(index)]
         if target is None:

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from operator import length_hint
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 from torch.utils import data as torch_data
@@ -20,15 +20,23 @@ from peer.base.names import shown
 from peer.data.dataset.lazy_rows import Array
 from peer.data.sources.arrays import as_array
 from peer.data.sources.spec import Request
-from peer.data.sources.torch_data.loaders import Loader
 from peer.data.tables.cells import canonical, whole
 
 
-def named(parts: Sequence[tuple[Loader, Array]], request: Request) -> tuple[list[Array], Request]:
+class Origin(NamedTuple):
+    """A Dataset, and the number there of each sample; None if they only come in turn."""
+
+    dataset: Any
+    rows: Sequence[int] | None
+
+
+def named(
+    parts: Sequence[tuple[Origin, Array]], request: Request, outputs: int | None = None
+) -> tuple[list[Array], Request]:
     """Return each part's labels [m] as names, and the request with all classes in their order.
 
     Labels stay as they are unless every sample has a name, and where a stored model or #version
-    counts on their numbers.
+    counts on their numbers. `outputs` are those of a user's module, if it has a fixed number.
     """
     labels = [y for _, y in parts]
     are_numbers = all(y.dtype.kind in "iuf" and y.size == len(y) for y in labels)
@@ -56,7 +64,17 @@ def named(parts: Sequence[tuple[Loader, Array]], request: Request) -> tuple[list
         return labels, request
     if listed and len(listed) == len(names) and not _keys(listed) & _keys(names):
         return labels, request  # the plan has its own words for the same places
-    if listed is None and any(whole(name) is None for name in names):
+    values = [*map(whole, names)]
+    # Folders with numbers as names have these as their classes, since a peer may lack some. Where
+    # none is lacking, a user's module keeps the numbers that its Dataset gives.
+    are_all = request.dealt or outputs == len(names) or set(values) == set(range(len(names)))
+    keeps_order = request.as_written and are_all and values != [*range(len(names))]
+    if request.as_written and len(orders | {listed or names}) > 1:
+        warn_once(
+            f"{request.text}: the Datasets number their classes differently, so the model's "
+            f"outputs are {shown(listed or names)}"
+        )
+    if listed is None and (None in values or (keeps_order and names in orders)):
         request = replace(request, classes=replace(request.classes, names=names))
     return [np.array(part) for part in found], request
 
@@ -65,7 +83,7 @@ def _keys(names: Sequence[str]) -> set[str]:
     return set(map(canonical, names))
 
 
-def _origins(loader: Loader, count: int) -> Iterator[tuple[Any, int | None]]:
+def _origins(loader: Origin, count: int) -> Iterator[tuple[Any, int | None]]:
     """Yield the Dataset that each sample comes from, and its number there if that is known."""
     if loader.rows is None:
         yield from [(loader.dataset, None)] * count

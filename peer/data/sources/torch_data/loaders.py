@@ -59,12 +59,12 @@ class Loader:
         """Return the sample at a place in `rows`."""
         assert self.rows is not None
         item = self.dataset[self.rows[row]]
-        return _taken(self._collate([item]), 0) if self._collate else item
+        return sample_at(self._collate([item]), 0) if self._collate else item
 
     def stream(self) -> Iterator[Any]:
         """Yield the samples where there are no `rows`. Raises UserError."""
         if isinstance(self.dataset, torch_data.IterableDataset):
-            items = self._iterated()
+            items = iterated(self.dataset, self._loader, self._name)
         else:
             items = (self.dataset[index] for index in self._loader.sampler)
         if self._is_unbatched:
@@ -76,24 +76,7 @@ class Loader:
             items = chain(first, items)
             while batch := [*islice(items, self._loader.batch_size)]:
                 collated = self._collate(batch)
-                yield from (_taken(collated, row) for row in range(self._size(collated) or 0))
-
-    def _iterated(self) -> Iterator[Any]:
-        """Return the items of an IterableDataset. One that cannot begin without the loader's
-        workers divides its stream among them, and gets them."""
-        if not (workers := getattr(self._loader, "num_workers", 0)):
-            return chain(self.dataset)
-        with suppress(Exception):  # the workers raise it again, unless they were what it lacked
-            items = iter(self.dataset)
-            first = next(items)
-            if self._loader.worker_init_fn:
-                warn_once(
-                    f"{self._name} is read without workers and their worker_init_fn; see to it "
-                    "that the Dataset yields all its samples then"
-                )
-            return chain([first], items)
-        how = {"collate_fn": copy.copy, "worker_init_fn": self._loader.worker_init_fn}
-        return iter(torch_data.DataLoader(self.dataset, None, num_workers=workers, **how))
+                yield from (sample_at(collated, row) for row in range(self._size(collated) or 0))
 
     def _unbatched(self, items: Iterator[Any]) -> Iterator[Any]:
         """Yield the samples of a loader with batch_size=None, whose Dataset may make batches."""
@@ -109,7 +92,7 @@ class Loader:
                     f"{self._name}: some items of the loader are batches, and some are not",
                     "give the DataLoader a batch_size, and let its Dataset return single samples",
                 )
-            yield from (_taken(item, row) for row in range(size or 0)) if has_batches else [item]
+            yield from (sample_at(item, row) for row in range(size or 0)) if has_batches else [item]
 
     def _size(self, batch: Any) -> int | None:
         """Return the length of axis 0, if all parts of a batch have the same."""
@@ -122,7 +105,9 @@ class Loader:
             alone, again = (self._collated([first], draw) for draw in (0, 1))
             pair = self._collated([first, second], 0)
             # One that draws random numbers cannot be compared. One that sorts may swap the pair.
-            if _is_in(alone, again, 0) and not any(_is_in(alone, pair, row) for row in (0, 1)):
+            if is_in_batch(alone, again, 0) and not any(
+                is_in_batch(alone, pair, row) for row in (0, 1)
+            ):
                 raise UserError(
                     f"{self._name}: collate_fn gives a sample other values alone than in a pair, "
                     "and peers collate each sample alone",
@@ -133,7 +118,7 @@ class Loader:
 
     def _collated(self, items: list[Any], draw: int) -> dict[str, Array]:
         with self._seeded(0, draw):
-            batch = self._arrays(self._collate([_copied(item) for item in items]))
+            batch = self._arrays(self._collate([copied_sample(item) for item in items]))
         for part, x in batch.items():
             if x.shape[:1] != (len(items),):
                 raise UserError(
@@ -145,7 +130,25 @@ class Loader:
         return batch
 
 
-def _copied(item: Any) -> Any:
+def iterated(dataset: Any, loader: Any, name: str) -> Iterator[Any]:
+    """Return the items of an IterableDataset. One that cannot begin without the loader's
+    workers divides its stream among them, and gets them."""
+    if not (workers := getattr(loader, "num_workers", 0)):
+        return chain(dataset)
+    with suppress(Exception):  # the workers raise it again, unless they were what it lacked
+        items = iter(dataset)
+        first = next(items)
+        if loader.worker_init_fn:
+            warn_once(
+                f"{name} is read without workers and their worker_init_fn; see to it "
+                "that the Dataset yields all its samples then"
+            )
+        return chain([first], items)
+    how = {"collate_fn": copy.copy, "worker_init_fn": loader.worker_init_fn}
+    return iter(torch_data.DataLoader(dataset, None, num_workers=workers, **how))
+
+
+def copied_sample(item: Any) -> Any:
     """Return a sample that `collate_fn` may change."""
     try:
         return copy.deepcopy(item)
@@ -153,7 +156,7 @@ def _copied(item: Any) -> Any:
         return copy.copy(item)
 
 
-def _is_in(alone: dict[str, Array], batch: dict[str, Array], row: int) -> bool:
+def is_in_batch(alone: dict[str, Array], batch: dict[str, Array], row: int) -> bool:
     """Tell whether a batch has the only sample of `alone` in this row, padded on either side."""
 
     def fits(own: Array, other: Array) -> bool:
@@ -186,8 +189,8 @@ def _has_parts(batch: Any) -> bool:
     return isinstance(batch, tuple | list) and not all(map(np.isscalar, batch))
 
 
-def _taken(batch: Any, row: int) -> Any:
+def sample_at(batch: Any, row: int) -> Any:
     """Return one sample of a batch."""
     if isinstance(batch, Mapping):
-        return {name: _taken(part, row) for name, part in batch.items()}
-    return [_taken(part, row) for part in batch] if _has_parts(batch) else batch[row]
+        return {name: sample_at(part, row) for name, part in batch.items()}
+    return [sample_at(part, row) for part in batch] if _has_parts(batch) else batch[row]

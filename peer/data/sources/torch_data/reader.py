@@ -1,6 +1,7 @@
 """A user's torch Dataset or DataLoader as samples that are read batch by batch.
 
-One pass at the start finds the labels, and any sample that cannot be used.
+One pass at the start finds the labels, and any sample that cannot be used. These rules are for
+built-in and pretrained models, and for modules that release 0.5.0 or an earlier one began to train.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from peer.data.dataset.lazy_rows import (
 )
 from peer.data.sources.arrays import as_array, channels_first, labelled
 from peer.data.sources.spec import Request, split_list
-from peer.data.sources.torch_data.class_names import named
+from peer.data.sources.torch_data.class_names import Origin, named
 from peer.data.sources.torch_data.loaders import Loader
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
@@ -94,7 +95,8 @@ def _samples(readers: Sequence[_Reader], sides: int, request: Request) -> Sample
     for reader in readers[1:]:
         fields = _widest(fields, reader.fields, pads=reader.pads)
     inputs = [_chained(readers[side::sides], fields) for side in range(sides)]
-    labels, request = named([(reader.loader, reader.labels) for reader in readers], request)
+    parts = [(Origin(own.loader.dataset, own.loader.rows), own.labels) for own in readers]
+    labels, request = named(parts, request)
     labels = [np.concatenate(labels[side::sides]) for side in range(sides)]
     samples = labelled(inputs, labels, request.argument, request)
     plain = len(fields) == 1 and fields[0].dtype == "float32" and fields[0].name == "0"

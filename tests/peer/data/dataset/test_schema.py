@@ -94,7 +94,8 @@ MANY = tuple(f"c{i:02}" for i in range(20))
         (
             IMAGES, replace(IMAGES, scale=1.0), "inputs that are multiplied by 0.003922",
             "inputs that are multiplied by 1",
-            "store the inputs of all peers as bytes (0 to 255), or all as floats",
+            "store the inputs of all peers as bytes (0 to 255), or all as floats; where release "
+            "0.5.0 or an earlier one began the federation, add #version=4",
         ),
     ],
 )  # fmt: skip
@@ -116,7 +117,7 @@ def test_every_field_changes_the_digest_and_is_told() -> None:
     changes: list[dict[str, Any]] = [
         {"shape": (3,)}, {"classes": 3}, {"class_names": ("a", "b")}, {"features": ("a", "b")},
         {"colour": "rgb"}, {"scale": 2.0}, {"text": True}, {"standardised": True},
-        {"encoding": "0" * 32}, {"base": "0" * 32},
+        {"encoding": "0" * 32}, {"base": "0" * 32}, {"is_ragged": True}, {"keeps_unit": True},
     ]  # fmt: skip
     assert {key for change in changes for key in change} == set(Schema.__dataclass_fields__)
     changed = [replace(ARRAY, **change) for change in changes]

@@ -1,0 +1,102 @@
+"""A user's training step: a function, or the methods that a LightningModule has."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
+from typing import Any
+
+from torch import nn
+
+from peer.base.user_code import takes
+
+Step = Callable[[nn.Module, Any, int], Any]
+"""Trains a module on the batches of round t (from 1): step(module, batches, t)."""
+
+
+class StepStopped(BaseException):
+    """Ends a step early. It passes through the `except Exception` of a user's code."""
+
+
+class Batches:
+    """What a step gets in place of its DataLoader. Each iteration draws the batches anew.
+
+    `len` counts the batches, `dataset` has the samples that are trained on, and `batch_size` is
+    the usual size.
+    """
+
+    def __init__(
+        self, draw: Callable[[], Iterable[Any]], count: int, dataset: Any, batch_size: int
+    ) -> None:
+        self._draw = draw
+        self._count = count
+        self.dataset = dataset
+        self.batch_size = batch_size
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self._draw())
+
+    def __len__(self) -> int:
+        return self._count
+
+
+def has_training_step(module: nn.Module) -> bool:
+    """Tell whether a module says how it is trained. Lightning's base class has empty methods."""
+    methods = [getattr(module, name, None) for name in ("training_step", "configure_optimizers")]
+    return all(map(is_users, methods))
+
+
+def is_users(method: object) -> bool:
+    """Tell whether a method exists, and is not one that a module has inherited from Lightning."""
+    origin = str(getattr(method, "__module__", ""))
+    return callable(method) and not origin.startswith(("lightning.", "pytorch_lightning."))
+
+
+@contextmanager
+def without_trainer(module: nn.Module, **members: Any) -> Iterator[SimpleNamespace]:
+    """Give a LightningModule what it asks of its Trainer, and these `members`, during a block.
+
+    Yields what stands for the Trainer. Whatever the module logs is dropped.
+    """
+    trainer = SimpleNamespace(
+        current_epoch=0, global_step=0, global_rank=0, local_rank=0, world_size=1, logger=None
+    )
+    members |= {"_trainer": trainer, "print": print}
+    members |= dict.fromkeys(("log", "log_dict"), lambda *_, **__: None)
+    attributes = vars(module)
+    before = {name: attributes[name] for name in members if name in attributes}
+    lent = members if "_trainer" in attributes else {}
+    attributes.update(lent)
+    try:
+        yield trainer
+    finally:
+        for name in lent:
+            del attributes[name]
+        attributes.update(before)
+
+
+def training_loss(module: Any, batch: Any, number: int) -> Any:
+    """Return the loss of a module's `training_step`; None where it skips the batch."""
+    has_number = takes(module.training_step, 2)
+    result = module.training_step(batch, number) if has_number else module.training_step(batch)
+    return result["loss"] if isinstance(result, Mapping) else result
+
+
+def first_inputs(module: nn.Module, step: Step | None, batch: Any) -> list[Any]:
+    """Return the arguments with which a step first calls the module or a part of it; none if it
+    fails before. The step ends there, and the module is of no further use."""
+    seen: list[Any] = []
+
+    def stop(_part: nn.Module, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+        seen.extend([*arguments, *keywords.values()])
+        raise StepStopped
+
+    with suppress(StepStopped, Exception), without_trainer(module):
+        for part in (module, *module.children()):
+            part.register_forward_pre_hook(stop, with_kwargs=True)
+        if step is None:
+            training_loss(module, batch, 0)
+        else:
+            step(module, Batches(lambda: [batch], 1, [batch], 1), 1)
+    return seen

@@ -1,0 +1,68 @@
+"""The record of how a user's module takes a batch, and of what its outputs mean.
+
+It is found once, by trying the module on the user's batches, and is then kept in the model's card.
+A card without it is of release 0.5.0 or earlier, and goes on by the rules of that release.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from peer.data.dataset.fields import Field
+
+Conversion = Literal["float32", "int64", "pixels", "numbers", "channels", "flat"]
+"""See `peer.data.sources.own_module.batches.converted`."""
+Passing = Literal["in order", "by name", "as a dict"]
+LabelKind = Literal["single", "custom", "binary", "classes", "numbers", "loss"]
+"""What a sample's label is: a `single` class or number; whatever a `custom` task takes; an array of
+`binary` answers, of `classes` or of `numbers`; or nothing that can be told, so that the module's
+own `loss` is the only score."""
+Unit = Literal["standardised", "label", "scaled"]
+"""A regression's outputs are `standardised`, in the unit of the `label`, or only `scaled`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Calling:
+    """How a module is called. The defaults are for tables and other data that panmesh encodes.
+
+    Attributes:
+        inputs: the parts of a batch that are inputs, as they are after the conversions.
+        passing: how `forward` gets them.
+        conversions: what is done to the inputs, because the module cannot take them otherwise.
+        converts_for_step: whether a training step gets converted batches; it may convert itself.
+        is_ragged: whether the shape of an input may differ from batch to batch.
+        is_batch_first: whether axis 0 of every input counts the samples.
+        label: the part of a batch that is the label. That of an autoencoder is its input.
+        label_kind: see `LabelKind`.
+        class_axis: the axis of the outputs that counts the classes of an array of classes.
+        outputs: the number that the factory gets, where the classes do not tell it.
+        gives_probabilities: whether the module ends in a sigmoid.
+        has_torch_eps: whether AdamW has torch's eps, and not the one that suits tables.
+        has_step: whether the user's code trains the module.
+        returns_loss: whether `forward` takes the label, and returns the loss to train by.
+        unit: see `Unit`.
+        last_layers: the layers whose weights can take in the scale of a regression's label.
+    """
+
+    inputs: tuple[Field, ...] = ()
+    passing: Passing = "in order"
+    conversions: tuple[Conversion, ...] = ()
+    converts_for_step: bool = True
+    is_ragged: bool = False
+    is_batch_first: bool = True
+    label: str | None = None
+    label_kind: LabelKind = "single"
+    class_axis: int = 1
+    outputs: int | None = None
+    gives_probabilities: bool = False
+    has_torch_eps: bool = True
+    has_step: bool = False
+    returns_loss: bool = False
+    unit: Unit = "standardised"
+    last_layers: tuple[str, ...] = ()
+
+    @property
+    def is_tallied(self) -> bool:
+        """Whether labels stay in their batches; see `peer.learning.training.tallied_tasks`."""
+        return self.label_kind not in ("single", "custom")

@@ -1,0 +1,209 @@
+"""One DataLoader, Dataset or pair of arrays, which makes batches of the samples that are asked for.
+
+The user's loader is not iterated, because it would also give the samples that are held out. Its
+Dataset, its sampler and its `collate_fn` do all the work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager
+from itertools import islice
+from operator import length_hint
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import torch
+from torch.nn.utils.rnn import pad_sequence
+from torch.utils import data as torch_data
+
+from peer.base.progress import counted
+from peer.base.user_code import user_code_errors
+from peer.compute.seeding import seeded
+from peer.data.dataset.lazy_rows import Array
+from peer.data.sources.own_module.batches import mapped, parts_of, with_parts
+from peer.data.sources.own_module.streams import KeptSamples, streamed
+from peer.errors import UserError
+
+_IDLE_EPOCHS: Final = 20
+"""[choice] A random sampler has shown all its samples when so many epochs bring no new one."""
+_ORDERING: Final = (
+    torch_data.SequentialSampler,
+    torch_data.RandomSampler,
+    torch_data.SubsetRandomSampler,
+)
+
+
+class Arrays(NamedTuple):
+    """Inputs [m, ...] and their labels [m, ...], which may be names."""
+
+    x: Array
+    y: Array
+
+
+class UserLoader:
+    """The samples that a user has `given`. `name` begins messages.
+
+    Attributes:
+        dataset: the user's Dataset.
+        samples: what gives a sample by its number: that Dataset, or one pass over a stream.
+        numbers: the numbers of the samples that the loader can give.
+        batch_size: that of the DataLoader, if there is one and it has one.
+        collate_fn: the user's own, if there is one.
+        has_sampler: whether a sampler does more than to order or shuffle the samples.
+    """
+
+    def __init__(self, given: Any, name: str, most_bytes: int) -> None:
+        """A stream is read here, and held in memory up to `most_bytes`. Raises UserError."""
+        self.name = name
+        self._most_bytes = most_bytes
+        self._loader: Any = given if isinstance(given, torch_data.DataLoader) else None
+        self.dataset: Any = given if self._loader is None else given.dataset
+        if isinstance(given, Arrays):
+            self.dataset = _dataset_of(given, name)
+        self._batcher: Any = None
+        if self._loader is not None:
+            self._batcher = given.batch_sampler
+        is_usual = type(self._batcher) is torch_data.BatchSampler
+        self._sampler: Any = given.batch_sampler.sampler if is_usual else None
+        self.batch_size: int | None = given.batch_sampler.batch_size if is_usual else None
+        self.drops_last: bool = is_usual and given.batch_sampler.drop_last
+        self.collate_fn: Any = None
+        if self._batcher is not None and given.collate_fn is not torch_data.default_collate:
+            self.collate_fn = given.collate_fn
+        is_unbatched = self._loader is not None and self._batcher is None
+        self.is_stream = is_unbatched or isinstance(self.dataset, torch_data.IterableDataset)
+        self.makes_batches = self._batcher is not None
+        self.has_order = self.makes_batches and not self.is_stream
+        with self.errors(), seeded(0):
+            self.samples: Any = self.read_stream(shows=True) if self.is_stream else self.dataset
+            self.numbers = self._all_numbers()
+        self.has_sampler = self.has_order and not self._only_orders()
+
+    def errors(self) -> AbstractContextManager[None]:
+        """Return a context in which whatever the user's code raises becomes one line."""
+        return user_code_errors(f"{self.name}: cannot read a sample")
+
+    def read_stream(self, *, shows: bool = False) -> KeptSamples:
+        """Return a new pass over a stream; if it `shows`, with its progress."""
+        samples = self.stream()
+        if shows:
+            samples = counted(samples, None, "reading the stream")
+        return KeptSamples(samples, self.name, self._most_bytes)
+
+    def stream(self) -> Iterator[Any]:
+        """Yield the samples of a stream."""
+        return streamed(self.dataset, self._loader, self.name)
+
+    @property
+    def tensors(self) -> tuple[torch.Tensor, ...]:
+        """The tensors [m, ...] whose rows are the batches; none where user's code makes these."""
+        is_plain = type(self.samples) is torch_data.TensorDataset and self.collate_fn is None
+        return self.samples.tensors if is_plain else ()
+
+    @property
+    def shuffles(self) -> bool:
+        """Whether one of torch's samplers gives the samples in a random order."""
+        return isinstance(self._sampler, (*_ORDERING[1:], torch_data.WeightedRandomSampler))
+
+    def batch(self, numbers: Sequence[int], samples: Any = None) -> Any:
+        """Return the batch of some samples; of another pass over a stream, if that is given."""
+        if self.tensors:
+            rows = torch.tensor(numbers)
+            return [tensor.detach()[rows] for tensor in self.tensors]
+        if samples is not None:
+            return self.collated([samples[number % len(samples)] for number in numbers])
+        return self.collated([self.samples[number] for number in numbers])
+
+    def collated(self, samples: list[Any]) -> Any:
+        """Return the batch of these samples."""
+        if self.collate_fn is not None:
+            return self.collate_fn(samples)
+        try:
+            return torch_data.default_collate(samples)
+        except (TypeError, RuntimeError):
+            return _collated_leniently(samples)
+
+    def epoch(self) -> list[list[int]]:
+        """Return the numbers of an epoch as the sampler draws them from the global generators: by
+        batch if it makes batches, and otherwise in one list."""
+        if not self.has_order:
+            return [[*self.numbers]]
+        sampler = self._batcher if self._sampler is None else self._sampler
+        own = getattr(sampler, "generator", None)
+        generator = own if isinstance(own, torch.Generator) else torch.Generator()
+        before = generator.get_state()
+        # A generator of its own would make a round depend on all that has run before.
+        generator.manual_seed(int(torch.randint(2**62, ())))
+        try:
+            drawn = [*islice(sampler, max(length_hint(sampler), len(self.dataset)))]
+        finally:
+            generator.set_state(before)
+        return [[*map(int, batch)] for batch in (drawn if self._sampler is None else [drawn])]
+
+    def _only_orders(self) -> bool:
+        sampler = self._sampler
+        if type(sampler) not in (*_ORDERING, range, list):
+            return False
+        return not getattr(sampler, "replacement", False) and len(sampler) == len(self.numbers)
+
+    def _all_numbers(self) -> list[int]:
+        """A sampler may leave a part of the Dataset to another loader."""
+        sampler = self._sampler
+        if not self.has_order:
+            return [*range(len(self.samples))]
+        if type(sampler) is torch_data.WeightedRandomSampler:
+            return np.flatnonzero(sampler.weights.numpy(force=True) > 0).tolist()
+        if type(sampler) in _ORDERING[:2]:
+            return [*range(len(sampler.data_source))]
+        seen: set[int] = set()
+        idle = 0
+        while idle < _IDLE_EPOCHS and len(seen) < len(self.dataset):
+            drawn = {number for batch in self.epoch() for number in batch}
+            if drawn == seen:
+                break
+            idle = idle + 1 if drawn <= seen else 0
+            seen |= drawn
+        return sorted(seen)
+
+
+def _dataset_of(arrays: Arrays, name: str) -> Any:
+    x, y = arrays
+    if not x.ndim or not x.size or y.shape[:1] != (len(x),):
+        raise UserError(f"{name} has inputs of shape {x.shape}, and labels of shape {y.shape}")
+    if x.dtype.kind not in "biuf":
+        raise UserError(f"{name}: inputs are of type {x.dtype}, not numbers")
+    if y.dtype.kind in "biuf":
+        return torch_data.TensorDataset(_tensor_of(x), _tensor_of(y))
+    with user_code_errors(f"{name}: labels are bytes that are not UTF-8 text"):
+        names = np.char.decode(y, "utf-8") if y.dtype.kind == "S" else y.astype(str)
+    return [*zip(_tensor_of(x), names.ravel().tolist(), strict=False)]
+
+
+def _tensor_of(array: Array) -> torch.Tensor:
+    """torch computes with no unsigned type but bytes, and in no other byte order than its own."""
+    is_wide_unsigned = array.dtype.kind == "u" and array.itemsize > 1
+    dtype = np.dtype(np.int64) if is_wide_unsigned else array.dtype.newbyteorder("=")
+    return torch.from_numpy(np.require(array, dtype, ["C", "W"]))
+
+
+def _collated_leniently(samples: list[Any]) -> Any:
+    """Return a batch of samples that torch refuses: images of Pillow become arrays, sequences with
+    an attention_mask are padded with zeros, and parts such as paths stay lists."""
+    rows = [parts_of(mapped(_without_pillow, sample)) for sample in samples]
+    parts = {}
+    for name in rows[0]:
+        column = [row[name] for row in rows]
+        try:
+            parts[name] = torch_data.default_collate(column)
+        except TypeError:
+            parts[name] = column
+        except RuntimeError:
+            if "attention_mask" not in rows[0]:
+                raise
+            parts[name] = pad_sequence([*map(torch.as_tensor, column)], batch_first=True)
+    return with_parts(samples[0], parts)
+
+
+def _without_pillow(value: Any) -> Any:
+    return np.array(value) if hasattr(value, "getbands") else value

@@ -1,0 +1,334 @@
+"""Tries a user's module on the user's batches, to find how it is called and what it learns.
+
+The batch as the loader gives it comes first. A conversion is tried only after that has failed.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+from torch.nn.parameter import is_lazy
+
+from peer.base.logs import warn_once
+from peer.base.user_code import user_code_errors
+from peer.compute.device import find_device
+from peer.compute.factories import instantiate, load_factory, takes_no_shape
+from peer.compute.seeding import seeded
+from peer.compute.steps import first_inputs, has_training_step
+from peer.data.dataset.calling import Calling, Conversion
+from peer.data.dataset.fields import Field
+from peer.data.sources.own_module import batches
+from peer.data.sources.own_module.labels import LabelPart, Reading
+from peer.data.sources.own_module.layouts import Layout, layouts, passings
+from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.spec import Request, flag, split_list
+from peer.errors import UserError
+
+_SIZES: Final = (3, 2)
+"""Batches of two sizes tell the axis of the samples from one that happens to be as long."""
+_OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
+    (),
+    ("float32",),
+    ("float32", "pixels"),
+    ("float32", "int64"),
+    ("numbers",),
+)
+_RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
+_BY_OWN_LOSS: Final = Reading("loss", False, "the module has a loss of its own")
+
+
+class Found(NamedTuple):
+    """How a `module` takes the batches, and how their labels are read."""
+
+    calling: Calling
+    reading: Reading
+    module: nn.Module
+
+
+class _CannotTakeError(UserError):
+    """The module fails on some inputs. That tells less than outputs which do not fit the label."""
+
+
+class Probe:
+    """Tries the request's module on the first of the `scans`, which all have the same parts."""
+
+    def __init__(self, scans: Sequence[Scan], request: Request) -> None:
+        self._scans = scans
+        self._step = request.sources.load_step()
+        self._factory = load_factory(request.sources.model)
+        self._device = find_device(request.device)
+        self.is_fixed = takes_no_shape(request.sources.model)
+        self._request = request
+        self._module: nn.Module | None = None
+        self._made_for: object = None
+        self._label = cache(lambda name: LabelPart(scans, name, request))
+        self._sizes = (1,) if scans[0].is_apart else _SIZES
+        self._places = [np.arange(size) % len(scans[0].numbers) for size in self._sizes]
+        self._batches = [scans[0].fixed_batch(places.tolist()) for places in self._places]
+
+    def run(self) -> Found:
+        """Return the first way that works. Raises UserError, with the most telling failure."""
+        options = self._request.options
+        columns = self._scans[0].columns
+        failures: list[UserError] = []
+        candidates = layouts(columns, options.get("label"), split_list(options.get("omit", "")))
+        first = next(iter(columns))
+        with seeded(0), torch.enable_grad():
+            for layout in [*candidates, Layout((first,), first)]:
+                # Beside another label, only the user's step can know that it trains an autoencoder.
+                if layout.label in layout.inputs and candidates and not self._has_step():
+                    break
+                for calling in self._callings(layout):
+                    try:
+                        return self._tried(calling)
+                    except UserError as failure:
+                        failures.append(failure)
+        if self._module is not None and has_training_step(self._module):
+            calling = next(self._callings(Layout((first,), first)))
+            calling = replace(calling, label=None, label_kind="loss", has_step=True)
+            return Found(calling, _BY_OWN_LOSS, self._module)
+        telling = min(failures, key=lambda failure: isinstance(failure, _CannotTakeError))
+        raise UserError(telling.message, telling.hint) from telling.__cause__
+
+    def check_finite(self, found: Found, scan: Scan) -> None:
+        """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""
+        for field in found.calling.inputs if found.calling.label is not None else ():
+            if (place := scan.columns[field.name].not_finite) is None:
+                continue
+            batch = scan.fixed_batch([place, place])
+            with seeded(0), user_code_errors("the model failed in evaluation"):
+                output = self.output(found.module, found.calling, batch, labelled=False)
+            if not batches.logits_of(output).isfinite().all():
+                raise UserError(f"{scan.loader.name}: sample {place} (from 0) is not finite")
+
+    def _check_other_loaders(self, found: Found) -> None:
+        """Raise UserError unless the module takes the first batch of every other loader, too."""
+        for scan in self._scans[1:]:
+            batch = scan.fixed_batch([0, 0])
+            failure = f"{scan.loader.name}: the model cannot take these samples"
+            hint = "all training and test data need samples of one form and type"
+            with seeded(0), torch.no_grad(), user_code_errors(failure, hint):
+                self.output(found.module, found.calling, batch, labelled=False)
+
+    def _has_step(self) -> bool:
+        is_by_module = self._module is not None and has_training_step(self._module)
+        return self._step is not None or is_by_module
+
+    def _callings(self, layout: Layout) -> Iterator[Calling]:
+        """Yield a layout with each of the conversions that give other inputs."""
+        is_standardised = flag(self._request.options, "standardise")
+        seen = set()
+        of_axes: list[tuple[Conversion, ...]] = [()]
+        if len(layout.inputs) == 1:
+            of_axes += [("channels",), ("flat",)]
+        for axes in of_axes:
+            is_scalar = self._scans[0].columns[layout.inputs[0]].shapes == {()}
+            if "flat" in axes and not (is_scalar or self._has_step()):
+                return
+            for types in _OF_TYPES[-1:] if is_standardised else _OF_TYPES:
+                calling = self._described(layout, types + axes)
+                if (
+                    key := (
+                        calling.inputs,
+                        "pixels" in calling.conversions,
+                        types[:1] == ("float32",),
+                    )
+                ) not in seen:
+                    seen.add(key)
+                    yield calling
+
+    def _described(self, layout: Layout, conversions: tuple[Conversion, ...]) -> Calling:
+        """Return the shapes and types that the inputs have after some conversions."""
+        fields = []
+        is_ragged = has_bytes = False
+        is_batch_first = True
+        for name in layout.inputs:
+            given = [batches.parts_of(batch)[name] for batch in self._batches]
+            tensors = [batches.converted(part, conversions) for part in given]
+            if not isinstance(tensors[0], Tensor):
+                fields.append(Field(name, (), "object"))
+                is_batch_first = False
+                continue
+            has_bytes |= getattr(given[0], "dtype", None) == torch.uint8
+            is_batch_first &= [x.shape[:1] for x in tensors] == [(size,) for size in self._sizes]
+            shapes = {shape for scan in self._scans for shape in scan.columns[name].shapes}
+            # Where all texts of a site are cut to one length, those of the next may be shorter.
+            may_be_padded = self._scans[0].loader.collate_fn and "attention_mask" in layout.inputs
+            is_ragged |= len(shapes) > 1 or bool(may_be_padded)
+            largest = torch.empty(1, *map(max, zip(*shapes, strict=False)), device="meta")
+            shape = tuple(batches.converted(largest, conversions).shape[1:])
+            dtype: Any = str(tensors[0].dtype).removeprefix("torch.")
+            fields.append(Field(name, shape, dtype))
+        return Calling(
+            inputs=tuple(fields),
+            conversions=tuple(own for own in conversions if has_bytes or own != "pixels"),
+            is_ragged=is_ragged,
+            is_batch_first=is_batch_first,
+            label=layout.label,
+            outputs=self._label(layout.label).likely_outputs,
+        )
+
+    def made(self, calling: Calling, seed: int) -> nn.Module:
+        """Return a new module for these inputs, in evaluation mode. Raises UserError."""
+        shape = batches.factory_shape(calling.inputs)
+        module = instantiate(self._factory, shape, calling.outputs or 1, seed)
+        if any(
+            weights.dtype in (torch.float64, torch.half, torch.bfloat16)
+            for weights in module.parameters()
+        ):
+            warn_once("the model's weights become float32, in which all peers keep them")
+        with user_code_errors("the model cannot be moved to its device"):
+            return module.to(self._device, torch.float32).eval()
+
+    def _module_for(self, calling: Calling) -> nn.Module:
+        wanted: object = [own.shape for own in calling.inputs], calling.outputs
+        wanted = "any" if self.is_fixed else wanted
+        if self._module is None or wanted != self._made_for:
+            try:
+                self._module = self.made(calling, self._request.seed)
+            except UserError as error:
+                raise _CannotTakeError(error.message, error.hint) from error.__cause__
+            # A lazy layer keeps the shape of the first inputs that reach it.
+            self._made_for = None if any(map(is_lazy, self._module.parameters())) else wanted
+        return self._module
+
+    def output(self, module: nn.Module, calling: Calling, batch: Any, *, labelled: bool) -> Any:
+        """Return what `forward` gives for a batch. Raises whatever it raises."""
+        parts = batches.parts_of(self._copied(batch))
+        keyword = batches.label_keyword(module, calling) if labelled else None
+        label = {keyword: parts[calling.label]} if keyword and calling.label else {}
+        return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
+
+    def _copied(self, batch: Any) -> Any:
+        """The module may change its inputs in place."""
+        copy = batches.mapped(lambda own: own.clone() if isinstance(own, Tensor) else own, batch)
+        return batches.moved(copy, self._device)
+
+    def _tried(self, calling: Calling) -> Found:
+        """Return all that is known, if the module takes these inputs. Raises UserError."""
+        module = self._module_for(calling)
+        calling, logits = self._logits(module, calling)
+        self._check_channels(module, calling)
+        name = str(calling.label)
+        label = batches.as_tensor(batches.parts_of(self._batches[0])[name])
+        if is_input := name in [field.name for field in calling.inputs]:
+            label = batches.converted(label, calling.conversions)
+        if label is not None and label.shape[:1] != self._sizes[:1]:
+            raise UserError(
+                f"a batch of {self._sizes[0]} has labels of shape {tuple(label.shape)}",
+                "axis 0 of the labels must count the samples",
+            )
+        shapes = tuple(logits.shape[1:]), () if label is None else tuple(label.shape[1:])
+        if is_input and math.prod(shapes[0]) != math.prod(shapes[1]):
+            raise _CannotTakeError(
+                "a sample has no label, and the model does not give its input back",
+                "let the Dataset give (input, label), or a dict",
+            )
+        reading = self._label(name).reading(*shapes)
+        # Where both axes could count the classes, a linear layer has made the last one.
+        last_layer = [part for part in module.modules() if [*part.parameters(False)]][-1:]
+        is_linear = [*map(type, last_layer)] == [nn.Linear] and logits.is_contiguous()
+        is_binary = reading.kind == "binary" or (reading.classes == 2 and logits[0].numel() == 1)
+        calling = replace(
+            calling,
+            label_kind=reading.kind,
+            class_axis=reading.class_axes[-1 if is_linear else 0],
+            gives_probabilities=is_binary and last_operation(logits).startswith("Sigmoid"),
+            has_step=self._has_step(),
+        )
+        if calling.has_step and calling.conversions:
+            calling = replace(calling, converts_for_step=not self._step_converts(calling))
+        self._check_other_loaders(Found(calling, reading, module))
+        return self._with_own_loss(Found(calling, reading, module), logits, label)
+
+    def _logits(self, module: nn.Module, calling: Calling) -> tuple[Calling, Tensor]:
+        """Return how the inputs are passed, and the logits of the first batch. Raises UserError."""
+        shape = batches.factory_shape(calling.inputs)
+        failures = []
+        for passing in passings(module, [field.name for field in calling.inputs]):
+            calling = replace(calling, passing=passing)
+            try:
+                with user_code_errors(f"the model cannot take inputs of shape {shape}"):
+                    outputs = [
+                        batches.logits_of(self.output(module, calling, batch, labelled=False))
+                        for batch in self._batches
+                    ]
+            except UserError as failure:
+                failures.append(failure)
+                continue
+            if not isinstance(outputs[0], Tensor):
+                raise UserError(
+                    f"the model gives {type(outputs[0]).__name__}, not logits",
+                    "return a tensor, a tuple that begins with it, or a dict with the key logits",
+                )
+            outputs = [*map(batches.with_sample_axis, outputs, self._sizes)]
+            if [own.shape[:1] for own in outputs] != [(size,) for size in self._sizes]:
+                raise UserError(
+                    f"the model gives {tuple(outputs[0].shape)} for {self._sizes[0]} inputs",
+                    "axis 0 of its outputs must count the samples",
+                )
+            return calling, outputs[0]
+        failures.append(UserError(f"the model cannot take inputs of shape {shape}"))
+        raise _CannotTakeError(failures[0].message, failures[0].hint) from failures[0].__cause__
+
+    def _check_channels(self, module: nn.Module, calling: Calling) -> None:
+        """Raise UserError if a factory has taken the height of images for their channels."""
+        shape = (0, *calling.inputs[0].shape)
+        first = next((part for part in module.modules() if isinstance(part, nn.Conv2d)), None)
+        adapts = not self.is_fixed or self._made_for is None
+        is_misread = first is not None and (first.in_channels,) == shape[1:2]
+        if adapts and is_misread and len(calling.inputs) == 1 and batches.has_channels_last(shape):
+            raise _CannotTakeError(f"the model takes {shape[1]} channels")
+
+    def _step_converts(self, calling: Calling) -> bool:
+        """Tell whether the user's step does these conversions itself, or leaves the inputs as they
+        are. Raises UserError if it does anything else: nobody could score the module then."""
+        batch = self._copied(self._batches[0])
+        parts = batches.parts_of(self._copied(batch))
+        seen = first_inputs(self.made(calling, self._request.seed), self._step, batch)
+        if batches.are_among(seen, batches.inputs_of(parts, calling)):
+            return bool(seen)
+        if batches.are_among(seen, parts):
+            return False
+        raise UserError(
+            "the training step prepares the inputs before it calls the model, so the model cannot "
+            "be scored on the loader's batches",
+            "move that into forward, the Dataset or collate_fn",
+        )
+
+    def _with_own_loss(self, found: Found, logits: Tensor, label: Tensor | None) -> Found:
+        """Note whether `forward` returns a loss when it gets the label, as transformers' do."""
+        calling, _, module = found
+        if label is None or not batches.label_keyword(module, calling):
+            return found
+        losses = []
+        with suppress(Exception):  # then the parameter is for something else
+            losses = batches.losses_of(
+                self.output(module, calling, self._batches[0], labelled=True)
+            )
+        if not losses or calling.label_kind == "custom":
+            return found
+        calling = replace(calling, returns_loss=True)
+        if calling.label_kind == "classes":
+            # A language model shifts its labels, so only its own loss can score it.
+            by_class = logits.movedim(calling.class_axis, -1).flatten(0, -2)
+            plain = nn.functional.cross_entropy(by_class, label.flatten().to(logits.device).long())
+            if not torch.isclose(plain, losses[0], rtol=1e-5):
+                return Found(replace(calling, label_kind="loss"), _BY_OWN_LOSS, module)
+        return found._replace(calling=calling)
+
+
+def last_operation(outputs: Tensor) -> str:
+    """Return autograd's name of what has computed the outputs, apart from changes of shape."""
+    node: Any = outputs.grad_fn
+    while type(node).__name__.startswith(_RESHAPING):
+        node = node.next_functions[0][0]
+    return type(node).__name__

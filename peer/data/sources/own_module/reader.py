@@ -1,0 +1,194 @@
+"""Reads loaders, Datasets and arrays for a user's module, which decides what becomes of them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from peer.base.logs import warn_once
+from peer.base.names import printable, shown
+from peer.data.dataset import lazy_rows
+from peer.data.dataset.calling import Calling
+from peer.data.dataset.classes import ClassPlan
+from peer.data.dataset.dataset import Samples, SampleSites
+from peer.data.dataset.lazy_rows import Array, lazy
+from peer.data.sources.arrays import labelled
+from peer.data.sources.own_module import notes
+from peer.data.sources.own_module.label_unit import evidence_of
+from peer.data.sources.own_module.labels import Reading
+from peer.data.sources.own_module.loader import Arrays, UserLoader
+from peer.data.sources.own_module.probing import Found, Probe
+from peer.data.sources.own_module.rows import LoaderRows
+from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.spec import Request, flag
+from peer.data.sources.torch_data.class_names import Origin, named
+from peer.errors import UserError
+
+
+def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Samples:
+    """Return the samples of some sites by name, or of one whose name is empty. Raises UserError.
+
+    A site has [training data] or [training data, test data], or the arrays (x, y) of each.
+    """
+    scans = _scans(sites, request)
+    sides = len(scans) // len(sites)
+    probe = Probe(scans, request)
+    found = probe.run()
+    calling = _as_stored(found.calling, request.calling)
+    notes.tell_of_calling(found, scans[0], request)
+    if request.infers_task:
+        request = replace(request, targets="number" if found.reading.is_quantity else "classes")
+    for scan in scans:
+        probe.check_finite(found, scan)
+    for scan in scans[::sides]:
+        notes.decide_on_stream(scan, calling, has_test_loader=sides == 2)
+    makes_batches = _needs_loaders(scans, sides, found)
+    if flag(request.options, "standardise"):
+        makes_batches = False
+        notes.check_standardised(scans, calling)
+
+    labels = [_labels_of(scan, calling) for scan in scans]
+    usable = [_has_label(y, found.reading) for y in labels]
+    if calling.is_tallied:
+        request = replace(request, targets="numbers")
+    origins = [Origin(s.loader.dataset, None if s.loader.is_stream else s.numbers) for s in scans]
+    planned = request.classes
+    outputs = found.reading.classes if probe.is_fixed else None
+    labels, request = named([*zip(origins, labels, strict=True)], request, outputs)
+    inputs, targets, owners = [], [], []
+    for side in range(sides):
+        source = LoaderRows(scans[side::sides], calling, makes_batches=makes_batches)
+        rows = np.flatnonzero(np.concatenate(usable[side::sides]))
+        inputs.append(lazy(source, len(source))[rows])
+        targets.append(np.concatenate(labels[side::sides])[rows])
+        owners.append(np.repeat(np.arange(len(sites)), [*map(len, labels[side::sides])])[rows])
+    samples = _with_all_outputs(
+        labelled(inputs, targets, request.text, request), found.reading.classes, planned
+    )
+
+    is_regression = request.targets == "number" and request.calling is None
+    decide_unit = None
+    if is_regression and (calling.has_step or calling.returns_loss):
+        calling = replace(calling, unit="label")
+    elif is_regression and not request.infers_task:
+        decide_unit = partial(evidence_of(probe, found, scans[0], request.seed).decided, calling)
+    (first, *others) = calling.inputs
+    is_plain = (first.name, first.dtype) == ("0", "float32") and bool(first.shape) and not others
+    sizes = [scan.loader.batch_size or 1 for scan in scans[::sides]]
+    return samples._replace(
+        fields=() if is_plain and not calling.is_ragged else calling.inputs,
+        sites=None if "" in sites else SampleSites(tuple(sites), *owners),
+        calling=calling,
+        decide_unit=decide_unit,
+        batch_size=sorted(sizes)[len(sizes) // 2],
+        task=(
+            "regression" if found.reading.is_quantity else "classification",
+            found.reading.reason,
+        ),
+    )
+
+
+def _as_stored(calling: Calling, stored: Calling | None) -> Calling:
+    """Return the calling with what a stored model has fixed, and new samples must not change."""
+    calling = calling if calling.is_tallied else replace(calling, outputs=None)
+    if stored is None:
+        return calling
+    if stored.last_layers and calling.has_step:
+        raise UserError(
+            "the stored model has learned a standardised label, which a step of your own lacks",
+            "leave out the step, or begin with another state",
+        )
+    if stored.is_ragged:
+        calling = replace(calling, inputs=stored.inputs, is_ragged=True)
+    return replace(calling, unit=stored.unit, last_layers=stored.last_layers)
+
+
+def _scans(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
+    """Return the scans of all sites' loaders in their order. A call scans each loader once."""
+    kept = request.sources.scans
+    scans = []
+    for site, parts in sites.items():
+        name = f"data: site {printable(site)!r}" if site else request.text
+        name = name if name.startswith("data") else f"data: {name}"
+        is_of_arrays = isinstance(parts[0], np.ndarray)
+        given = [*map(Arrays, parts[::2], parts[1::2])] if is_of_arrays else parts
+        most_values = lazy_rows.HELD // len(sites)
+        for is_test, data in enumerate(given):
+            # The entry holds the loader, so that no other object gets its id.
+            key = ("scan", id(data), is_test)
+            if key not in kept:
+                loader = UserLoader(data, name, most_bytes=4 * most_values)
+                kept[key] = data, Scan(loader, most_values, is_test=bool(is_test))
+            scans.append((kept.pop(key) if is_of_arrays else kept[key])[1])
+    for scan in scans[1:]:
+        if scan.form != scans[0].form:
+            raise UserError(
+                f"{scan.loader.name} has samples of {scan.form}, and the first loader has "
+                f"{scans[0].form}",
+                "all training and test data need samples of one form and type",
+            )
+    return scans
+
+
+def _needs_loaders(scans: Sequence[Scan], sides: int, found: Found) -> bool:
+    """Tell whether a batch may be anything else than some rows of one array of float32.
+
+    Where it is not, that array is faster, and can be shared by processes and stacked.
+    """
+    calling = found.calling
+    if calling.has_step or calling.returns_loss or calling.is_tallied or calling.is_ragged:
+        return True
+    if not calling.is_batch_first or any(scan.loader.has_sampler for scan in scans[::sides]):
+        return True
+    for scan in scans:
+        if scan.draws or scan.renews_stream or scan.loader.collate_fn is not None:
+            return True
+        for field in calling.inputs:
+            column = scan.columns[field.name]
+            if column.not_finite is not None or not (column.is_exact or field.dtype == "float32"):
+                return True
+    return found.reading.has_soft_labels
+
+
+def _labels_of(scan: Scan, calling: Calling) -> Array:
+    """Return the labels [m, ...] of a loader; zeros for those that stay in their batches."""
+    count = len(scan.numbers)
+    if calling.is_tallied:
+        return np.zeros((count, 1))
+    name = str(calling.label)
+    if len(shapes := scan.columns[name].shapes) > 1:
+        raise UserError(
+            f"{scan.loader.name} has labels of the shapes {shown([*map(str, sorted(shapes))])}",
+            "a task of your own needs one shape: pad them",
+        )
+    labels = np.stack([label for (label,) in scan.arrays([name], range(count))])
+    if calling.label_kind == "custom":
+        return labels
+    return labels.reshape(count) if labels.size == count else labels.argmax(axis=1)
+
+
+def _has_label(labels: Array, reading: Reading) -> Array:
+    """Return whether each sample [m] has a label, and warn of those that have none."""
+    if not reading.ignored or labels.dtype.kind not in "if":
+        return np.ones(len(labels), bool)
+    if (ignored := np.isin(labels, reading.ignored)).any():
+        warn_once(f"left out the samples with the label {labels[ignored][0]:g}, which is no class")
+    return ~ignored
+
+
+def _with_all_outputs(samples: Samples, count: int | None, planned: ClassPlan) -> Samples:
+    """Return the samples with a class for each of the module's outputs, also those never seen."""
+    names = samples.class_names
+    if count is None:
+        return samples
+    if names is None:
+        return samples._replace(
+            classes=max(count, *(int(y.max()) + 1 for _, y in filter(None, samples[:2])))
+        )
+    if planned.count is None:
+        names += tuple(f"output {number}" for number in range(len(names), count))
+    return samples._replace(class_names=names)

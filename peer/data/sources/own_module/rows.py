@@ -1,0 +1,103 @@
+"""The samples of scanned loaders as rows, which can be split and dealt without reading them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+import torch
+
+from peer.data.dataset.calling import Calling
+from peer.data.dataset.fields import packed, packed_shape
+from peer.data.dataset.lazy_rows import Array, Indices, RowSource, turned
+from peer.data.sources.arrays import as_array
+from peer.data.sources.own_module.batches import converted
+from peer.data.sources.own_module.scan import Scan
+
+
+class LoaderRows(RowSource):
+    """The samples of some `scans`, one after another.
+
+    If it `makes_batches`, a learner gets each batch from the user's loader. Otherwise these are
+    known to be the very rows of one array, and `each` gives them.
+    """
+
+    is_portable = True
+
+    def __init__(self, scans: Sequence[Scan], calling: Calling, *, makes_batches: bool) -> None:
+        self.scans = scans
+        self.makes_batches = makes_batches
+        self.shape = packed_shape(calling.inputs)
+        self._calling = calling
+        self._starts = np.cumsum([0, *(len(scan.numbers) for scan in scans)])
+        self._names = [field.name for field in calling.inputs]
+        # Bytes take a quarter of the memory, and the data set's `scale` makes pixels of them.
+        keeps_bytes = "pixels" in calling.conversions and len(self._names) == 1
+        self.dtype = np.dtype(np.uint8 if keeps_bytes else np.float32)
+        self._conversions = [
+            own for own in calling.conversions if own != "pixels" or not keeps_bytes
+        ]
+
+    def __len__(self) -> int:
+        return int(self._starts[-1])
+
+    def runs(self, rows: Indices) -> Iterator[tuple[Scan, list[int]]]:
+        """Yield each run of rows that are of one loader, as their places in its scan."""
+        owners = np.searchsorted(self._starts, rows, side="right") - 1
+        for run in np.split(np.arange(len(rows)), np.flatnonzero(np.diff(owners)) + 1):
+            if len(run):
+                owner = owners[run[0]]
+                yield self.scans[owner], (rows[run] - self._starts[owner]).tolist()
+
+    def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:  # noqa: ARG002
+        """See `RowSource`."""
+        for scan, places in self.runs(rows):
+            for arrays in scan.arrays(self._names, places):
+                inputs = dict(zip(self._names, map(self._converted, arrays), strict=True))
+                row = packed(inputs, self._calling.inputs, f"{scan.loader.name}: a sample")
+                yield turned(row.astype(self.dtype, copy=False), turns)
+
+    def _converted(self, x: Array) -> Array:
+        if {"pixels", "channels", "flat"}.isdisjoint(self._conversions):
+            return x
+        return as_array(converted(torch.tensor(x)[None], self._conversions)[0])
+
+    def hashes(self, rows: Indices) -> Array:
+        """See `RowSource`."""
+        return self._hashes[rows]
+
+    @cached_property
+    def _hashes(self) -> Array:
+        digests = b"".join(digest for scan in self.scans for digest in scan.digests(self._names))
+        return np.frombuffer(digests, "<u8").astype(np.uint64)
+
+
+class GivenBatch(RowSource):
+    """The `inputs` by name that a program gives to a learned model, converted as in training.
+
+    Unless axis 0 counts their samples, they cannot be cut, and stand as one row.
+    """
+
+    makes_batches = True
+
+    def __init__(self, inputs: Mapping[str, Any], calling: Calling) -> None:
+        self._inputs = inputs
+        self._calling = calling
+        self.shape = packed_shape(calling.inputs)
+
+    def __len__(self) -> int:
+        return len(next(iter(self._inputs.values()))) if self._calling.is_batch_first else 1
+
+    def inputs(self, rows: Indices) -> dict[str, Any]:
+        """Return the inputs of some rows."""
+        if not self._calling.is_batch_first:
+            return dict(self._inputs)
+        return {name: x[rows.tolist()] for name, x in self._inputs.items()}
+
+    def each(self, rows: Indices, turns: int, draw: int) -> Iterator[Array]:  # noqa: ARG002
+        """See `RowSource`."""
+        for row in rows.tolist():
+            inputs = {name: as_array(x[row]) for name, x in self._inputs.items()}
+            yield packed(inputs, self._calling.inputs, "the inputs")

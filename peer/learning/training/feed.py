@@ -1,0 +1,149 @@
+"""The batches of a learner's round: which samples, in which order, and who puts them together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import count
+from typing import Any
+
+import numpy as np
+import torch
+from torch import Tensor
+from torch.utils.data import Subset, TensorDataset
+
+from peer.compute.steps import Batches
+from peer.data.dataset.partition import PeerData
+from peer.learning.modules.calling import Given, unpacked
+from peer.learning.training.loader_inputs import LoaderInputs, TrainingBatches
+from peer.learning.training.schedule import Indices, batches, epoch_orders, trained_rows
+from peer.learning.training.streamed import Inputs, Streamed
+from peer.plan import Plan
+
+STEPS = 1 << 24
+"""More than the steps of any round."""
+
+
+class Feed:
+    """The training samples `train` of peer `index`, which has the `data`.
+
+    A batch has at least `fewest` samples, and a forward pass takes at most `at_once`.
+    """
+
+    def __init__(
+        self,
+        train: tuple[Inputs, Tensor],
+        data: PeerData,
+        index: int,
+        *,
+        fewest: int,
+        at_once: int | None,
+    ) -> None:
+        self._x, self._y = train
+        self._index = index
+        self._ties = data.ties
+        self._fields = data.fields
+        self._fewest = fewest
+        self._at_once = at_once
+        self.loader: TrainingBatches | None = None
+        if isinstance(self._x, LoaderInputs):
+            self.loader = TrainingBatches(self._x, data.train_y, data.target)
+
+    def rows(self, plan: Plan, t: int) -> Iterator[Indices]:
+        """Yield the samples of each batch of panmesh's own step in round t."""
+        if self.loader is not None:
+            self.loader.begin_round()
+            if self.loader.scan.loader.has_sampler:
+                yield from self._sampled(plan, t, plan.training.batch)
+                return
+        for order in epoch_orders(plan, self._index, t, len(self._y), self._ties):
+            yield from batches(order, plan.training.batch, fewest=self._fewest)
+
+    def _sampled(self, plan: Plan, t: int, size: int) -> list[Indices]:
+        assert self.loader is not None
+        rows = trained_rows(plan, self._index, t, len(self._y), self._ties)
+        return self.loader.sampled(rows, plan.training, t, size=size, fewest=self._fewest)
+
+    def at_once(self, *, is_private: bool) -> int | None:
+        """Return the most samples of a forward pass.
+
+        Under privacy, nothing of a sample may depend on another, not even its padding.
+        """
+        if self.loader is None:
+            return self._at_once
+        scan = self.loader.scan
+        may_mix = scan.loader.collate_fn is not None or "attention_mask" in scan.columns
+        return 1 if scan.is_apart or (is_private and may_mix) else None
+
+    def parts(self, rows: Indices, draw: int, *, is_private: bool) -> list[tuple[Given, Tensor]]:
+        """Return the inputs and labels of a batch, in parts that one forward pass takes. `draw`
+        numbers the batch among all of a peer."""
+        size = self.at_once(is_private=is_private) or max(1, len(rows))
+        parts = [rows[start : start + size] for start in range(0, len(rows), size)]
+        if self.loader is not None:
+            return [self.loader.read(part, draw if is_private else None) for part in parts]
+        return [self._tensors(part, draw) for part in parts]
+
+    def _tensors(self, rows: Indices, draw: int) -> tuple[Tensor, Tensor]:
+        x = self._x
+        assert not isinstance(x, LoaderInputs)
+        chosen = torch.from_numpy(rows).to(self._y.device)
+        inputs = x.read(chosen, draw) if isinstance(x, Streamed) else _rows(x, chosen)
+        return inputs, _rows(self._y, chosen)
+
+    def for_step(self, plan: Plan, t: int) -> Batches:
+        """Return what a user's step gets in round t. A DataLoader decides on size and order."""
+        loader = self.loader
+        trained = trained_rows(plan, self._index, t, len(self._y), self._ties)
+        size = self._step_batch(plan)
+        draws = count(t * STEPS)
+
+        def order() -> list[Indices]:
+            if loader is not None and loader.scan.loader.makes_batches:
+                return self._sampled(plan, t, size)
+            orders = epoch_orders(plan, self._index, t, len(self._y), self._ties)
+            fewest = min(size, self._fewest)
+            shuffled = map(np.random.permutation, orders)  # a step may take several epochs
+            return [rows for own in shuffled for rows in batches(own, size, fewest=fewest)]
+
+        def draw() -> Iterator[Any]:
+            for rows in first.pop() if first else order():
+                yield (
+                    self._plain_batch(rows, next(draws))
+                    if loader is None
+                    else loader.read(rows)[0].whole
+                )
+
+        first = [order()]
+        dataset: Any = trained
+        if loader is not None:
+            loader.begin_round()
+            dataset = loader.dataset(trained)
+        elif isinstance(self._x, Tensor):
+            dataset = Subset(TensorDataset(self._x, self._y), trained.tolist())
+        return Batches(draw, len(first[0]), dataset, size)
+
+    def _step_batch(self, plan: Plan) -> int:
+        if self.loader is None:
+            return plan.training.batch
+        scan = self.loader.scan
+        return 1 if scan.is_apart else scan.loader.batch_size or plan.training.batch
+
+    def most_batches(self, plan: Plan) -> int:
+        """Return how many batches a user's step gets in a round at most, which a schedule needs."""
+        in_epoch = -(-len(self._y) // self._step_batch(plan))
+        is_whole = self.loader is not None and self.loader.scan.loader.makes_batches
+        # Otherwise some samples come up again in place of those that validate a blend.
+        in_epoch += plan.blends and not is_whole
+        return plan.training.steps or plan.training.epochs * in_epoch
+
+    def _plain_batch(self, rows: Indices, draw: int) -> list[Any]:
+        """Return [inputs, labels] of data that have no loader. Numbers come as a column [m, 1]."""
+        x, y = self._tensors(rows, draw)
+        inputs = unpacked(x, self._fields).values() if self._fields else [x]
+        return [*inputs, y[:, None] if y.is_floating_point() and y.ndim == 1 else y]
+
+
+def _rows(values: Tensor, rows: Tensor) -> Tensor:
+    """Return values[rows]. index_select is faster, but would change other memory layouts."""
+    is_matrix = values.ndim <= 2 and values.is_contiguous()
+    return values.index_select(0, rows) if is_matrix else values[rows]

@@ -1,0 +1,1 @@
+"""Training by the code of the user: a step, or the methods of a LightningModule."""

@@ -1,0 +1,57 @@
+"""How long a round is for a user's module: the loaders and the sites' sizes decide."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from statistics import fmean, median
+from typing import Any, Final
+
+from peer.base.logs import warn_once
+from peer.base.names import printable
+from peer.data.dataset.dataset import Dataset
+from peer.plan import Plan
+
+BATCH: Final = 32
+STEPS: Final = range(12, 101)
+"""[choice] Every site takes as many steps in a round as the median site needs for an epoch."""
+_UNEQUAL: Final = 4
+"""[choice] A site is far larger than the others from so many times the median, if an epoch of it
+also takes so many rounds."""
+
+
+def usual_steps(sizes: Mapping[str, int], batch: int = BATCH) -> int:
+    """Return the steps of a round for sites of so many training samples."""
+    return min(max(round(median(sizes.values()) / batch), STEPS[0]), STEPS[-1])
+
+
+def training_keys(
+    dataset: Dataset, sizes: Mapping[str, int], plan: Plan, changes: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the dotted keys for a user's module. The user's own `changes` come after them."""
+    assert dataset.calling is not None
+    # 1 is DataLoader's default, which says nothing of what its user wants.
+    batch = dataset.batch_size if dataset.batch_size > 1 else BATCH
+    keys: dict[str, Any] = {"training.batch": batch}
+    if dataset.calling.has_step or dataset.calling.returns_loss or dataset.is_tallied:
+        keys["training.prior"] = False
+    if changes.keys() & {"training.steps", "training.epochs"}:
+        return keys
+    steps = usual_steps(sizes, batch)
+    largest = max(sizes, key=sizes.__getitem__)
+    others = median(size for name, size in sizes.items() if name != largest)
+    is_unequal = sizes[largest] >= _UNEQUAL * max(others, steps * batch)
+    if not (is_unequal or dataset.calling.has_step):
+        return keys | {"training.steps": steps}
+    epochs = 1 if dataset.calling.has_step else round(STEPS[0] * batch / fmean(sizes.values()))
+    keys |= {"training.steps": None, "training.epochs": max(1, epochs)}
+    is_decided = any(
+        key.startswith(("defence.", "privacy.", "matching.weighting")) for key in changes
+    )
+    if is_unequal and not (is_decided or plan.by_sums):
+        keys["matching.weighting"] = "samples"
+        warn_once(
+            f"{printable(largest)} has {sizes[largest]:,} training samples, and the median of the "
+            f"other sites is {others:,.0f}; so rounds go by training.epochs, and "
+            'matching.weighting is "samples"'
+        )
+    return keys
