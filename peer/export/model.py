@@ -446,7 +446,12 @@ class LearnedModel:
                 "a model with several inputs is not exported as a program",
                 "export it as safetensors, and use load_state_dict",
             )
-        return programs.traceable(self._module(), self.card)
+        model = programs.traceable(self._module(), self.card)
+        if model.named is None:
+            return model
+        from peer.export.own_inputs import ByKeyword
+
+        return model._replace(module=ByKeyword(model.module, [*model.named]).eval())
 
 
 def export_marks(card: ModelCard, plan: str, t: int) -> dict[str, str]:

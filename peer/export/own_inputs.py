@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from inspect import Parameter, Signature
 from typing import Any
 
 import numpy as np
@@ -100,6 +101,21 @@ class OwnInputs(nn.Module):
             if field.dtype != "object":
                 inputs[field.name] = inputs[field.name].to(getattr(torch, field.dtype))
         return self.module(Batch(inputs, 0))
+
+
+class ByKeyword(nn.Module):
+    """Gives a module a `forward` with these names as parameters; exporters fail on `**named`."""
+
+    def __init__(self, module: nn.Module, names: Sequence[str]) -> None:
+        super().__init__()
+        self.module = module
+
+        def forward(**named: Tensor) -> Any:
+            return self.module(**named)
+
+        parameters = [Parameter(name, Parameter.KEYWORD_ONLY) for name in names]
+        vars(forward)["__signature__"] = Signature(parameters)
+        self.forward = forward
 
 
 def examples(calling: Calling) -> tuple[dict[str, Tensor], Any]:

@@ -63,7 +63,8 @@ def traceable(module: Any, card: ModelCard) -> Traceable:
     if card.fields and card.calling is not None:
         module = OwnInputs(module, card.fields).eval()
         inputs, free = examples(card.calling) if card.calling.is_batch_first else ({}, None)
-        if card.calling.passing == "in order" or len(inputs) == 1:
+        has_keywords = len(inputs) > 1 and all(map(str.isidentifier, inputs))
+        if card.calling.passing == "in order" or not has_keywords:
             return Traceable(module, tuple(inputs.values()), free)
         return Traceable(module, (), free, inputs)
     example = torch.from_numpy(blank_inputs(2, shape, text=schema.text))

@@ -109,7 +109,7 @@ class Caller:
             loss = self._own_loss(module, batch)
             return self.task.tally(loss.expand(len(batch), 1), loss), [loss]
         output = self._forward(module, x, labelled=module.training)
-        outputs = self._adapted(output, len(x))
+        outputs = self._adapted(output, batch.size or len(x))
         if self.task is not None and is_scored:
             outputs = self.task.tally(outputs, batch.label)
         elif self.task is not None:

@@ -48,6 +48,8 @@ class LabelPart:
     """The part `name` of all loaders, as a candidate for the label."""
 
     def __init__(self, scans: Sequence[Scan], name: str, request: Request) -> None:
+        # A training loader may mix its labels into probabilities, where a test loader has classes.
+        scans = [scan for scan in scans if scan.columns[name].shapes == {()}] or scans
         self._scans = scans
         self._name = name
         self._targets = None if request.infers_task else request.targets

@@ -23,6 +23,7 @@ from peer.data.pretrained.base import planned_model
 from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.spec import encoded
 from peer.errors import UserError
+from peer.learning.training.schedule import samples_per_round
 from peer.learning.training.tasks import Task
 from peer.metrics import METRICS
 from peer.plan import Plan
@@ -47,6 +48,8 @@ _STEPS_WITHOUT_WORKERS = 30_000
 """[choice] Up to so many training steps, workers take longer to load torch than they save."""
 _SECONDS_WITHOUT_WORKERS = 10.0
 """[choice] The same for work whose time is measured."""
+_FORWARD_PASSES_OF_A_STEP = 4
+"""[choice] Training on a sample takes about as long as so many forward passes of it."""
 _RUNS_OF_A_BLEND = 8
 """[choice] `auto` and the baselines cost about as much as so many plain methods."""
 
@@ -209,10 +212,19 @@ def _round_takes(trial: Trial, seconds: float) -> bool:
     index = int(sizes.argsort()[len(sizes) // 2])
     # The first time may include imports.
     for _ in range(2):
-        learner, _card = trial.prepare(trial.plan_of(ALONE), index)
+        learner, card = trial.prepare(trial.plan_of(ALONE), index)
         began = time.perf_counter()
-        learner.fit(learner.initial(), 1)
-        taken = time.perf_counter() - began
+        times = 1.0
+        if trial.compute.step is not None or (card.calling and card.calling.has_step):
+            # A user's step is called once a round and no more, so a forward pass must tell.
+            learner.train_losses([learner.initial()], 1)
+            scored = min(trial.plan.matching.loss_samples, learner.samples)
+            times = (
+                _FORWARD_PASSES_OF_A_STEP * samples_per_round(trial.plan, learner.samples) / scored
+            )
+        else:
+            learner.fit(learner.initial(), 1)
+        taken = times * (time.perf_counter() - began)
         if not seconds < taken < _SECONDS_WITHOUT_WORKERS:
             break
     return taken > seconds

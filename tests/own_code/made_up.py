@@ -1,0 +1,66 @@
+"""Small sites and networks for the tests of a user's own code."""
+
+import numpy as np
+import torch
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset
+
+import panmesh
+
+SITES = ("north", "south")
+
+
+def network(inputs, outputs, *after):
+    return nn.Sequential(
+        nn.Flatten(), nn.Linear(inputs, 24), nn.Tanh(), nn.Linear(24, outputs), *after
+    )
+
+
+def clouds(count, classes=3, shape=(2, 3), spread=0.3):
+    """Return inputs around one centre for each class, and their classes."""
+    centres = torch.randn(classes, *shape, generator=torch.Generator().manual_seed(1))
+    y = torch.randperm(count) % classes
+    return centres[y] + spread * torch.randn(count, *shape), y
+
+
+def loaders(draw, train=120, test=60, **how):
+    """Return each site's two loaders. `draw(count)` gives tensors, or a Dataset or a list."""
+
+    def loader(count, shuffle):
+        data = draw(count)
+        return DataLoader(TensorDataset(*data) if type(data) is tuple else data, 20, shuffle, **how)
+
+    return {site: (loader(train, True), loader(test, False)) for site in SITES}
+
+
+def federated(sites, model, methods="fedavg", rounds=4, plan=None, **more):
+    plan = {"training.lr": 0.02} | (plan or {})
+    return panmesh.simulate_sites(
+        sites, model=model, methods=methods, rounds=rounds, plan=plan, **more
+    )
+
+
+def reported(result, metric="accuracy", method=None):
+    method = method or result.plan.method
+    return np.mean([row[metric] for row in result.scores if row["method"] == method])
+
+
+def pretrained(module, x, y, loss, steps=300):
+    optimiser = torch.optim.Adam(module.parameters(), 0.05)
+    for _ in range(steps):
+        optimiser.zero_grad()
+        loss(module(x), y).backward()
+        optimiser.step()
+    return module
+
+
+class Calls(nn.Module):
+    """Some layers, and a function of them and the inputs as `forward`."""
+
+    def __init__(self, function, *layers):
+        super().__init__()
+        self.function = function
+        self.layers = nn.ModuleList(layers)
+
+    def forward(self, *inputs):
+        return self.function(*self.layers, *inputs)

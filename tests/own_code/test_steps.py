@@ -1,0 +1,210 @@
+"""A user's training step, and a LightningModule, train the module as in the user's own loop."""
+
+import copy
+import warnings
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+from torch.nn import functional
+from torch.optim import lr_scheduler
+from torch.utils.data import DataLoader, TensorDataset
+
+import panmesh
+from panmesh import PanmeshWarning, Plan, UserError
+from peer.base.sources import Sources
+from peer.learning.build import prepare
+from peer.storage.checkpoint import Checkpoint, newest_checkpoint
+from tests.own_code.made_up import SITES, clouds, federated, loaders, network, reported
+
+
+def step(module, batches, t, prepare=lambda x: x):
+    if not hasattr(module, "optimiser"):
+        module.optimiser = torch.optim.Adam(module.parameters(), 0.05)
+        module.schedule = lr_scheduler.MultiStepLR(module.optimiser, [2, 3], 0.5)
+    for x, y in batches:
+        module.optimiser.zero_grad()
+        functional.cross_entropy(module(prepare(x)), y).backward()
+        nn.utils.clip_grad_norm_(module.parameters(), 0.5)
+        module.optimiser.step()
+    module.schedule.step()
+
+
+def in_order():
+    return {
+        site: tuple(DataLoader(TensorDataset(*clouds(n)), 16) for n in (70, 30)) for site in SITES
+    }
+
+
+def assert_same(module, other):
+    torch.testing.assert_close(module.state_dict(), other.state_dict(), rtol=0, atol=1e-5)
+
+
+def test_local_is_the_users_loop_over_the_loader():
+    sites = in_order()
+    module = network(6, 3)
+    result = federated(sites, module, "local", train=step)
+    for t in range(1, 5):
+        step(module, sites["north"][0], t)
+    assert_same(result.models["north"].network(), module)
+
+
+def test_the_step_is_called_once_a_round_and_never_sees_a_held_out_sample():
+    def recording(module, batches, t):
+        epochs = [torch.cat([x for x, _ in batches]) for _ in range(2)]
+        assert len(batches.dataset) == len(epochs[0]) and not torch.equal(*epochs)
+        assert len(batches) == len([*batches])
+        rounds.append((t, len(epochs[0].unique(dim=0))))
+        step(module, batches, t)
+
+    rounds = []
+    sites = {name: train for name, (train, _) in loaders(clouds).items()}
+    result = federated(sites, network(6, 3), "local", rounds=2, train=recording)
+    sizes = [row["train"] for row in result.scores if row["method"] == "local"]
+    assert max(sizes) < 110
+    assert sorted(rounds) == sorted((t, size) for t in (1, 2) for size in sizes)
+
+
+@pytest.mark.parametrize("stop", [1, 2, 3])
+def test_optimisers_outlast_a_restart_and_the_other_networks_of_a_blend(tmp_path, stop):
+    def learner(**final):
+        plan = Plan(n=2, rounds=4, data="own", model="custom", final=final)
+        return prepare(plan, 0, sources=Sources(data, module, step=step))[0]
+
+    def trained(own, model, rounds):
+        for t in rounds:
+            model = own.fit(model, t)
+        return model
+
+    data = loaders(clouds)["north"]
+    module = network(6, 3)
+    plain = learner()
+    first = learner(verdict=True)
+    model = trained(first, first.initial(), range(1, stop + 1))
+    stored = Checkpoint("", 0, stop, model, model, {}, {}, local=first.local_state())
+    (tmp_path / stored.file_name).write_bytes(b"".join(stored.encoded()))
+    second = learner(verdict=True)
+    second.restore(newest_checkpoint(tmp_path).local)
+    wanted = trained(plain, plain.initial(), range(1, 5))
+    assert np.array_equal(trained(second, model, range(stop + 1, 5)), wanted)
+    assert np.array_equal(second.alone.network("own").vector, wanted)
+
+
+@pytest.mark.parametrize("method", ["auto", "cfl"])
+def test_live_peers_with_a_step_equal_the_simulation_and_export(tmp_path, method):
+    sites = loaders(clouds)
+    module = network(6, 3)
+    result = federated(sites, module, method, train=step)
+    x = clouds(9)[0]
+    for _ in range(2):  # the second start finds the finished states
+        peers = panmesh.run(result.plan, data=sites, model=module, train=step, state=tmp_path / "s")
+    live = panmesh.load_model(peers[0].state, model=module)
+    assert np.array_equal(live.scores(x), result.models["north"].scores(x))
+    assert not any("step/" in name for name in live.arrays)
+    live.export(tmp_path / "m.pt2")
+    found = torch.export.load(tmp_path / "m.pt2").module()(x).softmax(1).detach()
+    np.testing.assert_allclose(found, live.scores(x), atol=1e-6)
+
+
+@pytest.mark.parametrize(
+    ("how", "name"),
+    [
+        ({"plan": {"privacy.noise": 1.0}}, r"\[privacy\]"),
+        ({"methods": "ditto"}, "method ditto"),
+        ({"plan": {"training.prior": True}}, "training.prior"),
+        ({"plan": {"task.class_weights": "balanced"}}, "task.class_weights"),
+    ],
+)
+def test_what_acts_inside_our_step_is_refused_by_name(how, name):
+    with pytest.raises(UserError, match=f"{name} acts inside"):
+        federated(loaders(clouds), network(6, 3), train=step, **how)
+
+
+def test_an_optimiser_of_the_original_module_is_refused():
+    def stale(own, batches, t):
+        for x, y in batches:
+            functional.cross_entropy(own(x), y).backward()
+            optimiser.step()
+
+    module = network(6, 3)
+    optimiser = torch.optim.SGD(module.parameters(), 0.1)
+    with pytest.raises(UserError, match="parameters of another module"):
+        federated(loaders(clouds), module, train=stale)
+
+
+def test_a_step_may_flatten_its_inputs_and_other_changes_are_named():
+    def preparing(prepare):
+        return lambda module, batches, t: step(module, batches, t, prepare)
+
+    sites = loaders(clouds)
+    result = federated(sites, nn.Linear(6, 3), train=preparing(lambda x: x.view(-1, 6)))
+    x, y = clouds(9)
+    assert reported(result) > 0.9
+    assert result.models["north"].predict(x).tolist() == y.tolist()
+    with pytest.warns(PanmeshWarning, match="changes the inputs before it calls the model"):
+        federated(sites, network(6, 3), train=preparing(lambda x: x - 5))
+    with pytest.raises(UserError, match="prepares the inputs"):
+        federated(sites, nn.Linear(6, 3), train=preparing(lambda x: x.view(-1, 6) - 5))
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+def test_a_lightning_module_learns_what_its_trainer_teaches_it(is_automatic):
+    import lightning
+
+    class Lit(lightning.LightningModule):
+        def __init__(self):
+            super().__init__()
+            self.net = network(6, 3)
+            self.automatic_optimization = is_automatic
+
+        def training_step(self, batch, batch_idx):
+            weights = torch.tensor([1.0, 6.0, 1.0 + self.current_epoch + self.global_step])
+            loss = functional.cross_entropy(self.net(batch[0]), batch[1], weights)
+            self.log("loss", loss, logger=False)
+            if not is_automatic:
+                self.optimizers().zero_grad()
+                self.manual_backward(loss)
+                self.optimizers().step()
+            return loss
+
+        def configure_optimizers(self):
+            optimiser = torch.optim.AdamW(self.parameters())
+            cycle = lr_scheduler.OneCycleLR(
+                optimiser, 0.05, self.trainer.estimated_stepping_batches
+            )
+            return {
+                "optimizer": optimiser,
+                "lr_scheduler": {"scheduler": cycle, "interval": "step"},
+            }
+
+    sites = in_order()
+    module = Lit()
+    result = federated(sites, copy.deepcopy(module), "auto")
+    with warnings.catch_warnings(action="ignore"):
+        lightning.Trainer(max_epochs=4, barebones=True, accelerator="cpu").fit(
+            module, sites["north"][0]
+        )
+    assert_same(result.models_by_method["local"]["north"].network(), module)
+
+
+def test_a_module_that_only_its_training_step_can_score_is_scored_by_that():
+    class Autoencoder(nn.Module):
+        def __init__(self):
+            super().__init__()
+            self.encoder = nn.Linear(6, 2)
+            self.decoder = nn.Linear(2, 6)
+
+        def training_step(self, batch, number):
+            x = batch[0].flatten(1)
+            return functional.mse_loss(self.decoder(self.encoder(x)), x)
+
+        def configure_optimizers(self):
+            return torch.optim.Adam(self.parameters(), 0.05)
+
+    sites = loaders(clouds)
+    with pytest.warns(PanmeshWarning, match="its own loss is its only score"):
+        result = federated(sites, Autoencoder, "auto", rounds=8)
+    loss = result.models["north"].network().training_step(sites["north"][1].dataset.tensors, 0)
+    assert result.scores[0]["loss"] == pytest.approx(loss.item(), rel=1e-4)
+    assert loss < 0.1
