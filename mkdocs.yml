@@ -49,6 +49,7 @@ nav:
       - Tutorial: guides/tutorial.md
       - One peer per site: guides/sites.md
       - From Python: guides/python.md
+      - Your PyTorch code: guides/own-code.md
       - Setting up a consortium: guides/consortium.md
       - What leaves a site: guides/what-leaves.md
       - Using the model: guides/using-the-model.md
@@ -68,6 +69,7 @@ nav:
           - Training and test rows: reference/data/splits.md
           - Tasks: reference/data/tasks.md
           - Models: reference/data/models.md
+          - Your module on loaders: reference/data/own-modules.md
           - Pretrained models: reference/data/pretrained.md
       - Running a federation:
           - Running peers: reference/running/peers.md

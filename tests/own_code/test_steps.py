@@ -1,7 +1,9 @@
 """A user's training step, and a LightningModule, train the module as in the user's own loop."""
 
 import copy
+import re
 import warnings
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -17,6 +19,8 @@ from peer.base.sources import Sources
 from peer.learning.build import prepare
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from tests.own_code.made_up import SITES, clouds, federated, loaders, network, reported
+
+GUIDE = Path(__file__).parents[2] / "docs/guides/own-code.md"
 
 
 def step(module, batches, t, prepare=lambda x: x):
@@ -39,6 +43,13 @@ def in_order():
 
 def assert_same(module, other):
     torch.testing.assert_close(module.state_dict(), other.state_dict(), rtol=0, atol=1e-5)
+
+
+def test_the_guides_step_learns():
+    (code,) = re.findall("```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    names = {}
+    exec(code, names)  # noqa: S102
+    assert reported(names["result"]) > 0.9
 
 
 def test_local_is_the_users_loop_over_the_loader():
