@@ -118,6 +118,10 @@ def check_virtual(scenario: Scenario, compute: ComputeOptions) -> None:
         raise UserError("the virtual network has no NAT", _NAT_HINT)
     if compute.reference:
         raise UserError("the virtual network computes with the engine")
+    if compute.device != "cpu":
+        from peer.compute.device import find_device
+
+        find_device(compute.device)
     if scenario.topology.kind == "complete" and not scenario.rewires:
         return
     if plan.traits.is_central:

@@ -220,13 +220,13 @@ def test_the_command_lists_shows_and_runs(tmp_path: Path, monkeypatch: pytest.Mo
     ("command", "message"),
     [
         ("run stragglers --backend one-process", "scenarios do not run by one-process"),
-        ("run stragglers --device cuda", "cuda"),
+        ("run stragglers --device cuda", "the device cuda is not there"),
         ("run plan.toml --backend virtual", "plan.toml is a plan, not a scenario"),
         ("show straglers", "cannot read the scenario straglers"),
         ("sweep drift --grid plan.n=1", "plan.n: Input should be greater"),
         ("compare drift --methods nothing", "there is no method nothing"),
         ("compare drift --attack sign-flip", "--attack is for plans"),
-        ("compare drift --device cuda", "cuda"),
+        ("compare drift --device cuda", "the device cuda is not there"),
     ],
 )
 def test_what_the_command_refuses(
