@@ -35,7 +35,7 @@ from peer.errors import PanmeshWarning, UserError
 from peer.export import programs
 from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
-from peer.export.own_code import pickled_code, with_code
+from peer.export.own_code import remember_code, with_code
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs, without_tensors
 from peer.export.printing import beside_network, described, digits_for, prediction_cells
 from peer.export.programs import first_line
@@ -105,6 +105,7 @@ class LearnedModel:
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle what an export holds. The learner itself cannot be copied: its weights are views
         of one vector, and pickle would give each a memory of its own."""
+        remember_code(self.card)
         checkpoint = self.checkpoint
         manifest = self._learner.manifest
         tensors = save(manifest.named(checkpoint.exported, checkpoint.local))
@@ -112,7 +113,6 @@ class LearnedModel:
             "index": checkpoint.index,
             "frozen": manifest.frozen_digest,
             "is_made_alone": self.is_made_alone,
-            "code": pickled_code(self.card),
             # The machine that loads the pickle may have no GPU.
             "device": "cpu" if self.device == "cpu" else "auto",
         }
@@ -661,7 +661,7 @@ def model_of_tensors(
 def _unpickled(tensors: bytes, marks: dict[str, str], facts: dict[str, Any]) -> LearnedModel:
     """Return the model of `LearnedModel.__reduce__`. Stored pickles name this function and give it
     these arguments. Raises UserError when the model's own code makes another model now."""
-    card = with_code(read_card(marks["card"], Path("the pickle")), facts.get("code"))
+    card = with_code(read_card(marks["card"], Path("the pickle")))
     changed = UserError(
         "the pickled model does not fit what its factory makes now",
         "restore the factory's code and its frozen weights as they were",

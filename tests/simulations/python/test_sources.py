@@ -136,10 +136,9 @@ def test_a_wrong_object_is_named(call, name, wrong):
         CALLS[call](data=two_sites(), model=Net, **{name: wrong})
 
 
-@pytest.mark.parametrize("held", [None, threading.Lock()], ids=["plain", "unpicklable"])
-def test_a_model_of_objects_is_copied_pickled_and_loaded(tmp_path, held):
+def test_a_model_of_objects_is_copied_pickled_and_loaded(tmp_path):
     task = Smoothed(0.2)
-    task.held = held
+    task.lock = threading.Lock()
     model = CALLS["sites"](two_sites(), model=lambda: Net(4), task=task).models[0]
     file = tmp_path / "model.safetensors"
     model.export(file)
