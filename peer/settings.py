@@ -54,6 +54,7 @@ from peer.plan.mistakes import describe
 from peer.plan.tables.common import LEAST_MEMBERS, MAX_PEERS
 from peer.storage.run_directory import ADMISSION, REPLICA
 from peer.storage.run_directory import replica_states as replica_states  # noqa: PLC0414 - f270cb2
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.network.mqtt.client import Login
@@ -361,21 +362,33 @@ class PeerSettings(BaseSettings):
         if not (self.bootstrap or self.is_invited) and self.plan is None and self.mqtt is None:
             raise UserError(
                 "no federation to join",
-                "give --bootstrap TICKET or HOST:PORT, or --mqtt mqtts://HOST, or --plan FILE "
-                "--index I --peer HOST:PORT",
+                "give "
+                + flag("bootstrap", "TICKET")
+                + " or HOST:PORT, or "
+                + flag("mqtt", "mqtts://HOST")
+                + ", or "
+                + flag("plan", "FILE")
+                + " "
+                + flag("index", "I")
+                + " "
+                + flag("peer", "HOST:PORT"),
             )
         if (broker := self.broker()) is not None:
             broker.tls_context()
         if self.plan is not None and self.bootstrap:
             raise UserError(
-                "--plan and --bootstrap exclude each other", "the bootstrap node has a plan"
+                flag("plan") + " and " + flag("bootstrap") + " exclude each other",
+                "the bootstrap node has a plan",
             )
         if self.plan is not None and self.index is None and self.mqtt is None:
-            raise UserError("--plan needs --index I", "each peer of a plan file has its own index")
+            raise UserError(
+                flag("plan") + " needs " + flag("index", "I"),
+                "each peer of a plan file has its own index",
+            )
         data = Path(user_text(self.data or ""))
         if self.data and data.is_dir() and not any(parquet_parts(data)):
             raise UserError(
-                f"--data {self.data} is a folder, not a specification of data",
+                flag("data", self.data) + " is a folder, not a specification of data",
                 f"write images:FOLDER, for example; the folder of data sets is set by {DATASETS}",
             )
         self.shared_secret()
@@ -388,24 +401,39 @@ class PeerSettings(BaseSettings):
         if self.is_invited:
             self._check_invited()
         elif self.relay:
-            raise UserError("--relay serves invited devices only", "join by a ticket")
+            raise UserError(
+                flag("relay", True) + " serves invited devices only", "join by a ticket"
+            )
         elif self.advertise is None and listen.host in WILDCARDS:
             keyless = self.federation is None and not self.insecure
             raise UserError(
-                f"--listen {self.listen} listens at every address of this machine"
+                flag("listen", self.listen)
+                + " listens at every address of this machine"
                 + (": without keys anybody could join and read along," if keyless else ",")
                 + " and others need one to dial",
-                "give --advertise HOST, or --advertise auto: the one that faces the bootstrap node"
-                + ("; and --federation FILE, or say --insecure" if keyless else ""),
+                "give "
+                + flag("advertise", "HOST")
+                + ", or "
+                + flag("advertise", "auto")
+                + ": the one that faces the bootstrap node"
+                + (
+                    "; and " + flag("federation", "FILE") + ", or say " + flag("insecure", True)
+                    if keyless
+                    else ""
+                ),
             )
         if self.advertise not in (None, "auto"):
             advertised = parse_address(self.advertise, default_port=0, listening=True)
             check_ports("--advertise", advertised, replicas=self.replicas)
             if advertised.host in WILDCARDS:
                 raise UserError(
-                    f"--advertise {self.advertise}: {advertised.host} is no address to dial",
-                    "give --advertise HOST, or --advertise auto: the one that faces the bootstrap "
-                    "node",
+                    flag("advertise", self.advertise)
+                    + f": {advertised.host} is no address to dial",
+                    "give "
+                    + flag("advertise", "HOST")
+                    + ", or "
+                    + flag("advertise", "auto")
+                    + ": the one that faces the bootstrap node",
                 )
         for address in (*self.bootstrap, *self.peer):
             dial_address(address)
@@ -418,8 +446,12 @@ class PeerSettings(BaseSettings):
                     "a ticket" if self.ticket or self.ticket_file else f"the ticket of {self.state}"
                 )
                 raise UserError(
-                    f"--{name} does not go with {has}, which admits one device to its federation",
-                    f"leave out --{name}, or join without a ticket and with another --state",
+                    flag(name)
+                    + f" does not go with {has}, which admits one device to its federation",
+                    "leave out "
+                    + flag(name)
+                    + ", or join without a ticket and with another "
+                    + flag("state"),
                 )
 
 

@@ -16,6 +16,7 @@ from types import ModuleType
 from typing import Any
 
 from peer.errors import PanmeshError, UserError
+from peer.wording import flag
 
 HELD = "python-object:"
 """Begins the stored name of an object without an import path, which only its program holds."""
@@ -70,7 +71,7 @@ def check_importable(path: str, what: str) -> None:
     ):
         raise UserError(
             f"{what}: it was defined in another Python program",
-            f"give it again, or put it into a file and name it: --{what} MODULE:NAME",
+            "give it again, or put it into a file and name it: " + flag(what, "MODULE:NAME"),
         )
 
 

@@ -35,6 +35,7 @@ from peer.storage.generations import model_directory
 from peer.storage.remembered import Remembered
 from peer.storage.run_directory import read_plan
 from peer.storage.state import SIDES, stored_sides
+from peer.wording import flag
 
 
 class HeldOut(NamedTuple):
@@ -109,7 +110,7 @@ def find_held_out(folder: Path, model: LearnedModel, data: str | None) -> HeldOu
             "a peer writes it when it starts with data of its own",
         )
     if (spec := data or Remembered.of(folder).data) is None:
-        raise UserError(f"{folder} does not remember its data", "name them with --data")
+        raise UserError(f"{folder} does not remember its data", "name them with " + flag("data"))
     sources = card.sources.changed(data=spec)
     if card.base is not None:
         sources = sources.changed(model=f"hf:{card.base.folder or card.base.name}")

@@ -63,6 +63,7 @@ from peer.storage.generations import model_directory, warn_if_unfinished
 from peer.storage.made_alone import MARK
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
+from peer.wording import either, flag
 
 if TYPE_CHECKING:
     from torch import nn
@@ -600,7 +601,9 @@ def _load_export(
                 f"{path} names code of its own, which a file may not run",
                 "use the state directory, or give its class to load_model as the argument model"
                 if lacks_factory
-                else f"if you trust it: peer predict --task {card.task!r}",
+                else "if you trust it: "
+                + either("peer predict ", python="")
+                + flag("task", card.task, written=repr(card.task)),
             )
         build = model_of_tensors if card.factory is None else _own_model_of_tensors
         return build(

@@ -6,6 +6,7 @@ import math
 from collections.abc import Sequence
 
 from peer.base.names import shown
+from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.export.columns import table_columns
@@ -25,7 +26,8 @@ _MOST_NAMES = 4
 def described(card: ModelCard) -> str:
     """Say in a line what a model predicts, and from what. Classes have the numbers that `predict`
     answers with."""
-    text = card.task + (f" of {shown(card.labels, _MOST_NAMES)}" if card.labels else "")
+    task = "custom task" if card.task.startswith(HELD) else card.task
+    text = task + (f" of {shown(card.labels, _MOST_NAMES)}" if card.labels else "")
     if card.is_tallied:
         text += " (an array for each sample)"
     elif card.task == "classification":

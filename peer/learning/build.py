@@ -32,6 +32,7 @@ from peer.learning.training.tasks import task_for as task_for  # noqa: PLC0414
 from peer.learning.trial import try_learner
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, LANGUAGE_MODEL, model_of
+from peer.wording import either, flag
 
 if TYPE_CHECKING:
     from torch import nn
@@ -90,7 +91,7 @@ def prepare(
     check_sources(plan, sources)
     data = sources.texts.data
     if data is None and dataset is None and plan.data == "own":
-        raise UserError("the plan wants each peer's own data", "name them: --data SPEC")
+        raise UserError("the plan wants each peer's own data", "name them: " + flag("data", "SPEC"))
     own = (data is not None or plan.data == "own") and not dealt
     if dataset is None:
         dataset = load_data(plan, sources, shared=not own, index=index, device=device)
@@ -237,10 +238,16 @@ def check_model(plan: Plan, model: str | None) -> None:
         return
     if (plan.model == CUSTOM) != (model is not None):
         if model is None:
-            raise UserError("the plan's model is custom", "name it: --model module:function")
+            raise UserError(
+                "the plan's model is custom",
+                either(
+                    "name it: " + flag("model", "module:function"),
+                    python="give its class, such as model=Net",
+                ),
+            )
         raise UserError(
             f"the plan's model is {plan.model}, not custom",
-            'leave out --model, or give the plan model = "custom"',
+            "leave out " + flag("model") + ', or give the plan model = "custom"',
         )
     check_without_base(plan)
 
@@ -252,7 +259,9 @@ def check_inputs(model: str, dataset: Dataset) -> None:
         return
     if text:
         raise UserError(f"the model {model} takes numbers, not text", "use the model lstm")
-    raise UserError(f"the model {model} takes text, not numbers", "give it --data text:FILE")
+    raise UserError(
+        f"the model {model} takes text, not numbers", "give it " + flag("data", "text:FILE")
+    )
 
 
 def rebuild(card: ModelCard, state: Iterable[str] = (), device: str = "cpu") -> Learner:
@@ -305,7 +314,7 @@ def _learner(
         except ValueError as error:
             raise UserError(
                 f"the model that the federation starts from does not fit this one: {error}",
-                "give the --model that it was trained with",
+                "give the " + flag("model") + " that it was trained with",
             ) from None
         return learner
     task = task_of(card.sources.task)

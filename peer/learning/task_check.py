@@ -9,6 +9,7 @@ from peer.metrics.rows import METRICS
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, ESTIMATORS, HUB, LANGUAGE_MODEL
 from peer.plan.tables.pretrained import LoraPlan
+from peer.wording import either, flag
 
 TASK_METRICS = {
     "classification": ("accuracy", "balanced_accuracy", "auc", "f1"),
@@ -22,12 +23,14 @@ def check_task(plan: Plan, task: object) -> None:
     """Raise UserError unless `task`, as in `Sources`, fits the plan, and the plan its own task."""
     kind = plan.task.kind
     if task is None and kind == CUSTOM:
-        raise UserError("the plan's task is custom", "name it: --task module:name")
+        raise UserError("the plan's task is custom", "name it: " + flag("task", "module:name"))
     if task is not None and (named := task_kind(task)) != kind:
+        remedy = (
+            "give " + flag("task", "module:name") if kind == CUSTOM else "leave out " + flag("task")
+        )
         raise UserError(
             f"the plan's task is {kind}, not {named}",
-            f"{'give --task module:name' if kind == CUSTOM else 'leave out --task'}, "
-            f'or set task.kind = "{named}" in the plan',
+            remedy + f', or set task.kind = "{named}" in the plan',
         )
     check_learning(plan)
 
@@ -52,7 +55,9 @@ def check_metric(plan: Plan, names: Iterable[str]) -> None:
     if plan.task.metric is not None and plan.task.metric not in known:
         raise UserError(
             f"task.metric: the {plan.task.kind} task has no metric {plan.task.metric!r}",
-            f"there are {', '.join(known)}; --import MODULE adds metrics of your own",
+            f"there are {', '.join(known)}; "
+            + either("--import MODULE", python="importing a module")
+            + " adds metrics of your own",
         )
 
 

@@ -32,6 +32,7 @@ from peer.storage.generations import holds_model
 from peer.storage.owner.consent import Consent
 from peer.storage.owner.known_table import KnownTable, Size
 from peer.storage.state import CARD_COPY, MODEL_CARD, StateDirectory
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.data.loading.local_data import LocalData
@@ -41,7 +42,7 @@ log = logging.getLogger(__name__)
 
 SETTLED: Final = 2.0
 """Seconds for which changed files must be left alone before they are read: a writer may be busy."""
-AS_BEFORE = "give the data and the model of before, or another --state"
+AS_BEFORE = "give the data and the model of before, or another " + flag("state")
 
 
 class UnusableDataError(UserError):
@@ -56,7 +57,9 @@ def blaming_data() -> Iterator[None]:
     except UserError as error:
         if type(error) is not UserError:
             raise
-        raise UnusableDataError(error.message, error.hint) from error.__cause__
+        raise UnusableDataError(
+            error.message, error.hint, option=error.option, value=error.value
+        ) from error.__cause__
 
 
 def check_schema(stored: Schema, schema: Schema, state: Path) -> None:

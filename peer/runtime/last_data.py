@@ -23,6 +23,7 @@ from peer.storage.owner.spare import spare_folder
 from peer.storage.remembered import Remembered
 from peer.storage.run_directory import read_metrics
 from peer.storage.state import stored_sides
+from peer.wording import flag, option
 
 log = logging.getLogger(__name__)
 
@@ -85,10 +86,12 @@ def warn_of_lost_omissions(settings: PeerSettings) -> None:
         return
     before, now = (split_list(split_spec(own)[2].get("omit", "")) for own in (last, settings.data))
     if lost := [name for name in before if name and name_key(name) not in map(name_key, now)]:
-        option = "|".join(encoded(name) for name in (*now, *lost) if name)
+        omitted = [name for name in (*now, *lost) if name]
         warn_once(
-            f"the last start omitted {shown(lost)}, and this --data does not, so a plan may now "
-            f"use that; to keep it out, give #omit={option}"
+            f"the last start omitted {shown(lost)}, and this "
+            + flag("data")
+            + " does not, so a plan may now use that; to keep it out, give "
+            + option("omit", omitted, written="|".join(map(encoded, omitted)))
         )
 
 

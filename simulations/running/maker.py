@@ -16,6 +16,7 @@ from peer.plan import CentralPlan, CflPlan, DefencePlan, FinalPlan, MatchingPlan
 from peer.plan.catalog import OWN
 from peer.plan.tables.protection import UNDEFENDED
 from peer.runtime.plan_check import check_plan, warn_of_choice
+from peer.wording import flag
 from simulations.populations.attacks import Threat
 from simulations.populations.central import (
     CentralPopulation,
@@ -77,7 +78,7 @@ class ComputeOptions:
         check_step(plan, self.sources)
         if plan.data == OWN and self.data is None:
             raise UserError(
-                "the plan wants each peer's own data", "name data to split: --data SPEC"
+                "the plan wants each peer's own data", "name data to split: " + flag("data", "SPEC")
             )
         if self._mixed and (self.exact or self.reference):
             raise UserError(

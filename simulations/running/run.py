@@ -33,6 +33,7 @@ from peer.storage.run_directory import (
 )
 from peer.storage.state import IDENTITY
 from peer.views.terminal import FederationView
+from peer.wording import flag
 from simulations.populations.central import CentralPopulation
 from simulations.populations.lockstep import Population, Row
 from simulations.running.launcher import NO_INPUTS, FederationProcesses, ProcessInputs
@@ -96,17 +97,26 @@ def check_out(out: Path, *, overwrite: bool = False) -> None:
         return
     plans = (out / PLAN, out / PROCESSES / PLAN)
     if not out.is_dir() or (not any(plan.is_file() for plan in plans) and any(out.iterdir())):
-        raise UserError(f"{out} exists and is not a run directory", "name another with --out")
+        raise UserError(
+            f"{out} exists and is not a run directory", "name another with " + flag("out")
+        )
     if (out / SITES).exists():
-        raise UserError(f"{out} holds the results of simulate sites", "name another with --out")
+        raise UserError(
+            f"{out} holds the results of simulate sites", "name another with " + flag("out")
+        )
     if any((out / file).exists() for file in STATES):
-        raise UserError(f"{out} is the state directory of a node", "name another with --out")
+        raise UserError(
+            f"{out} is the state directory of a node", "name another with " + flag("out")
+        )
     if not overwrite and is_finished(out):
         was = read_json(out / SUMMARY)
         raise UserError(
             f"{out} holds a finished run: {was.get('method')}, n = {was.get('n')}, "
             f"{was.get('rounds')} rounds, seed {was.get('seed')}",
-            "name another directory with --out, or replace the run with --overwrite",
+            "name another directory with "
+            + flag("out")
+            + ", or replace the run with "
+            + flag("overwrite", True),
         )
 
 

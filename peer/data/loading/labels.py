@@ -30,6 +30,7 @@ from peer.errors import UserError
 from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, HUB
 from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
+from peer.wording import flag, option
 
 MANY_CLASSES = 20
 """[choice] More different numbers than these are most likely a quantity."""
@@ -194,7 +195,7 @@ def recoding(
 def respelling_hint(column: str, own: Sequence[str], listed: Sequence[str], site: str = "") -> str:
     """Return what to do if those of a site's labels that are not `listed` are another spelling."""
     odd = [name for name in own if name not in listed]
-    return f"for another spelling of a class, add {recoding(column, odd, own, listed, site)}"
+    return "for another spelling of a class, add " + recoding(column, odd, own, listed, site)
 
 
 def bounds_hint(column: str, cells: Sequence[str]) -> str:
@@ -203,7 +204,7 @@ def bounds_hint(column: str, cells: Sequence[str]) -> str:
         (column, cell, found[1] or found[2]) for cell in cells if (found := _BOUND.fullmatch(cell))
     ]
     bounds = shown([rule[1] for rule in rules], 4)
-    return f"make a number of {bounds}: {mending_option('recode', *rules[:4])}" * bool(rules)
+    return f"make a number of {bounds}: " + mending_option("recode", *rules[:4]) if rules else ""
 
 
 def _check_names(source: str, names: Sequence[str]) -> None:
@@ -294,7 +295,7 @@ def _two_names(labels: Sequence[str], positive: tuple[str, ...], plan: Plan) -> 
         raise UserError(
             f"{'every' if hits else 'no'} label is positive ({shown(positive)})",
             f"the labels are {shown(labels)}"
-            + "; for another spelling, add #recode=COLUMN:OLD:NEW" * (not hits),
+            + ("" if hits else "; for another spelling, add " + option("recode", "COLUMN:OLD:NEW")),
         )
     names = plan.class_names or (labels if len(labels) == 2 else ("0", "1"))
     if len(names) != 2:
@@ -316,7 +317,7 @@ def infer_task(data: Sources | str, roles: TablePlan, device: str = "cpu") -> tu
     if spec.startswith("images:") or has_folders(sources.data):
         return "classification", "a folder a class"
     if roles.positive:
-        return "classification", "--positive makes two classes"
+        return "classification", flag("positive") + " makes two classes"
     _, request = reader_of(sources)
     request = replace(request, roles=roles.model_copy(update={"text": ()}), targets="number")
     read = read_object if spec.startswith(HELD) else read_tables

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from peer import wording
 from peer.base.logs import warn_once
 from peer.base.sources import Sources
 from peer.data.dataset.card import ModelCard, Reads
@@ -140,13 +141,18 @@ def _for_base(
         try:
             return Base.of_plan(reading.plan, model, reads, device, stored=stored, former=former)
         except UserError as error:
-            raise UnusableBaseError(error.message, error.hint) from None
+            raise UnusableBaseError(
+                error.message, error.hint, option=error.option, value=error.value
+            ) from None
 
     name = reading.request.text
     if not isinstance(found, Samples):
         return ItemData(found, reading, base_for("images" if found.images else "text"))
     if not reading.request.labelled:
-        raise UserError(f"{name}: a language model takes text, not arrays", "give --data text:FILE")
+        raise UserError(
+            f"{name}: a language model takes text, not arrays",
+            "give " + wording.flag("data", "text:FILE"),
+        )
     parts = [(ArrayImages(x, found.scale, name), y) for x, y in filter(None, found[:2])]
     if (first := unread(found.train[0])) and first.source.draws:
         warn_once(f"{name}: a pretrained model sees one fixed draw of each sample's random changes")

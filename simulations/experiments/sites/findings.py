@@ -7,6 +7,7 @@ from typing import Any
 
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan.methods import AUTO
+from peer.wording import either, flag
 from simulations.experiments.sites.alike import groups_by_networks, groups_sentence
 from simulations.experiments.sites.results import Results, verdicts_of
 from simulations.reports.groups import groups_among, named_groups
@@ -62,20 +63,24 @@ class Findings:
             return []
         best = self.best
         if best is None:
-            untried = f" Try --methods {AUTO}, which also uses their models."
-            untried *= AUTO not in self.tables
-            return [f"No method has shown a gain over the sites alone.{untried}"]
+            untried = " Try " + flag("methods", AUTO) + ", which also uses their models."
+            if AUTO in self.tables:
+                untried = ""
+            return ["No method has shown a gain over the sites alone." + untried]
         first = ""
         if best != self.plan.method:
             gain = -100 * self.figures[best]["verdicts"]["federation"]["change"]
             first = (
-                f" Its error is {gain:.1f} % lower. Name it first in --methods to get its verdicts "
-                "and its plan."
+                f" Its error is {gain:.1f} % lower. Name it first in "
+                + flag("methods")
+                + " to get its verdicts and its plan."
             )
-        advice = [f"For devices, {best} is recommended: it beat the sites alone.{first}"]
+        advice = [f"For devices, {best} is recommended: it beat the sites alone." + first]
         if "from_sums" in self.figures[best]["verdicts"] and not self.plan.by_sums:
             advice.append(
-                "Its plan has models from sums. --set final.sums=false shows what they add."
+                "Its plan has models from sums. "
+                + either("--set final.sums=false", python="plan={'final.sums': False}")
+                + " shows what they add."
             )
         return advice
 

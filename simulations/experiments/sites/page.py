@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Sequence
 
 from peer.base.names import shown
+from peer.base.user_code import HELD
 from peer.data.dataset.dataset import Dataset
 from peer.data.loading.checks.notes import INFLATING
 from peer.metrics import group_text
@@ -14,6 +15,7 @@ from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.plan.tables.data import Encoding
 from peer.storage.run_directory import PLAN
+from peer.wording import flag
 from simulations.experiments.sites.findings import Findings
 from simulations.experiments.sites.jobs import BEST, Trial
 from simulations.experiments.sites.planning import REPORT, Planned
@@ -27,16 +29,17 @@ def introduction(planned: Planned, trial: Trial) -> list[str]:
     plan, data = trial.plan, trial.dataset
     classes = f"; classes: {shown(data.class_names)}" if data.class_names else ""
     if (positive := positive_of(plan, data.class_names)) is not None:
-        classes += f"; positive: {positive}" + " (--positive names another)" * (
-            not plan.table.positive and not _has_bare_inputs(data)
-        )
+        classes += f"; positive: {positive}"
+        if not plan.table.positive and not _has_bare_inputs(data):
+            classes += " (" + flag("positive") + " names another)"
+    task = plan.task.kind if planned.task.startswith(HELD) else planned.task
     inputs = f"{len(data.features or ()):,} columns become {data.shape[0]:,} inputs"
     if data.base is not None:
         inputs = f"{data.base.title} makes {data.shape[0]:,} features of the {data.base.reads}"
     elif _has_bare_inputs(data):
         inputs = f"an input has the shape {data.shape}"
     return [
-        f"task: {planned.task} ({planned.reason}){classes}; metric: {headline_of(plan).title}",
+        f"task: {task} (" + planned.reason + ")" + classes + f"; metric: {headline_of(plan).title}",
         f"{plan.n} sites, {len(data.train_y):,} training rows, {len(data.test_y):,} test rows; "
         f"{inputs}",
         *_what_leaves(planned.plan),

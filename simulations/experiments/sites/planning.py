@@ -29,6 +29,7 @@ from peer.plan.catalog import OWN
 from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
 from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import Encoding, TablePlan
+from peer.wording import flag
 from simulations.experiments.sites.own_training import BATCH, training_keys, usual_steps
 from simulations.experiments.sites.samples import SampleData
 from simulations.running.run import SITES, changed
@@ -77,11 +78,16 @@ def with_public_ranges(plan: Plan, sources: Sources, task: str, device: str) -> 
 def check_out(out: Path, *, overwrite: bool) -> None:
     """Raise UserError unless `out` is new, empty, or an experiment that may be replaced."""
     if out.exists() and not (out / SITES).is_file() and (out.is_file() or any(out.iterdir())):
-        raise UserError(f"{out} exists and is not of simulate sites", "name another with --out")
+        raise UserError(
+            f"{out} exists and is not of simulate sites", "name another with " + flag("out")
+        )
     if (out / REPORT).exists() and not overwrite:
         raise UserError(
             f"{out} holds a finished experiment",
-            "name another directory with --out, or replace it with --overwrite",
+            "name another directory with "
+            + flag("out")
+            + ", or replace it with "
+            + flag("overwrite", True),
         )
 
 
@@ -129,7 +135,8 @@ def plan_sites(
         named = f": {printable(peers[0].name)}" if peers else ""
         raise UserError(
             f"there is one site only{named}",
-            "give the data of each site apart, or name the column of the sites: --site COLUMN",
+            "give the data of each site apart, or name the column of the sites: "
+            + flag("site", "COLUMN"),
         )
     if not any(len(site.test) for site in peers):
         raise UserError("no site has both training and test rows", "split the rows of every site")
@@ -211,11 +218,11 @@ def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
             counter.update({site.labels.names[at]: n for at, n in zip(places, counts, strict=True)})
     classes = Classes.of(sorted(rows), plan.table.positive, plan)
     if classes.size < 2:
-        raise UserError(one_class("the label").message, "name another column with --label")
+        raise UserError(one_class("the label").message, "name another column with " + flag("label"))
     if classes.size > MOST_CLASSES:
         raise UserError(
             f"the label has {classes.size:,} classes, over {MOST_CLASSES:,}",
-            "name another column with --label, or give --task regression",
+            "name another column with " + flag("label") + ", or give " + flag("task", "regression"),
         )
     if not classes.positive and (single := [name for name, count in rows.items() if count == 1]):
         warn_once(f"classes of a single row, which may be mistakes: {shown(single)}")
@@ -226,7 +233,9 @@ def _class_keys(sites: Sequence[Site], plan: Plan) -> dict[str, Any]:
         if classes.size == 2 and not classes.positive and shares.argmax() == 2:
             (usual, _), (rare, _) = trained.most_common()[0], rows.most_common()[-1]
             warn_once(
-                f"the positive class of F1 and sensitivity is {printable(usual)!r}, which most "
-                f"rows have; --positive {shlex.quote(printable(rare))} makes it the rare one"
+                f"the positive class of F1 and sensitivity is {printable(usual)!r}, which "
+                "most rows have; "
+                + flag("positive", printable(rare), written=shlex.quote(printable(rare)))
+                + " makes it the rare one"
             )
     return keys
