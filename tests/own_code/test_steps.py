@@ -48,7 +48,7 @@ def assert_same(module, other):
 def test_the_guides_step_learns():
     (code,) = re.findall("```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     names = {}
-    exec(code, names)  # noqa: S102
+    exec(code, names)
     assert reported(names["result"]) > 0.9
 
 
