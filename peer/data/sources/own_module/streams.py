@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import copy
+import math
 import os
-import pickle
 import weakref
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from functools import partial
 from typing import IO, Any
 
+import numpy as np
+import torch
+from PIL import Image
 from torch import Tensor
 from torch.utils import data as torch_data
 
 from peer.data.dataset.lazy_rows import unnamed_file
+from peer.data.sources.arrays import as_array
 from peer.data.sources.own_module.batches import as_tensor, mapped, parts_of
 from peer.data.sources.torch_data.loaders import iterated, sample_at
 from peer.errors import UserError
@@ -20,51 +27,66 @@ MOST_SAMPLES = 5_000_000
 """An IterableDataset may have no end."""
 
 
+@dataclass(frozen=True)
+class _OnDisk:
+    """Where the values of an array lie, and what makes the user's type of them again."""
+
+    start: int
+    shape: tuple[int, ...]
+    dtype: np.dtype[Any]
+    restore: Callable[[Any], Any]
+
+
 class KeptSamples:
-    """One pass over a stream. Beyond `most_bytes`, the samples lie in a file that has no name, so
-    that nothing but this process's own pickles is ever read from it."""
+    """One pass over a stream. Beyond `most_bytes`, its arrays lie in a file without a name."""
 
     def __init__(self, samples: Iterable[Any], name: str, most_bytes: int) -> None:
         """Raises UserError for a stream without an end."""
-        self._held: list[Any] = []
+        self._samples: list[Any] = []
         self._file: IO[bytes] | None = None
-        self._ends = [0]
         self._room = most_bytes
         for sample in samples:
             if len(self) == MOST_SAMPLES:
                 raise UserError(f"{name} must have from 1 to {MOST_SAMPLES:,} samples")
-            self._append(mapped(self._detached, sample))
+            self._samples.append(mapped(self._kept, sample))
+        if self._file is not None:
+            self._file.flush()
 
-    def _detached(self, value: Any) -> Any:
-        """A stream may use one buffer again and again, and a view would pickle all its storage."""
-        self._room -= getattr(value, "nbytes", 100)
+    def _kept(self, value: Any) -> Any:
+        """Return a copy of an array, since a stream may fill one buffer again and again."""
+        restore: Callable[[Any], Any]
         if isinstance(value, Tensor):
-            return value.detach().clone()
-        return value.copy() if hasattr(value, "copy") else value
-
-    def _append(self, sample: Any) -> None:
+            restore = partial(torch.as_tensor, dtype=value.dtype)
+        elif isinstance(value, Image.Image) and value.mode in ("L", "RGB", "RGBA"):
+            restore = Image.fromarray
+        elif isinstance(value, np.ndarray) and not value.dtype.hasobject:
+            restore = np.asarray
+        else:
+            return value
+        array = as_array(value)
+        self._room -= array.nbytes
         if self._room >= 0:
-            self._held.append(sample)
-            return
+            return restore(array.copy())
         if self._file is None:
             self._file = unnamed_file()[0]
             weakref.finalize(self, self._file.close)
-        self._ends.append(self._ends[-1] + self._file.write(pickle.dumps(sample)))
-        self._file.flush()
+        place = _OnDisk(self._file.tell(), array.shape, array.dtype, restore)
+        self._file.write(array.tobytes())
+        return place
 
     def __len__(self) -> int:
-        return len(self._held) + len(self._ends) - 1
+        return len(self._samples)
 
     def __getitem__(self, number: int) -> Any:
-        if self._file is None or number < len(self._held):
-            return mapped(_cloned, self._held[number])  # collate_fn may change it
-        start = self._ends[number - len(self._held)]
-        end = self._ends[number - len(self._held) + 1]
-        return pickle.loads(os.pread(self._file.fileno(), end - start, start))  # noqa: S301
+        """Return a sample that `collate_fn` may change."""
+        return mapped(self._restored, self._samples[number])
 
-
-def _cloned(value: Any) -> Any:
-    return value.clone() if isinstance(value, Tensor) else value
+    def _restored(self, value: Any) -> Any:
+        if isinstance(value, _OnDisk) and self._file is not None:
+            size = math.prod(value.shape) * value.dtype.itemsize
+            stored = bytearray(os.pread(self._file.fileno(), size, value.start))
+            return value.restore(np.frombuffer(stored, value.dtype).reshape(value.shape))
+        return value.clone() if isinstance(value, Tensor) else copy.copy(value)
 
 
 def streamed(dataset: Any, loader: Any, name: str) -> Iterator[Any]:
