@@ -249,6 +249,20 @@ class Engine(Commands):
         for row, model in zip(self._arena["models"], models, strict=True):
             row[:] = model
 
+    def set_model(self, i: int, model: Vector) -> None:
+        """Let peer i go on from `model` [e]. Writing into `models` would not reach a GPU."""
+        if self._on_device:
+            self._crew.ask("set_models", [(model.copy(), i)])
+        else:
+            self._arena["models"][i] = model
+
+    def set_exported(self, i: int, model: Vector) -> None:
+        """Make `model` [e] the one that peer i evaluates and exports."""
+        if self.plan.has_personal_model:
+            self._arena["personal"][i] = model
+        else:
+            self.set_model(i, model)
+
     def hold(self, i: int, place: int) -> None:
         """From now on peer i has what holding `place` (one after the n-th) says."""
         self.samples[i] = int(self._arena["train_counts"][place])

@@ -667,9 +667,9 @@ class Worker(Gauges):
 
     # The rest
 
-    def set_models(self, models: Array) -> None:
-        """Start from other models [n, e] than w_0."""
-        self._models.copy_(torch.from_numpy(models))
+    def set_models(self, models: Array, rows: int | slice = slice(None)) -> None:
+        """Start from other models than w_0, in those rows of [n, e]."""
+        self._models[rows].copy_(torch.from_numpy(models))
 
     def fetch(self, name: str, rows: int | slice) -> Array:
         """Return those rows of `models` or `trained` [n, e] as they are on the device."""

@@ -129,7 +129,7 @@ class EngineLearning:
         """Those of one round together: they share a learning rate."""
         engine = self._engine
         for own in trainings:
-            engine.models[own.index] = own.before
+            engine.set_model(own.index, own.before)
         rounds: dict[int, list[int]] = {}
         for own in trainings:
             rounds.setdefault(own.t, []).append(own.index)
@@ -138,7 +138,7 @@ class EngineLearning:
         if self._sketched:
             engine.sketch([own.index for own in trainings])
         for own in trainings:
-            own.after = engine.trained[own.index].copy()
+            own.after = engine.trained_by(own.index)
             if self._sketched:
                 g, h = engine.sketches[own.index].copy()
                 own.sketches = GradientEvidence(g, h)
@@ -146,7 +146,7 @@ class EngineLearning:
     def judge(self, judgements: Sequence[Judgement]) -> None:
         """All together."""
         for own in judgements:
-            self._engine.exported[own.index] = own.model
+            self._engine.set_exported(own.index, own.model)
         scores = self._engine.evaluate([own.index for own in judgements])
         for own in judgements:
             own.scores = scores[own.index]
