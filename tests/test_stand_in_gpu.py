@@ -68,6 +68,15 @@ def test_it_has_random_numbers_of_its_own(gpu):
     assert torch.equal(torch.rand(3, device="cuda"), drawn)
 
 
+def test_the_lengths_of_sequences_stay_on_the_cpu(gpu):
+    x = torch.ones(3, 2, 1).cuda()
+    lengths = torch.tensor([3, 2])
+    packed, _ = nn.GRU(1, 1).cuda()(nn.utils.rnn.pack_padded_sequence(x, lengths))
+    assert [part.is_cuda for part in nn.utils.rnn.pad_packed_sequence(packed)] == [True, False]
+    with pytest.raises(RuntimeError, match="CPU int64"):
+        nn.utils.rnn.pack_padded_sequence(x, lengths.cuda())
+
+
 def test_it_ends_with_its_block():
     count = torch.cuda.device_count()
     with stand_in_gpu():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import inspect
+import re
 import sys
 from asyncio import CancelledError
 from collections.abc import Callable, Iterator
@@ -22,6 +23,12 @@ HELD = "python-object:"
 """Begins the stored name of an object without an import path, which only its program holds."""
 BARE = "()"
 """Ends the path of a model's factory that is called without arguments."""
+_TWO_DEVICES = re.compile(r"the same device|torch\.cuda\.\w+Tensor.* should be the same")
+"""How torch says that tensors of a GPU have met those of the CPU."""
+_ONE_DEVICE = (
+    "let your code follow its input's device, as in .to(x.device), or name the one that it uses, "
+    "such as " + flag("device", "cuda")
+)
 
 
 @contextmanager
@@ -35,6 +42,8 @@ def user_code_errors(what: str, hint: str = "") -> Iterator[None]:
     except (PanmeshError, KeyboardInterrupt, CancelledError, GeneratorExit):
         raise
     except BaseException as error:
+        if isinstance(error, RuntimeError) and _TWO_DEVICES.search(str(error)):
+            hint = _ONE_DEVICE
         raise UserError(f"{what}: {first_line(error)}", hint) from error
 
 

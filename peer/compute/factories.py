@@ -10,6 +10,7 @@ from peer.base.rng import Purpose, integer_seed
 from peer.base.user_code import BARE, import_callable, takes, user_code_errors
 from peer.compute.architectures import Factory, Shape
 from peer.compute.seeding import seeded
+from peer.compute.surroundings import plain_torch
 from peer.errors import UserError
 
 
@@ -20,7 +21,7 @@ def instantiate(factory: Factory, shape: Shape, classes: int, seed: int) -> nn.M
     """
     number = integer_seed(seed, Purpose.INITIAL_WEIGHTS)
     hint = f"if it takes arguments, it gets the shape {shape} and {classes} outputs"
-    with seeded(number), user_code_errors("the model factory failed", hint):
+    with plain_torch(), seeded(number), user_code_errors("the model factory failed", hint):
         module = factory(shape, classes)
     if not isinstance(module, nn.Module):
         raise UserError(f"the model factory returned {type(module).__name__}, not an nn.Module")

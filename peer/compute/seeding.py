@@ -10,7 +10,6 @@ import numpy as np
 import torch
 
 from peer.base.rng import GLOBAL_RNG, generators_kept
-from peer.compute.surroundings import seed_torch, torch_generators_kept
 
 
 @contextmanager
@@ -34,3 +33,36 @@ def reseed(number: int) -> None:
 def next_draws() -> tuple[float, ...]:
     """Return a number of each generator, which tells whether anybody has drawn from it."""
     return float(torch.rand((), dtype=torch.float64)), np.random.random(), random.random()
+
+
+@contextmanager
+def torch_generators_kept() -> Iterator[None]:
+    """Put back, at the end, every generator that `seed_torch` seeds. Hold `GLOBAL_RNG`."""
+    on_cpu = torch.get_rng_state()
+    on_gpus = torch.cuda.get_rng_state_all() if _can_draw_on_gpus() else []
+    try:
+        yield
+    finally:
+        torch.set_rng_state(on_cpu)
+        torch.cuda.set_rng_state_all(on_gpus)
+
+
+def seed_torch(number: int) -> None:
+    """Seed the CPU and CUDA's GPUs, within `torch_generators_kept`.
+
+    A user's code may draw on a GPU whatever our device is. `torch.manual_seed` would also seed
+    other accelerators, and spend milliseconds on absent ones.
+    """
+    torch.default_generator.manual_seed(number)
+    if _can_draw_on_gpus():
+        torch.cuda.manual_seed_all(number)
+
+
+def _can_draw_on_gpus() -> bool:
+    if not torch.cuda.is_available():
+        return False
+    try:
+        torch.cuda.init()  # type: ignore[no-untyped-call]
+    except RuntimeError:  # this is a fork of a process that has used CUDA
+        return False
+    return True

@@ -26,6 +26,7 @@ from peer.base.logs import collected_warnings
 from peer.base.progress import counted
 from peer.base.sources import is_object
 from peer.base.user_code import BARE, HELD, check_importable, user_code_errors
+from peer.compute.surroundings import plain_torch
 from peer.data.dataset.card import ModelCard, card_text, read_card
 from peer.data.dataset.lazy_rows import makes_batches
 from peer.data.pretrained.base import Base, predicted_tokens
@@ -199,7 +200,7 @@ class LearnedModel:
         """
         from peer.export.modules import copied
 
-        with self._lock, in_python_terms():
+        with self._lock, plain_torch(), in_python_terms():
             self._check_no_adapter()
             return copied(programs.traceable(self._module(), self.card).module)
 
@@ -213,7 +214,7 @@ class LearnedModel:
         """
         from peer.export.modules import bare_network
 
-        with self._lock, in_python_terms():
+        with self._lock, plain_torch(), in_python_terms():
             self._check_no_adapter()
             learner, model = self._torch_model()
             network = bare_network(learner, model)
@@ -238,7 +239,7 @@ class LearnedModel:
         if not (card.fields and card.calling):
             inputs = without_tensors(inputs)
         if card.base is not None:
-            with self._lock, collected_warnings(), in_python_terms():
+            with self._lock, plain_torch(), collected_warnings(), in_python_terms():
                 return model_inputs(inputs, card)
         named = named_rows(inputs) if card.columns else None
         # Without its own collection, a thread that collects notes would hear those on these rows.
@@ -254,12 +255,12 @@ class LearnedModel:
             import torch
 
             texts = counted(torch.tensor(inputs), len(inputs), "writing")
-            with self._lock:
+            with self._lock, plain_torch():
                 return np.array([*map(self._adapted().continuation, texts)], dtype=object)
         if self.card.threshold is not None:
             is_positive = self.scores_of(inputs)[:, 1] >= self.card.threshold
             return is_positive.astype(np.int64)
-        with self._lock:
+        with self._lock, plain_torch():
             return self._learner.predict(self.checkpoint.exported, inputs)
 
     def labels(self, classes: npt.NDArray[Any]) -> list[str]:
@@ -274,7 +275,7 @@ class LearnedModel:
 
     def outputs_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
         """Return what the task's loss gets, of inputs [m, *shape] as the model takes them."""
-        with self._lock:
+        with self._lock, plain_torch():
             return cast(WithOutputs, self._learner).outputs(self.checkpoint.exported, inputs)
 
     def scores_of(self, inputs: npt.NDArray[Any]) -> npt.NDArray[Any]:
@@ -282,7 +283,7 @@ class LearnedModel:
         outputs = self.outputs_of(inputs)
         if self.card.task == LANGUAGE_MODEL:
             return np.asarray(np.exp(outputs / predicted_tokens(inputs)))
-        with user_code_errors("the task's scores failed"):
+        with plain_torch(), user_code_errors("the task's scores failed"):
             return task_of_labels(task_of(self.card.sources.task), self.card.calling).scores(
                 outputs, self.card.target
             )
@@ -377,7 +378,7 @@ class LearnedModel:
             raise UserError(f"there is no format {form!r}", f"there are {', '.join(writers)}")
         if not out.parent.is_dir():
             raise UserError(f"cannot write {out}: there is no folder {out.parent}")
-        with self._lock:
+        with self._lock, plain_torch():
             writers[form](out)
 
     def _write_safetensors(self, out: Path) -> None:
@@ -411,7 +412,9 @@ class LearnedModel:
         from peer.export.modules import final_module
 
         learner, model = self._torch_model()
-        return final_module(learner, model, classifies=self.card.task == "classification")
+        classifies = self.card.task == "classification"
+        # An adapter is never traced, and its base is too large for a copy.
+        return final_module(learner, model, classifies=classifies, on_cpu=not self.has_adapter)
 
     def _torch_model(self) -> tuple[TorchLearner | Finishing, Vector]:
         """Return the learner of the whole network, and its vector [e]. Raises UserError."""
@@ -493,6 +496,7 @@ def load_model(
         return read_model(state, task=task, model=model, threshold=threshold, device=device)
 
 
+@plain_torch()
 def read_model(
     state: Path | str,
     *,
@@ -638,6 +642,7 @@ def _own_model_of_tensors(
     )
 
 
+@plain_torch()
 def model_of_tensors(
     card: ModelCard,
     tensors: LocalState,

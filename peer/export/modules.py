@@ -29,10 +29,11 @@ from peer.plan.tables.data import Encoding, Scale
 
 
 def final_module(
-    learner: TorchLearner | Finishing, model: Vector, *, classifies: bool
+    learner: TorchLearner | Finishing, model: Vector, *, classifies: bool, on_cpu: bool
 ) -> nn.Module:
     """Return a module in evaluation mode that gives the outputs of `model` [e], with the learner's
-    prior, or those of its blend. The learner's next call may change it."""
+    prior, or those of its blend. The learner's next call may change it. Unless it is `on_cpu`, its
+    network stays on the learner's device."""
     whole = learner.whole if isinstance(learner, Finishing) else learner
     state = local_state(whole)
     exported, prior = Network(model, state), state.get(PRIOR)
@@ -41,6 +42,8 @@ def final_module(
         own.restore(own.local_state() | (part or exported).local)
         is_plain = own.is_called_plainly()
         module: nn.Module = own.module((part or exported).vector)
+        if on_cpu and not next(module.parameters()).is_cpu:
+            module = copied(module).cpu()
         module = module if is_plain else Logits(module, own.caller).eval()
         return module if prior is None else _Shifted(module, prior).eval()
 
@@ -68,7 +71,7 @@ def bare_network(learner: TorchLearner | Finishing, model: Vector) -> nn.Module:
     """Return a copy of the network with the weights of `model` [e], which takes and gives what its
     own class does. Raises UserError."""
     whole = cast(TorchLearner, learner.whole if isinstance(learner, Finishing) else learner)
-    network = copied(whole.module(model))
+    network = copied(whole.module(model)).cpu()
     calling = whole.caller.calling
     if (target := whole.caller.target) is None or not calling.inputs or calling.unit == "label":
         return network
@@ -91,7 +94,7 @@ class _Shifted(nn.Module):
         super().__init__()
         self.module = module
         self.prior: Tensor
-        self.register_buffer("prior", torch.tensor(prior))
+        self.register_buffer("prior", torch.tensor(prior, device=next(module.parameters()).device))
 
     def forward(self, x: Tensor) -> Tensor:
         """Return the logits [m, classes]."""

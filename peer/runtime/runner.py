@@ -23,6 +23,7 @@ from typing import Any
 import zmq.asyncio
 
 from peer.base.logs import log_fields, warn_once
+from peer.compute.surroundings import plain_torch
 from peer.errors import UserError, first_failure, install
 from peer.metrics.rows import MetricRow
 from peer.network.wire.address import is_loopback, parse_address
@@ -151,7 +152,7 @@ def run(
         settings["state"] = scratch.path
     threads = sys.modules["torch"].get_num_threads() if "torch" in sys.modules else None
     try:
-        with hosted_for(plan, settings) as hosted, ExitStack() as stack:
+        with plain_torch(), hosted_for(plan, settings) as hosted, ExitStack() as stack:
             if scratch is not None and hosted.settings.is_invited:
                 warn_once(
                     "state is not given, so this device loses its membership and its model when "

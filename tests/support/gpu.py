@@ -28,6 +28,7 @@ _ACROSS_DEVICES = {
     "reshape_as",
 }  # fmt: skip
 _INDEXING = {"__getitem__", "__setitem__", "index_put", "index_put_"}
+_OF_SEQUENCES = {"_pack_padded_sequence", "_pad_packed_sequence", "lstm", "gru", "rnn_tanh"}
 _DRAWING = re.compile("rand|dropout|normal|uniform|bernoulli|multinomial|attention|lstm|gru|rnn")
 _RealGenerator = torch.Generator
 
@@ -66,6 +67,10 @@ def _storage_of(tensor: Tensor) -> torch.UntypedStorage:
         return tensor.untyped_storage()
 
 
+def _are_lengths(value: Any) -> bool:
+    return isinstance(value, Tensor) and not value.is_floating_point()
+
+
 def _is_cuda(device: Any) -> bool:
     return isinstance(device, int) or torch.device(device).type == "cuda"
 
@@ -101,7 +106,18 @@ class StandInGpu(TorchFunctionMode):
             if not kwargs.get("force"):
                 raise TypeError("can't convert cuda:0 device type tensor to numpy")
             return args[0].detach().clone().numpy()
+        if name in _OF_SEQUENCES and len(args) > 1 and _are_lengths(args[1]):
+            return self._with_lengths(name, func, *args)
         return self._compute(name, func, args, kwargs)
+
+    def _with_lengths(self, name: str, func: Any, data: Tensor, lengths: Tensor, *rest: Any) -> Any:
+        """The lengths of packed sequences always lie on the CPU."""
+        if self.holds(lengths):
+            raise RuntimeError("'lengths' argument should be a 1D CPU int64 tensor")
+        results = self._compute(name, lambda *_: func(data, lengths, *rest), (data, *rest), {})
+        if _are_lengths(results[1]):
+            self.memory.discard(_storage_of(results[1]))
+        return results
 
     def _compute(self, name: str, func: Any, args: Any, kwargs: dict[str, Any]) -> Any:
         operands = [*_tensors_in(*args, *kwargs.values())]

@@ -1,7 +1,7 @@
 """What a user's program may have set in torch before it calls panmesh."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import torch
 
@@ -29,3 +29,14 @@ def current_settings() -> tuple[object, ...]:
     new = torch.ones(1)
     casts = [torch.is_autocast_enabled(kind) for kind in ("cpu", "cuda")]
     return new.dtype, new.device, new.is_inference(), torch.is_grad_enabled(), casts
+
+
+@contextmanager
+def all_settings() -> Iterator[None]:
+    """Run a block under all `SETTINGS`, and check that it leaves them as they were."""
+    with ExitStack() as stack:
+        for setting in SETTINGS.values():
+            stack.enter_context(setting())
+        before = current_settings()
+        yield
+        assert current_settings() == before

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import Any
 from weakref import WeakValueDictionary
@@ -16,9 +17,11 @@ from weakref import WeakValueDictionary
 import numpy as np
 import torch
 from torch import Tensor, nn
+from torch.nn.modules.lazy import LazyModuleMixin
 from torch.nn.parameter import is_lazy
 
 from peer.base.user_code import user_code_errors
+from peer.data.sources.own_module.batches import moved
 from peer.errors import UserError
 from peer.learning.learner import Entry, LocalState, Manifest, Vector
 from peer.learning.modules.frozen import FrozenTensors
@@ -84,7 +87,7 @@ class FlatModule:
             frozen_digest="" if frozen is None else frozen.digest,
         )
         self._local = [place for place, _ in local]
-        self.flat = torch.empty(self.manifest.size, device=device)
+        self.flat = torch.empty(self.manifest.size, dtype=torch.float32, device=device)
         self.trained = self.flat[: self.manifest.trainable]
         self.velocity = torch.zeros_like(self.trained)
         self._gradients: list[tuple[Tensor, Tensor]] = []
@@ -303,8 +306,21 @@ def to_device(module: nn.Module, device: torch.device) -> nn.Module:
         if tensor.layout != torch.strided or tensor.is_quantized:
             raise UserError(f"the model's tensor {name} is not a dense array of plain numbers")
     _check_overlaps(module)
+    if device.type != "cpu":
+        for part in module.modules():
+            if isinstance(part, LazyModuleMixin):
+                vars(part)["initialize_parameters"] = partial(_fill_on_cpu, part, device)
     with user_code_errors("the model cannot be moved to its device"):
         return module.to(device, torch.float32)
+
+
+def _fill_on_cpu(layer: Any, device: torch.device, /, *inputs: Any, **named: Any) -> None:
+    """Give a lazy layer its first weights. Of the same seed a GPU would draw other ones, and peers
+    with and without a GPU would refuse each other."""
+    del layer.initialize_parameters
+    inputs, named = moved((inputs, named), torch.device("cpu"))
+    layer.cpu().initialize_parameters(*inputs, **named)
+    layer.to(device)
 
 
 def _named_tensors(module: nn.Module) -> Iterator[tuple[str, Tensor]]:

@@ -12,6 +12,7 @@ from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
 from peer.base.rng import generators_kept
+from peer.compute.seeding import torch_generators_kept
 
 
 @contextmanager
@@ -36,7 +37,7 @@ def traceless(module: nn.Module) -> Iterator[None]:
     """Like `untouched`, and put back the buffers and torch's generator, too. Hold `GLOBAL_RNG`."""
     put_back = kept_buffers(module)
     try:
-        with torch.random.fork_rng(devices=[]), untouched(module):
+        with torch_generators_kept(), untouched(module):
             yield
     finally:
         put_back()

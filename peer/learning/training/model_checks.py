@@ -15,8 +15,7 @@ from torch import nn
 from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
-from peer.compute.seeding import seeded
-from peer.compute.surroundings import seed_torch
+from peer.compute.seeding import seed_torch, seeded, torch_generators_kept
 from peer.errors import UserError
 from peer.learning.learner import Vector
 from peer.learning.modules.calling import Caller, Given, first_tensor
@@ -98,7 +97,7 @@ class ModelTrial:
 
     def check_same(self, module: nn.Module) -> None:
         """Raise UserError when `module`, from the same factory, computes something else."""
-        with GLOBAL_RNG, torch.random.fork_rng(devices=[]), untouched(self.module):
+        with GLOBAL_RNG, torch_generators_kept(), untouched(self.module):
             seed_torch(integer_seed(self.plan.seed, Purpose.INITIAL_WEIGHTS))
             with torch.no_grad(), user_code_errors("the model failed in evaluation"):
                 self.caller(module.eval(), self.blank.clone())

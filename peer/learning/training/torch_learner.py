@@ -23,7 +23,7 @@ from peer.base.logs import warn_once
 from peer.base.rng import GLOBAL_RNG, Purpose, integer_seed
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
-from peer.compute.seeding import seeded
+from peer.compute.seeding import seed_torch, seeded, torch_generators_kept
 from peer.compute.steps import has_training_step
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import is_text
@@ -293,6 +293,8 @@ class TorchLearner:
         before = step.state
         with self._seeded(t):
             step.run(self._feed.for_step(self._plan, t), t)
+        if next(self._module.parameters()).device != self._flat.flat.device:
+            self._module.to(self._device)  # the step has moved it, also what is not in the vector
         self._flat.gather()
         trained = self._trained()
         if not np.isfinite(trained).all():  # the peer goes back, and so must its optimiser
@@ -446,10 +448,8 @@ class TorchLearner:
                 yield
             return
         cuda = self._device.type == "cuda"
-        with GLOBAL_RNG, torch.random.fork_rng(devices=[self._device] if cuda else []):
-            seed = integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t)
-            # Seeding every kind of device takes longer than a small round's training.
-            (torch.manual_seed if cuda else torch.default_generator.manual_seed)(seed)
+        with GLOBAL_RNG, torch_generators_kept():
+            seed_torch(integer_seed(self._plan.seed, Purpose.DROPOUT, index=self._index, t=t))
             before = torch.get_rng_state()
             yield
             self._draws = cuda or not torch.equal(before, torch.get_rng_state())

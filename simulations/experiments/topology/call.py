@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 import networkx as nx
 
+from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.errors import UserError
 from peer.learning.task_check import task_kind
@@ -98,7 +99,7 @@ def simulate_topology(
         [('b', 'c'), ('c',)]
     """
     known = [*inspect.signature(simulate_topology).parameters, *DATA_OPTIONS]
-    with python_call(known), ExitStack() as stack:
+    with python_call(known), plain_torch(), ExitStack() as stack:
         if unknown := sorted(options.keys() - DATA_OPTIONS):
             near = get_close_matches(unknown[0], known, n=1, cutoff=0.8)
             hint = f"did you mean {near[0]}?" if near else "keys of the plan go into plan={...}"
@@ -185,7 +186,7 @@ def _trials(runs: Sequence[_Run], compute: ComputeOptions, *, is_kept: bool) -> 
     total = sum(run.scenario.plan.n * run.scenario.plan.rounds for run in runs)
     done = itertools.count(1)
     trials = []
-    with call_progress("simulate_topology") as update, ExitStack() as stack:
+    with call_progress("simulate_topology") as update, plain_torch(), ExitStack() as stack:
         stack.callback(torch.set_num_threads, torch.get_num_threads())
         torch.set_num_threads(1)  # as in the commands, so that sums are rounded alike
         for graph, scenario, folder in runs:

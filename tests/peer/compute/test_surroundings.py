@@ -4,7 +4,8 @@ import pytest
 import torch
 
 from peer.compute.device import find_device
-from peer.compute.surroundings import plain_torch, seed_torch, torch_generators_kept
+from peer.compute.seeding import seed_torch, torch_generators_kept
+from peer.compute.surroundings import plain_torch
 from peer.errors import UserError
 from tests.support.torch_settings import SETTINGS, current_settings
 

@@ -19,6 +19,7 @@ from threadpoolctl import threadpool_limits
 
 from peer.base.files.user_files import user_path
 from peer.base.logs import warn_once
+from peer.compute.surroundings import plain_torch
 from peer.data.pretrained.base import planned_model
 from peer.data.sources.objects import IMAGE_OPTIONS
 from peer.data.sources.spec import encoded
@@ -104,7 +105,7 @@ def simulate_sites(
         ['north', 'south']
     """
     _check_names(options)
-    with python_call(_NAMES) as notes, ExitStack() as stack:
+    with python_call(_NAMES) as notes, plain_torch(), ExitStack() as stack:
         given = arguments.Arguments.checked(
             methods=methods,
             seeds=seeds,
@@ -235,7 +236,7 @@ def _one_thread() -> Iterator[None]:
     """Compute as a worker does, bit by bit, and then give the program its own settings back."""
     threads = torch.get_num_threads()
     try:
-        with threadpool_limits(1), torch.enable_grad():
+        with threadpool_limits(1):
             yield
     finally:
         torch.set_num_threads(threads)
