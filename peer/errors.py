@@ -38,10 +38,12 @@ class _HintedError(PanmeshError):
         super().__init__(message)
         self.message = message
         self.hint = hint
-        if option is None and (mentioned := options_in(message)):
+        mentioned = options_in(message)
+        if option is None and mentioned:
             _, option, value = mentioned[0]
         self.option = option
         self.value = value
+        self.names_option = any(named.name == option for named in mentioned)
 
 
 class UserError(_HintedError):

@@ -271,7 +271,12 @@ class PeerSettings(BaseSettings):
     @model_validator(mode="after")
     def _deals_something(self) -> Self:
         if self.dealt and self.data is None:
-            raise ValueError("--dealt needs --data: the plan's data are always divided among peers")
+            raise ValueError(
+                flag("dealt", True)
+                + " needs "
+                + flag("data")
+                + ": the plan's data are always divided among peers"
+            )
         return self
 
     @field_serializer("mqtt", when_used="json")
@@ -307,7 +312,7 @@ class PeerSettings(BaseSettings):
         try:
             settings: PeerSettings = FromFile(**_given(flags))
         except ValidationError as error:
-            raise UserError(f"settings: {describe(error)}", _near(table)) from None
+            raise UserError("settings: " + describe(error), _near(table)) from None
         return settings
 
     def shared_secret(self) -> bytes | None:
@@ -397,7 +402,7 @@ class PeerSettings(BaseSettings):
     def check_addresses(self) -> None:
         """Raise UserError when an address cannot be listened on, told to others, or dialled."""
         listen = parse_address(self.listen, listening=True)
-        check_ports("--listen", listen, replicas=self.replicas)
+        check_ports("listen", listen, replicas=self.replicas)
         if self.is_invited:
             self._check_invited()
         elif self.relay:
@@ -424,7 +429,7 @@ class PeerSettings(BaseSettings):
             )
         if self.advertise not in (None, "auto"):
             advertised = parse_address(self.advertise, default_port=0, listening=True)
-            check_ports("--advertise", advertised, replicas=self.replicas)
+            check_ports("advertise", advertised, replicas=self.replicas)
             if advertised.host in WILDCARDS:
                 raise UserError(
                     flag("advertise", self.advertise)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, Self
 
-_ARGUMENTS = {"group": "site"}
+_ARGUMENTS = {"group": "site", "method": "methods"}
 """The options that have another name in Python."""
 
 
@@ -134,13 +134,12 @@ def for_python(text: str, arguments: Collection[str]) -> str:
 
 def for_program(text: str, word: Callable[[Option], str]) -> str:
     """Word a text for a Python program, with each option as `word` writes it."""
-    texts = []
-    for part in _parts(text):
-        if isinstance(part, _Choice):
-            texts.append(for_program(part.command if part.python is None else part.python, word))
-        else:
-            texts.append(word(part) if isinstance(part, Option) else part)
-    return "".join(texts)
+    return _worded(text, word, is_python=True)
+
+
+def for_command(text: str, word: Callable[[Option], str]) -> str:
+    """Return the command's text, with each option as `word` writes it."""
+    return _worded(text, word, is_python=False)
 
 
 def for_rows(text: str) -> Phrase:
@@ -150,6 +149,17 @@ def for_rows(text: str) -> Phrase:
 
 def _parts(text: str | Option | _Choice) -> tuple[str | Option | _Choice, ...]:
     return text.parts if isinstance(text, Phrase) else (text,)
+
+
+def _worded(text: str, word: Callable[[Option], str], *, is_python: bool) -> str:
+    texts = []
+    for part in _parts(text):
+        if isinstance(part, _Choice):
+            chosen = part.python if is_python and part.python is not None else part.command
+            texts.append(_worded(chosen, word, is_python=is_python))
+        else:
+            texts.append(word(part) if isinstance(part, Option) else part)
+    return "".join(texts)
 
 
 def _in_spec(value: object) -> str:

@@ -98,6 +98,14 @@ def collected_warnings() -> Iterator[list[str]]:
         _listening.reset(token)
 
 
+def message_of(record: logging.LogRecord) -> str:
+    """Return a record's text. A note or hint at its end keeps the options that formatting drops."""
+    match record.msg, record.args:
+        case str(form), (str(note),) if form.endswith("%s"):
+            return form % "" + note
+    return record.getMessage()
+
+
 def with_usage(text: str) -> str:
     """Return a text, and where it advises an option of --data, how that is written."""
     usage = " (options follow the file's name: --data 'FILE#FIRST&SECOND')"

@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from pydantic import ValidationError
 
+from peer.base.logs import message_of
 from peer.cli.parsing import FlagGroup, Flags, flag
 from peer.cli.process import harmless
 from peer.errors import UserError
 from peer.plan.mistakes import describe
 from peer.plan.tables.data import TablePlan
+from peer.wording import Option, for_command
 
 if TYPE_CHECKING:
     from peer.data.tables.table import Dialect
 
 _FILE = "How the file is written; detected if not given"
-_OPTION = re.compile(r"#([a-z_]+)=")
-_RULES = re.compile(r"""([#&])(rename|recode|convert|missing)=([^\s#&,;()'"]*[^\s#&,;()'".:])""")
 _COMMA = re.compile(r"(?<!\\),")
 
 
@@ -170,22 +170,27 @@ def images_spec(folders: Sequence[Path]) -> str:
     return f"images:{'|'.join(encoded(str(folder)) for folder in folders)}"
 
 
-def _rule_flags(found: re.Match[str]) -> str:
-    """Return an option's rules as flags that can be pasted into a shell."""
-    from peer.data.tables.rules import NONE_STORED, parsed
+def _as_flag(named: Option) -> str:
+    """Return an option of a spec as a flag, and its rules as flags that a shell takes."""
+    from peer.data.tables.rules import FORMS, NONE_STORED, parsed
 
+    if named.value is None or named.command.startswith("--"):
+        return named.command
+    written = named.command.partition("=")[2]
+    follows = named.command.startswith("&")
+    if named.name not in FORMS:
+        return named.command if follows else f"--{named.name.replace('_', '-')} {written}"
     flags = []
-    for text in found[3].split("|"):
+    for text in written.split("|"):
         value = text
         with suppress(UserError):  # a hint may show the form of a rule
-            value = text if text == NONE_STORED else parsed(found[2], text).written(as_flag=True)
-        flags.append(f"--{found[2]} {shlex.quote(value)}")
-    return " " * (found[1] == "&") + " ".join(flags)
+            value = text if text == NONE_STORED else parsed(named.name, text).written(as_flag=True)
+        flags.append(f"--{named.name} {shlex.quote(value)}")
+    return " " * follows + " ".join(flags)
 
 
 def _as_flags(text: str) -> str:
-    text = _RULES.sub(_rule_flags, text)
-    return _OPTION.sub(lambda found: f"--{found[1].replace('_', '-')} ", text)
+    return for_command(text, _as_flag)
 
 
 class _Notes(logging.Handler):
@@ -194,7 +199,7 @@ class _Notes(logging.Handler):
         self.notes: list[str] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.notes.append(harmless(_as_flags(record.getMessage())))
+        self.notes.append(harmless(_as_flags(message_of(record))))
         typer.echo(f"note: {self.notes[-1]}", err=True)
 
 

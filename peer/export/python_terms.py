@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -21,9 +20,6 @@ def in_python_terms() -> Iterator[None]:
     except UserError as error:
         error.message = for_program(error.message, _as_argument)
         error.hint = for_program(for_rows(error.hint), _as_call)
-        error.hint = re.sub(
-            r"peer predict --task '(.*)'", r'load_model(..., task="\1")', error.hint
-        )
         error.args = (error.message,)
         error.__notes__ = [f"hint: {error.hint}"] if error.hint else []
         raise

@@ -58,6 +58,8 @@ def check_metric(plan: Plan, names: Iterable[str]) -> None:
             f"there are {', '.join(known)}; "
             + either("--import MODULE", python="importing a module")
             + " adds metrics of your own",
+            option="plan",
+            value="task.metric",
         )
 
 

@@ -10,7 +10,7 @@ from pydantic_core import ErrorDetails
 from peer.plan.catalog import HUB, HUB_NAME
 from peer.plan.tables.data import METRIC_NAME
 from peer.plan.tables.pretrained import REVISION
-from peer.wording import flag, joined
+from peer.wording import Phrase, flag, joined
 
 NAME = r"^[a-z0-9][a-z0-9_-]{0,63}$"
 TITLE = r"^[\p{L}\p{N}]([\p{L}\p{M}\p{N} _-]*[\p{L}\p{M}\p{N}_-])?$"
@@ -33,6 +33,9 @@ _IN_WORDS = {
 
 def cause_of(item: ErrorDetails) -> str:
     """Return why pydantic refuses a value, with a pattern in words."""
+    match item.get("ctx", {}).get("error"):
+        case ValueError(args=(Phrase() as cause,)):  # pydantic's own text has lost the options
+            return cause
     rule = _IN_WORDS.get(item.get("ctx", {}).get("pattern", ""))
     return "write " + rule if rule else item["msg"].removeprefix("Value error, ")
 

@@ -14,7 +14,7 @@ from peer.plan.catalog import CUSTOM, DATA_SETS, HUB, LANGUAGE_MODEL, MODELS, OW
 from peer.plan.safety import dependent_draw
 from peer.plan.tables.common import LEAST_MEMBERS
 from peer.plan.tables.pretrained import LoraPlan
-from peer.wording import flag
+from peer.wording import either, flag
 
 
 def check_plan(plan: Plan, *, central: bool = False, data: str | None = None) -> None:
@@ -161,10 +161,13 @@ def check_clusters(plan: Plan, *, data: str | None) -> None:
         return
     if plan.traits.needs_clusters:
         raise UserError(
-            f"method: {plan.method} needs the true clusters, which nobody knows of data of one's "
+            either("method: ", python="the method ")
+            + f"{plan.method} needs the true clusters, which nobody knows of data of one's "
             "own",
             "a partition that makes them: natural for data that name their groups, rotation, ...; "
             "or another method",
+            option="method",
+            value=plan.method,
         )
     if plan.traits.several_models and plan.central.clusters is None:
         raise UserError(

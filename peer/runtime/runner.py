@@ -33,6 +33,7 @@ from peer.runtime.node import LearnerFactory, Peer
 from peer.runtime.python.hosted import Hosted, hosted_for
 from peer.runtime.python.news import device_news
 from peer.settings import PeerSettings
+from peer.wording import flag
 
 INTERRUPTIBLE = 0.2
 """Seconds after which a caller that waits for its peers can be interrupted, at the latest."""
@@ -53,13 +54,14 @@ def _metrics(settings: PeerSettings, peers: Sequence[Peer]) -> AbstractAsyncCont
     if not (settings.insecure or is_loopback(address.host)):
         raise UserError(
             f"metrics are served without keys: anybody who reaches {address.host} could read them",
-            "give --metrics 127.0.0.1:PORT, or say --insecure",
+            "give " + flag("metrics", "127.0.0.1:PORT") + ", or say " + flag("insecure", True),
         )
     try:
         from peer.runtime.prometheus import metrics_served
     except ImportError:
         raise UserError(
-            "--metrics needs prometheus_client, which is not installed", install("prometheus")
+            flag("metrics") + " needs prometheus_client, which is not installed",
+            install("prometheus"),
         ) from None
     return metrics_served(
         address, lambda: [seen for peer in peers if (seen := peer.health()) is not None]

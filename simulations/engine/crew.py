@@ -128,7 +128,7 @@ class Processes(Crew):
             return answer
         self.close()
         if kind == "mistake":
-            raise UserError(*answer)
+            raise answer
         raise FederationError(f"a worker of the engine failed\n{answer}")
 
     def _lost(self, worker: int) -> Any:
@@ -174,7 +174,9 @@ def _answer(worker: Worker, name: str, arguments: tuple[Any, ...]) -> tuple[str,
     try:
         return "result", getattr(worker, name)(*arguments)
     except UserError as error:
-        return "mistake", (error.message, error.hint)
+        return "mistake", UserError(
+            error.message, error.hint, option=error.option, value=error.value
+        )
     except Exception:  # whatever it is, the parent is told, and ends
         return "failure", traceback.format_exc()
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from peer.base.files.user_files import parse_toml
 from peer.errors import UserError
+from peer.wording import flag
 from simulations.running.study import check_count
 
 Grid = Sequence[tuple[str, Sequence[str]]]
@@ -20,6 +21,7 @@ _WORDING = {
     "--set": ("set", "--set KEY=VALUE or --set KEY=V1,V2"),
 }
 """For the errors of each flag: what it does to a key, and how it is written."""
+_WRITE_SEEDS = "write, say, " + flag("seeds", "0,1,2") + " or " + flag("seeds", "0-9")
 _SEED = re.compile("[0-9]{1,18}")
 
 
@@ -78,9 +80,9 @@ def parse_seeds(text: str) -> list[int]:
         first, dash, last = part.partition("-")
         ends = [first.strip(), (last if dash else first).strip()]
         if not all(map(_SEED.fullmatch, ends)) or int(ends[1]) < int(ends[0]):
-            raise UserError(f"{text!r} are no seeds", "write, say, --seeds 0,1,2 or --seeds 0-9")
+            raise UserError(f"{text!r} are no seeds", _WRITE_SEEDS)
         spans.append(range(int(ends[0]), int(ends[1]) + 1))
     if not spans:
-        raise UserError("there are no seeds", "write, say, --seeds 0,1,2 or --seeds 0-9")
+        raise UserError("there are no seeds", _WRITE_SEEDS)
     check_count(sum(map(len, spans)))  # before there is a number for each
     return list(itertools.chain(*spans))

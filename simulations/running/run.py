@@ -78,13 +78,15 @@ def changed(plan: Plan, changes: Mapping[str, Any]) -> Plan:
         for name in path:
             part = part.setdefault(name, {})
             if not isinstance(part, dict):
-                raise UserError(f"{key}: {name} is no table of the plan")
+                raise UserError(f"{key}: {name} is no table of the plan", option="plan", value=key)
         if value is not None:
             part[last] = value
     try:
         return Plan.model_validate(table)
     except ValidationError as error:
-        raise UserError(describe(error), meant_key(error, Plan)) from None
+        key = ".".join(map(str, error.errors()[0]["loc"]))
+        hint = meant_key(error, Plan)
+        raise UserError(describe(error), hint, option="plan", value=key or None) from None
 
 
 def check_out(out: Path, *, overwrite: bool = False) -> None:

@@ -17,6 +17,7 @@ from peer.data.encoding.summarising import LARGE, SMALL, summarise
 from peer.data.encoding.summary import LEAST_ROWS
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
+from peer.data.sources.spec import shown_spec
 from peer.data.tables.cells import is_missing
 from peer.data.tables.spellings import is_value
 from peer.data.tables.table import Column, Table
@@ -59,7 +60,7 @@ def advise(dataset: Dataset, spec: str, plan: Plan, *, dealt: bool) -> None:
             'per group set partition.kind = "sites", or use simulate sites'
         )
     if dataset.train_y.dtype.kind == "i":
-        _warn_of_classes(dataset, printable(source), plan)
+        _warn_of_classes(dataset, printable(shown_spec(source)), plan)
 
 
 def _warn_of_classes(dataset: Dataset, source: str, plan: Plan) -> None:

@@ -14,7 +14,14 @@ from peer.data.dataset.classes import ClassPlan
 from peer.data.dataset.dataset import Samples
 from peer.data.sources import arrays, functions, objects, tables, texts
 from peer.data.sources.roles import ROLES
-from peer.data.sources.spec import COMMON_OPTIONS, Request, decoded, split_list, split_spec
+from peer.data.sources.spec import (
+    COMMON_OPTIONS,
+    Request,
+    decoded,
+    shown_spec,
+    split_list,
+    split_spec,
+)
 from peer.data.tables.rules import FORMS
 from peer.errors import UserError
 from peer.plan.catalog import DATA_SETS, DataSet
@@ -73,7 +80,7 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
     Raises UserError for a source or an option that there is not.
     """
     if "\0" in spec:
-        raise UserError(f"a NUL character is in {spec!r}", "no file has such a name")
+        raise UserError(f"a NUL character is in {shown_spec(spec)!r}", "no file has such a name")
     text, name, options = split_spec(spec)
     is_path = "/" in name or (":" not in text and "." in name)
     is_path = is_path or (name not in SOURCES and bool(text) and any(parquet_parts(Path(text))))
@@ -88,7 +95,8 @@ def parse_spec(spec: str, classes: ClassPlan) -> tuple[Reader, Request]:
     for key in options:
         if key not in allowed:
             raise UserError(
-                f"{name} takes no option {key!r} (in {spec!r})",
+                f"{'data' if source is _OBJECT else name} takes no option {key!r} "
+                f"(in {shown_spec(spec)!r})",
                 f"there are {', '.join(allowed)}; # and & in a name are written %23 and %26",
             )
     if source is _OBJECT:  # its stored name would mean nothing in a message

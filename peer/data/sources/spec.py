@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from peer.base.sources import Sources
+from peer.base.user_code import HELD
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.classes import ClassPlan
 from peer.data.tables.rules import FORMS
@@ -32,6 +33,11 @@ def decoded(text: str) -> str:
 def encoded(text: str) -> str:
     """Return how a path or a name of a column is written in a spec."""
     return _SPECIAL.sub(lambda found: f"%{ord(found[0]):02X}", text)
+
+
+def shown_spec(spec: str) -> str:
+    """Return a spec for a message, in which the stored name of an object would mean nothing."""
+    return "data" if spec.startswith(HELD) else spec
 
 
 def split_list(text: str) -> tuple[str, ...]:
@@ -98,7 +104,7 @@ def split_spec(spec: str) -> tuple[str, str, dict[str, str]]:
         if not value or key in options:
             again = ", several columns as #omit=A|B" if key in LISTS else ""
             raise UserError(
-                f"cannot read {part!r} in {spec!r}",
+                f"cannot read {part!r} in {shown_spec(spec)!r}",
                 f"write #key=value&key=value{again}; # and & in a name are written %23 and %26",
             )
         options[key] = value if key in LISTS else decoded(value)

@@ -139,7 +139,9 @@ def read_prose(path: Path) -> str:
             content, Options(str(path), _UNKNOWN, _UNKNOWN, frozenset(), frozenset())
         )
     except UserError as error:
-        raise UserError(error.message, "save the file as UTF-8 text") from None
+        raise UserError(
+            error.message, "save the file as UTF-8 text", option=error.option, value=error.value
+        ) from None
     if encoding == "cp1252":
         warn_once(f"{path}: not UTF-8, read as Windows-1252")
     return copied(data).decode()

@@ -95,7 +95,7 @@ class Server:
         port = self._listen.port
         count = 2 if self._with_data else 1
         if self._with_data:
-            check_ports("--listen", self._listen)
+            check_ports("listen", self._listen)
         wanted = [port + offset for offset in range(count)] if port else list(self._wanted)
         if (credentials := self._endpoint.credentials) is not None:
             self._gate = ZapHandler(self._endpoint.context, credentials, self._endpoint.blame)

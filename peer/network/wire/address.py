@@ -128,7 +128,7 @@ def check_ports(option: str, first: HostPort, *, replicas: int = 1) -> None:
         return
     more = f" and each of the {replicas} replicas the next two" if replicas > 1 else ""
     raise UserError(
-        flag(option.removeprefix("--"), str(first))
+        flag(option, str(first))
         + f": it takes the port given and the next{more}; {last} is over {LAST_PORT}",
         f"give a port of at most {LAST_PORT + 1 - 2 * replicas}",
     )

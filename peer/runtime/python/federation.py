@@ -31,7 +31,7 @@ def plan_of(keys: dict[str, Any]) -> Plan:
     try:
         return Plan.model_validate(keys)
     except ValidationError as error:
-        raise UserError(f"plan: {describe(error)}", meant_key(error, Plan)) from None
+        raise UserError("plan: " + describe(error), meant_key(error, Plan)) from None
 
 
 def with_sites(plan: Plan, names: list[str]) -> Plan:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from rich.console import Console
 from rich.table import Table
@@ -18,7 +18,9 @@ _PRINTED_SITES = 40
 _PRINTED_MEMBERS = 6
 
 
-def print_findings(findings: Findings, notes: Sequence[str], console: Console) -> None:
+def print_findings(
+    findings: Findings, notes: Sequence[str], console: Console, reword: Callable[[str], str] = str
+) -> None:
     """Print the verdicts, the scores of all methods, the groups and the advice."""
     results = findings.results
     if findings.tables:
@@ -34,7 +36,7 @@ def print_findings(findings: Findings, notes: Sequence[str], console: Console) -
     for line in findings.groups_lines:
         console.out(f"\n{line}")
     if findings.advice:
-        console.out("", *findings.advice, sep="\n")
+        console.out("", *map(reword, findings.advice), sep="\n")
     for doubt in doubts(notes):
         console.out(f"\n{doubt}")
 

@@ -143,7 +143,7 @@ def plan_of(given: Any, graph: NamedGraph, changes: Table) -> Plan:
             return plan
         return changed(plan, {"partition.assignment": clusters_of(graph.graph, plan.partition)})
     except UserError as error:
-        raise UserError("plan: " + error.message, error.hint) from None
+        raise UserError(error.message, error.hint, option="plan", value=error.value) from None
 
 
 def _dotted(keys: Mapping[Any, Any]) -> dict[str, Any]:

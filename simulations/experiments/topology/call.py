@@ -147,7 +147,7 @@ def _variants(methods: Any, seeds: Any, graphs: int) -> list[dict[str, Any]]:
         try:
             check_methods(names)
         except UserError as error:
-            raise UserError("methods: " + error.message, error.hint) from None
+            raise UserError(error.message, error.hint, option="methods") from None
         varied["method"] = [*dict.fromkeys(names)]
     if seeds is not None:
         numbers = [*seeds] if isinstance(seeds, Iterable) else []

@@ -16,7 +16,6 @@ from torch.utils.data import DataLoader, TensorDataset
 from typer.testing import CliRunner
 
 from panmesh import PanmeshWarning, UserError, load_model, simulate_sites
-from peer.runtime.python.calls import in_python_terms
 from simulations.cli.main import app
 from simulations.engine.children import environment
 from simulations.experiments.sites.alike import grouped
@@ -214,19 +213,10 @@ def test_an_error_names_the_wrong_argument_and_no_flag(name, wrong):
     assert not re.search(r"--[a-z]|#[a-z_]+=|python-object", text)
 
 
-@pytest.mark.parametrize(
-    ("said", "meant"),
-    [
-        ("add #missing=a:-9&convert=b:2", "add missing='a:-9', convert='b:2'"),
-        ("--set final.sums=false shows it", "plan={'final.sums': False} shows it"),
-        ("--positive makes two classes", "`positive` makes two classes"),
-        ("--positive ill makes it the rare one", "positive='ill' makes it the rare one"),
-        ("replace it with --overwrite", "replace it with overwrite=True"),
-        ("run: peer agree --state a/b", "run: peer agree --state a/b"),
-    ],
-)
-def test_flags_become_arguments_unless_a_command_has_them(said, meant):
-    assert in_python_terms(said, ["missing", "convert", "positive", "overwrite", "state"]) == meant
+def test_a_column_that_looks_like_a_flag_keeps_its_name():
+    with pytest.raises(UserError, match=r"^omit: data has no column '--task X'") as caught:
+        quickly(**TABLE, omit=["kind", "--task X"])
+    assert (caught.value.option, caught.value.value) == ("omit", "--task X")
 
 
 def test_networks_of_unequal_quality_make_no_groups():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
@@ -11,7 +11,6 @@ from typing import Annotated, Any, Literal, Self
 import numpy as np
 from pydantic import BaseModel, BeforeValidator, Field, ValidationError
 
-from peer.base.names import printable
 from peer.data.sources.objects import Form, common_form, sites_in
 from peer.data.sources.roles import ROLES
 from peer.errors import UserError
@@ -68,13 +67,20 @@ class Arguments(BaseModel):
             arguments = cls(**given)
         except ValidationError as error:
             first = error.errors()[0]
-            raise UserError(f"{first['loc'][0]}: {cause_of(first)}") from None
+            raise UserError(
+                cause_of(first), option=str(first["loc"][0]), value=first["input"]
+            ) from None
         if arguments.methods is not None:
             with blaming("methods"):
                 check_methods(arguments.methods)
         for key, source in (("method", "methods"), ("seed", "seeds"), ("n", "data")):
             if key in arguments.plan:
-                raise UserError(f"plan: {key} follows from the argument {source}", "leave it out")
+                raise UserError(
+                    f"{key} follows from the argument {source}",
+                    "leave it out",
+                    option="plan",
+                    value=key,
+                )
         return arguments
 
     @property
@@ -102,9 +108,9 @@ def check_data(data: Any, label: Any, site: Any) -> bool:
     if form is Form.FRAMES and label is None:
         raise UserError("label is missing", "name the column to predict: label='COLUMN'")
     if form in (Form.ARRAYS, Form.FRAMES_AND_LABELS, Form.FOLDERS) and label is not None:
-        raise UserError("label: these data bring their labels", "leave it out")
+        raise UserError("these data bring their labels", "leave it out", option="label")
     if has_names and site is not None:
-        raise UserError("site: the keys of data name the sites already", "leave it out")
+        raise UserError("the keys of data name the sites already", "leave it out", option="site")
     if not (has_names or is_table):
         raise UserError("data are of one site only", "give a dict with the data of each site")
     if not (has_names or is_path(data)) and site is None:
@@ -129,29 +135,24 @@ def roles_of(options: Mapping[str, Any]) -> TablePlan:
 
 @contextmanager
 def blaming(argument: str) -> Iterator[None]:
-    """Begin the block's UserError with the name of an argument."""
+    """Make an argument the option at fault in the block's UserError."""
     try:
         yield
     except UserError as error:
-        error.message = f"{argument}: {error.message}"
+        error.option = argument
         raise
 
 
 @contextmanager
-def blaming_givers(roles: TablePlan, plan_keys: Mapping[str, Any]) -> Iterator[None]:
-    """Begin an error about an absent column or a key of the plan with the argument that has it."""
+def blaming_plan_only_for(keys: Collection[str]) -> Iterator[None]:
+    """Let the block's UserError blame `plan` only for these dotted keys, which the user gave it.
+
+    The plan's other keys follow from the data and from other arguments.
+    """
     try:
         yield
     except UserError as error:
-        givers = {f"unknown key {key.partition('.')[0]}": "plan" for key in plan_keys}
-        givers |= {f"{key}: ": "plan" for key in plan_keys}
-        givers |= {"as a table": "data"}
-        for role, value in roles:
-            for column in value if isinstance(value, tuple) else [value]:
-                argument = "site" if role == "group" else role
-                givers[f"no column {printable(str(column))!r}"] = argument
-        if error.message.startswith("method: "):
-            error.message = error.message.replace("method", "methods", 1)
-        elif found := [argument for text, argument in givers.items() if text in error.message]:
-            error.message = f"{found[0]}: {error.message}"
+        tables = {key.partition(".")[0] for key in keys}
+        if error.option == "plan" and str(error.value).partition(".")[0] not in tables:
+            error.option = error.value = None
         raise

@@ -31,9 +31,10 @@ from peer.plan import Plan
 from peer.plan.catalog import CUSTOM, MODELS
 from peer.plan.methods import ALONE, AUTO, METHODS
 from peer.plan.tables.data import TablePlan
-from peer.runtime.python.calls import in_python_terms, python_call
+from peer.runtime.python.calls import python_call
 from peer.runtime.python.objects import DATA_OPTIONS, by_site, checked_device, sources_of
 from peer.runtime.python.progress import call_progress
+from peer.wording import for_python
 from simulations.experiments.sites.experiment import Audience, Experiment, run_summaries
 from simulations.experiments.sites.jobs import Trial
 from simulations.experiments.sites.planning import check_out
@@ -140,7 +141,7 @@ def simulate_sites(
                 check_out(folder, overwrite=given.overwrite)
         stack.enter_context(_one_thread())
         show = stack.enter_context(call_progress("training"))
-        with arguments.blaming_givers(roles, given.plan):
+        with arguments.blaming_plan_only_for(given.plan):
             experiment = Experiment(
                 sources,
                 roles,
@@ -149,7 +150,7 @@ def simulate_sites(
                 changes=changes,
                 device=checked_device(device),
             )
-        reword = partial(in_python_terms, arguments=_NAMES)
+        reword = partial(for_python, arguments=_NAMES)
         audience = Audience(notes, progress=show, reword=reword)
         with ExitStack() as running:
 

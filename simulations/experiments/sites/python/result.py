@@ -113,7 +113,7 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
     console = Console(
         file=text, width=_COLUMNS, highlight=False, force_jupyter=False, force_terminal=False
     )
-    print_findings(findings, audience.notes, console)
+    print_findings(findings, audience.notes, console, audience.reword)
     predictions = _records(results.predictions)
     if plan.task.kind != "custom" and trial.dataset.class_names is None:
         number = int if trial.dataset.target is None else float
@@ -128,7 +128,7 @@ def result_of(findings: Findings, audience: Audience) -> SitesResult:
         groups=findings.named_groups["groups"],
         report=Report((trial.out / REPORT).read_text("utf-8")),
         plan=Plan.load(trial.out / PLAN),
-        _text=audience.reword(text.getvalue().strip()),
+        _text=text.getvalue().strip(),
     )
 
 

@@ -103,7 +103,7 @@ def test_a_hint_can_be_pasted_into_a_spec_and_a_shell(name: str) -> None:
     rules = (Rule("recode", name, (name, name), name), Rule("recode", "b", ("1", name), name))
     assert rules_of(Dialect(**split_spec(f"t.csv{option}")[2])) == rules
     with pytest.raises(UserError) as caught, in_terms_of_flags():
-        raise UserError("wrong", f"{option}, say")
+        raise UserError("wrong", option + ", say")
     words = shlex.split(caught.value.hint.removesuffix(", say"))
     assert words[::2] == ["--recode"] * 2
     spec = table_spec(["t.csv"], Dialect(recode="|".join(words[1::2])))
