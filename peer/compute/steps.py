@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
 
@@ -81,22 +81,3 @@ def training_loss(module: Any, batch: Any, number: int) -> Any:
     has_number = takes(module.training_step, 2)
     result = module.training_step(batch, number) if has_number else module.training_step(batch)
     return result["loss"] if isinstance(result, Mapping) else result
-
-
-def first_inputs(module: nn.Module, step: Step | None, batch: Any) -> list[Any]:
-    """Return the arguments with which a step first calls the module or a part of it; none if it
-    fails before. The step ends there, and the module is of no further use."""
-    seen: list[Any] = []
-
-    def stop(_part: nn.Module, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
-        seen.extend([*arguments, *keywords.values()])
-        raise StepStopped
-
-    with suppress(StepStopped, Exception), without_trainer(module):
-        for part in (module, *module.children()):
-            part.register_forward_pre_hook(stop, with_kwargs=True)
-        if step is None:
-            training_loss(module, batch, 0)
-        else:
-            step(module, Batches(lambda: [batch], 1, [batch], 1), 1)
-    return seen

@@ -53,7 +53,7 @@ def final_module(
     for name, part in blend.parts.items():
         if part is None or isinstance(part, Network):
             own = learner.alone.networks(encoding_of(name, blend.own)).learner
-            module = copy.deepcopy(network(own, part))
+            module = copied(network(own, part))
             parts.append(nn.Sequential(module, nn.Softmax(1)) if classifies else module)
         else:
             parts.append(_Fitted(part))
@@ -64,7 +64,10 @@ def final_module(
 def copied(module: nn.Module) -> nn.Module:
     """Return a module that shares no weight with a learner. Raises UserError."""
     with user_code_errors("the module cannot be copied", "the model's arrays are its weights"):
-        return copy.deepcopy(module)
+        # torch copies no computed tensor, such as the weight that `weight_norm` leaves in a layer.
+        held = (own for part in module.modules() for own in vars(part).values())
+        computed = [own for own in held if isinstance(own, Tensor) and not own.is_leaf]
+        return copy.deepcopy(module, {id(own): own.detach().clone() for own in computed})
 
 
 def bare_network(learner: TorchLearner | Finishing, model: Vector) -> nn.Module:
@@ -73,17 +76,23 @@ def bare_network(learner: TorchLearner | Finishing, model: Vector) -> nn.Module:
     whole = cast(TorchLearner, learner.whole if isinstance(learner, Finishing) else learner)
     network = copied(whole.module(model)).cpu()
     calling = whole.caller.calling
+    if whole.was_double and "float32" in calling.conversions:
+        network.double()
     if (target := whole.caller.target) is None or not calling.inputs or calling.unit == "label":
         return network
     if calling.last_layers:
         take_in_scale(network, calling.last_layers, target)
     else:
-        network.register_forward_hook(partial(_in_unit, scale_of(calling.unit, target)))
+        network.register_forward_hook(
+            partial(_in_unit, scale_of(calling.unit, target), calling.output)
+        )
     return network
 
 
-def _in_unit(scale: Scale, _module: nn.Module, _inputs: object, output: Any) -> Any:
-    answer = logits_of(output)
+def _in_unit(
+    scale: Scale, name: str | None, _module: nn.Module, _inputs: object, output: Any
+) -> Any:
+    answer = logits_of(output, name)
     return mapped(lambda own: own * scale.scale + scale.centre if own is answer else own, output)
 
 

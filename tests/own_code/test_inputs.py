@@ -1,6 +1,7 @@
 """A module gets its loader's own batches, and a conversion only where it cannot take them."""
 
 from collections import Counter
+from dataclasses import dataclass
 
 import numpy as np
 import pytest
@@ -289,3 +290,47 @@ def test_programs_take_several_inputs_of_any_length(tmp_path):
     arrays = {name: x.numpy() for name, x in batch.items()}
     (found,) = ReferenceEvaluator(str(tmp_path / "m.onnx")).run(None, arrays)
     torch.testing.assert_close(torch.tensor(found), wanted)
+
+
+@dataclass
+class Pair:
+    x: torch.Tensor
+    y: torch.Tensor
+
+
+@pytest.mark.parametrize(
+    ("form", "forward"),
+    [
+        (Pair, lambda net, batch: net(batch.x)),
+        (Pair, lambda net, x: net(x)),
+        (lambda x, y: ((x, x[:, 0]), y), lambda net, x, _: net(x)),
+        (lambda x, y: ((x, x[:, 0]), y), lambda net, pair: net(pair[0])),
+        (lambda x, y: (1j * x, y), lambda net, x: net(x.imag)),
+        (lambda x, y: (x, y), lambda net, x: (x.flatten(1), net(x))),
+    ],
+    ids=["object", "attribute", "spread", "nested", "complex", "features first"],
+)
+def test_other_forms_of_batches_and_outputs(form, forward):
+    sites = loaders(clouds, collate_fn=lambda samples: form(*td.default_collate(samples)))
+    assert reported(federated(sites, Calls(forward, network(6, 3)), rounds=2)) == 1
+
+
+def test_a_stored_model_goes_on_by_the_rules_that_it_began_with(tmp_path):
+    def recording(net, x):
+        seen.add((x.dtype, x.shape[1:]))
+        return net(x.float())
+
+    def run(state, rounds, option=""):
+        seen.clear()
+        plan = {"n": 2, "rounds": 1, "until": rounds, "method": "random"}
+        panmesh.run(plan, data=f"{file}{option}", model=module, dealt=True, state=tmp_path / state)
+        return seen
+
+    seen = set()
+    module = Calls(recording, network(75, 5))
+    x, y = pixels(100, (5, 5, 3))
+    np.savez(file := tmp_path / "mine.npz", x=x, y=y)
+    assert run("former", 1, "#version=4") == {(torch.float32, (3, 5, 5))}
+    assert run("former", 2) == {(torch.float32, (3, 5, 5))}
+    for rounds in (1, 2):
+        assert run("new", rounds) == {(torch.uint8, (5, 5, 3))}

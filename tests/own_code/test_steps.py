@@ -18,7 +18,7 @@ from panmesh import PanmeshWarning, Plan, UserError
 from peer.base.sources import Sources
 from peer.learning.build import prepare
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
-from tests.own_code.made_up import SITES, clouds, federated, loaders, network, reported
+from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/own-code.md"
 
@@ -155,7 +155,7 @@ def test_a_step_may_flatten_its_inputs_and_other_changes_are_named():
     assert result.models["north"].predict(x).tolist() == y.tolist()
     with pytest.warns(PanmeshWarning, match="changes the inputs before it calls the model"):
         federated(sites, network(6, 3), train=preparing(lambda x: x - 5))
-    with pytest.raises(UserError, match="prepares the inputs"):
+    with pytest.warns(PanmeshWarning, match="scored by its own loss, since .* prepares the inputs"):
         federated(sites, nn.Linear(6, 3), train=preparing(lambda x: x.view(-1, 6) - 5))
 
 
@@ -214,8 +214,86 @@ def test_a_module_that_only_its_training_step_can_score_is_scored_by_that():
             return torch.optim.Adam(self.parameters(), 0.05)
 
     sites = loaders(clouds)
-    with pytest.warns(PanmeshWarning, match="its own loss is its only score"):
+    with pytest.warns(PanmeshWarning, match="scored by its own loss"):
         result = federated(sites, Autoencoder, "auto", rounds=8)
     loss = result.models["north"].network().training_step(sites["north"][1].dataset.tensors, 0)
     assert result.scores[0]["loss"] == pytest.approx(loss.item(), rel=1e-4)
     assert loss < 0.1
+
+
+def stepping(loss):
+    def own(module, batches, t):
+        if t == 1:
+            module.optimiser = torch.optim.Adam(module.parameters(), 0.05)
+        for batch in batches:
+            module.optimiser.zero_grad()
+            loss(module, batch).backward()
+            module.optimiser.step()
+
+    return own
+
+
+def test_each_network_has_rounds_of_one_length_and_attributes_of_its_own():
+    def counting(module, batches, t):
+        module.steps = getattr(module, "steps", 0) + len([*batches])
+        assert module.steps == 6 * t
+        assert module[1].weight.requires_grad == (t <= 2)
+        module[1].requires_grad_(t < 2)
+        step(module, batches, t)
+
+    plan = {"rounds": 4, "method": "auto", "training": {"epochs": 1}}
+    peers = panmesh.run(plan, data=loaders(clouds), model=network(6, 3), train=counting)
+    assert peers[0].score == 1
+
+
+def test_a_peer_that_joins_late_gets_the_optimiser_of_round_1():
+    own = stepping(lambda module, batch: functional.cross_entropy(module(batch[0]), batch[1]))
+    sources = Sources(loaders(clouds)["north"], network(6, 3), step=own)
+    learner = prepare(Plan(n=2, data="own", model="custom"), 0, sources=sources)[0]
+    assert learner.evaluate(learner.fit(learner.initial(), 7)).accuracy > 0.9
+
+
+def test_a_step_that_changes_a_frozen_weight_is_refused():
+    def averaging(module, batches, t):
+        step(module, batches, t)
+        module[1].bias.data.mul_(0.9)
+
+    module = network(6, 3)
+    module[1].requires_grad_(False)
+    with pytest.raises(UserError, match=r"changes 1\.bias, which is frozen"):
+        federated(loaders(clouds), module, train=averaging)
+
+
+def test_the_step_tells_the_order_of_inputs_that_look_alike():
+    sites = loaders(lambda count: (torch.randn(count, 2, 3), *clouds(count)))
+    own = stepping(lambda net, batch: functional.cross_entropy(net(batch[1], batch[0]), batch[2]))
+    assert (
+        reported(federated(sites, Calls(lambda net, x, _: net(x), network(6, 3)), train=own)) == 1
+    )
+
+
+def test_the_step_tells_which_class_is_padding():
+    def draw(count):
+        x = torch.randint(4, (count, 9))
+        return x, x
+
+    own = stepping(
+        lambda net, batch: functional.cross_entropy(net(batch[0]).mT, batch[1], ignore_index=0)
+    )
+    tagger = nn.Sequential(nn.Embedding(4, 8), nn.Linear(8, 4))
+    assert reported(federated(loaders(draw), tagger, train=own)) == 1
+
+
+def test_a_step_that_fits_no_task_is_scored_by_its_loss():
+    def pulling(module, batch):
+        x, y = batch
+        return (module(x) - y[:, None]).square().mean()
+
+    sites = loaders(clouds)
+    with pytest.warns(PanmeshWarning, match="scored by its own loss"):
+        result = federated(
+            sites, network(6, 8, nn.Dropout(0.1)), "panm-loss", train=stepping(pulling)
+        )
+    loss = pulling(result.models["north"].network(), sites["north"][1].dataset.tensors)
+    assert result.scores[0]["loss"] == pytest.approx(loss.item(), rel=1e-4)
+    assert loss < 0.2

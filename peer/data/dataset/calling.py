@@ -13,10 +13,11 @@ from peer.data.dataset.fields import Field
 
 Conversion = Literal["float32", "int64", "pixels", "numbers", "channels", "flat"]
 """See `peer.data.sources.own_module.batches.converted`."""
-Passing = Literal["in order", "by name", "as a dict"]
+Passing = Literal["in order", "by name", "as a dict", "spread"]
+"""A tuple that is the only input is `spread` over the parameters of `forward`."""
 LabelKind = Literal["single", "custom", "binary", "classes", "numbers", "loss"]
 """What a sample's label is: a `single` class or number; whatever a `custom` task takes; an array of
-`binary` answers, of `classes` or of `numbers`; or nothing that can be told, so that the module's
+`binary` answers, of `classes` or of `numbers`; or nothing that can be told, so that the user's
 own `loss` is the only score."""
 Unit = Literal["standardised", "label", "scaled"]
 """A regression's outputs are `standardised`, in the unit of the `label`, or only `scaled`."""
@@ -36,6 +37,8 @@ class Calling:
         label: the part of a batch that is the label. That of an autoencoder is its input.
         label_kind: see `LabelKind`.
         class_axis: the axis of the outputs that counts the classes of an array of classes.
+        ignored_class: the `ignore_index` of the step's loss, which marks padding in such an array.
+        output: the key or place of the logits among several outputs, if it is not the usual one.
         outputs: the number that the factory gets, where the classes do not tell it.
         gives_probabilities: whether the module ends in a sigmoid.
         has_torch_eps: whether AdamW has torch's eps, and not the one that suits tables.
@@ -54,6 +57,8 @@ class Calling:
     label: str | None = None
     label_kind: LabelKind = "single"
     class_axis: int = 1
+    ignored_class: int | None = None
+    output: str | None = None
     outputs: int | None = None
     gives_probabilities: bool = False
     has_torch_eps: bool = True

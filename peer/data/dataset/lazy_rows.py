@@ -62,6 +62,10 @@ class RowSource(ABC):
         """Return what identifies each sample, None where its input does."""
         return None
 
+    def batch_numbers(self, rows: Indices) -> Indices | None:  # noqa: ARG002
+        """Return the batch [m] in which a user's loader scores each of these rows, if any does."""
+        return None
+
     def hashes(self, rows: Indices) -> Array | None:  # noqa: ARG002
         """Return a hash [m] of each sample, if that is known without reading them."""
         return None

@@ -118,6 +118,10 @@ def deal(
     # Earlier releases drew validation samples without units, and their states go on so. Epsilon
     # needs the units in any case, because they bound what one subject adds to a sum.
     is_former = dataset.data_version and not plan.epsilon
+    test_unit = None if dataset.test_unit is None else dataset.test_unit[test]
+    if (rows := unread(test_x)) and dataset.calling and dataset.calling.label_kind == "loss":
+        # Such a loss is of a whole batch, so a verdict has one observation for each.
+        test_unit = rows.source.batch_numbers(rows.rows)
     return PeerData(
         to_inputs(train_x, dataset.scale),
         train_y,
@@ -129,7 +133,7 @@ def deal(
         dataset.target,
         dataset.is_coded,
         None if dataset.train_unit is None or is_former else dataset.train_unit[train],
-        None if dataset.test_unit is None else dataset.test_unit[test],
+        test_unit,
         dataset.is_in_time(index),
         None if dataset.train_cells is None else dataset.train_cells[train],
         None if dataset.test_cells is None else dataset.test_cells[test],

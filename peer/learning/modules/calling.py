@@ -11,7 +11,8 @@ from typing import Any, Protocol
 import torch
 from torch import Tensor, nn
 
-from peer.compute.steps import training_loss, without_trainer
+from peer.compute.dry_step import Seen, dry_step
+from peer.compute.steps import Step
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.fields import Field
 from peer.data.sources.own_module import batches
@@ -36,6 +37,7 @@ class Batch:
         label: as the loader gives it; None for a prediction.
         whole: the batch as a training step gets it; None for a prediction.
         order: where each sample that was asked for is, if `collate_fn` has sorted them.
+        step: the user's, if its loss scores the batch.
     """
 
     inputs: Mapping[str, Any]
@@ -43,6 +45,7 @@ class Batch:
     label: Any = None
     whole: Any = None
     order: Sequence[int] | None = None
+    step: Step | None = None
 
     def __len__(self) -> int:
         return self.size if self.order is None else len(self.order)
@@ -137,13 +140,14 @@ class Caller:
     def _own_loss(self, module: nn.Module, batch: Batch) -> Tensor:
         if self.calling.returns_loss:
             return batches.losses_of(self._forward(module, batch, labelled=True))[0]
-        with without_trainer(module):
-            loss: Tensor = training_loss(module, batch.whole, 0)
-        return loss
+        dry_step(module, batch.step, batch.whole, seen := Seen())
+        if seen.loss is None:
+            raise ValueError("the training step has computed no loss")
+        return seen.loss.mean()
 
     def _adapted(self, output: Any, samples: int) -> Any:
         calling = self.calling
-        outputs = batches.logits_of(output)
+        outputs = batches.logits_of(output, calling.output)
         if not isinstance(outputs, Tensor) or not outputs.is_floating_point():
             return outputs
         if calling.inputs:

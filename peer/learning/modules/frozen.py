@@ -46,6 +46,19 @@ class FrozenTensors:
         """Return their values by name; nobody may change them."""
         return {name: tensor.numpy(force=True) for name, tensor in self._tensors.items()}
 
+    def sums(self) -> dict[str, float]:
+        """Return the sum of each. A change through `.data` shows in no version, but in these."""
+        return {name: float(own.detach().sum().nan_to_num()) for name, own in self._tensors.items()}
+
+    def check_sums(self, before: dict[str, float]) -> None:
+        """Raise UserError if a user's step has changed one, since it had these `sums`."""
+        if changed := [name for name, total in self.sums().items() if total != before[name]]:
+            raise UserError(
+                f"the training step changes {changed[0]}, which is frozen, and so is neither "
+                "exchanged nor stored",
+                "make the model with requires_grad on for it; the step may switch that off",
+            )
+
     def check(self) -> None:
         """Raise UserError if one was changed after all: no checkpoint would have its values."""
         now = dict(self._module.named_parameters()) if self._tensors else {}

@@ -42,6 +42,7 @@ class Feed:
         self._index = index
         self._ties = data.ties
         self._fields = data.fields
+        self._has_batch_loss = data.calling is not None and data.calling.label_kind == "loss"
         self._fewest = fewest
         self._at_once = at_once
         self.loader: TrainingBatches | None = None
@@ -72,6 +73,7 @@ class Feed:
             return self._at_once
         scan = self.loader.scan
         may_mix = scan.loader.collate_fn is not None or "attention_mask" in scan.columns
+        may_mix = may_mix or self._has_batch_loss
         return 1 if scan.is_apart or (is_private and may_mix) else None
 
     def parts(self, rows: Indices, draw: int, *, is_private: bool) -> list[tuple[Given, Tensor]]:
@@ -97,21 +99,22 @@ class Feed:
         size = self._step_batch(plan)
         draws = count(t * STEPS)
 
+        # A schedule counts on rounds of one length, also while a blend holds samples out.
+        is_validated = t <= plan.validated_until
+        length = is_validated and len(self._order_for_step(plan, plan.validated_until + 1, size))
+
         def order() -> list[Indices]:
-            if loader is not None and loader.scan.loader.makes_batches:
-                return self._sampled(plan, t, size)
-            orders = epoch_orders(plan, self._index, t, len(self._y), self._ties)
-            fewest = min(size, self._fewest)
-            shuffled = map(np.random.permutation, orders)  # a step may take several epochs
-            return [rows for own in shuffled for rows in batches(own, size, fewest=fewest)]
+            found = self._order_for_step(plan, t, size)
+            while len(found) < length:
+                found += self._order_for_step(plan, t, size)
+            return found[: length or None]
 
         def draw() -> Iterator[Any]:
             for rows in first.pop() if first else order():
-                yield (
-                    self._plain_batch(rows, next(draws))
-                    if loader is None
-                    else loader.read(rows)[0].whole
-                )
+                if loader is None:
+                    yield self._plain_batch(rows, next(draws))
+                else:
+                    yield loader.read(rows)[0].whole
 
         first = [order()]
         dataset: Any = trained
@@ -122,19 +125,19 @@ class Feed:
             dataset = Subset(TensorDataset(self._x, self._y), trained.tolist())
         return Batches(draw, len(first[0]), dataset, size)
 
+    def _order_for_step(self, plan: Plan, t: int, size: int) -> list[Indices]:
+        if self.loader is not None and self.loader.scan.loader.makes_batches:
+            return self._sampled(plan, t, size)
+        orders = epoch_orders(plan, self._index, t, len(self._y), self._ties)
+        shuffled = map(np.random.permutation, orders)  # a step may take several epochs
+        fewest = min(size, self._fewest)
+        return [rows for order in shuffled for rows in batches(order, size, fewest=fewest)]
+
     def _step_batch(self, plan: Plan) -> int:
         if self.loader is None:
             return plan.training.batch
         scan = self.loader.scan
         return 1 if scan.is_apart else scan.loader.batch_size or plan.training.batch
-
-    def most_batches(self, plan: Plan) -> int:
-        """Return how many batches a user's step gets in a round at most, which a schedule needs."""
-        in_epoch = -(-len(self._y) // self._step_batch(plan))
-        is_whole = self.loader is not None and self.loader.scan.loader.makes_batches
-        # Otherwise some samples come up again in place of those that validate a blend.
-        in_epoch += plan.blends and not is_whole
-        return plan.training.steps or plan.training.epochs * in_epoch
 
     def _plain_batch(self, rows: Indices, draw: int) -> list[Any]:
         """Return [inputs, labels] of data that have no loader. Numbers come as a column [m, 1]."""

@@ -53,8 +53,12 @@ class LoaderInputs:
 
     def runs(self) -> Iterator[tuple[Scan, list[int]]]:
         """See `LoaderRows.runs`."""
+        return self._source.runs(self.rows.rows)
+
+    @property
+    def _source(self) -> LoaderRows:
         assert isinstance(self.rows.source, LoaderRows)
-        return self.rows.source.runs(self.rows.rows)
+        return self.rows.source
 
     def parts(self, most: int) -> Iterator[Batch]:
         """Yield all rows in order: in the loader's batches, or by `most` where that is the same."""
@@ -64,16 +68,10 @@ class LoaderInputs:
                 yield Batch(inputs, len(rows) if self.calling.is_batch_first else 0)
             return
         for scan, places in self.runs():
-            has_own_batches = (
-                scan.loader.collate_fn is not None or self.calling.label_kind == "loss"
-            )
-            if scan.is_apart:
-                batch_of = list(range(len(places)))
-            elif has_own_batches and scan.batch_numbers:
-                batch_of = [scan.batch_numbers[scan.numbers[place]] for place in places]
+            if scan.loader.collate_fn or scan.is_apart or self.calling.label_kind == "loss":
+                batch_of = scan.batches_of(places)
             else:
-                size = scan.usual_batch if has_own_batches else most
-                batch_of = [at // size for at in range(len(places))]
+                batch_of = [at // most for at in range(len(places))]
             for _, group in groupby(zip(batch_of, places, strict=True), key=lambda pair: pair[0]):
                 yield from self._fixed(scan, [place for _, place in group])
 
@@ -122,7 +120,7 @@ class LoaderInputs:
         label = (parts | inputs).get(str(calling.label))
         if (tensor := batches.as_tensor(label)) is not None:
             label = batches.with_sample_axis(tensor, size).to(self.device)
-        return Batch(inputs, size, label, whole)
+        return Batch(inputs, size, label, whole, step=self._source.step)
 
 
 class TrainingBatches:

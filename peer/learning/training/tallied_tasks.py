@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from peer.base.logs import warn_once
 from peer.data.dataset.calling import Calling
 from peer.errors import UserError
 from peer.learning.training.tasks import Array, Metrics, Task
@@ -27,6 +28,10 @@ class Tallied(Task):
 
     def terms(self, outputs: Tensor, labels: Tensor) -> tuple[Tensor, list[Tensor]]:  # noqa: ARG002
         """Return which values [m, n] have a label, and what is summed of them, first their loss."""
+        if bool((outputs < 0).any()):
+            warn_once(
+                "the model's loss is negative, and peers compare ratios; add a constant to it"
+            )
         return outputs.new_ones(outputs.shape).bool(), [outputs]
 
     def tally(self, outputs: Tensor, labels: Tensor) -> Tensor:
@@ -79,7 +84,8 @@ class _Binary(Tallied):
 class _Classes(Tallied):
     """Each value is a class. One that the outputs lack, such as -100 or 255, is no label."""
 
-    def __init__(self, axis: int) -> None:
+    def __init__(self, axis: int, ignored: int | None) -> None:
+        self._ignored = -1 if ignored is None else ignored
         self._axis = axis
 
     def terms(self, outputs: Tensor, labels: Tensor) -> tuple[Tensor, list[Tensor]]:
@@ -88,7 +94,7 @@ class _Classes(Tallied):
         logits = outputs.movedim(self._axis, 1)
         logits = logits.reshape(*logits.shape[:2], -1)
         labels = labels.reshape(len(logits), -1).long()
-        known = (labels >= 0) & (labels < logits.shape[1])
+        known = (labels >= 0) & (labels < logits.shape[1]) & (labels != self._ignored)
         loss = cross_entropy(logits, labels.where(known, 0), reduction="none")
         return known, [loss, logits.argmax(1) == labels]
 
@@ -137,5 +143,5 @@ def task_of_labels(task: Task, calling: Calling | None) -> Task:
     if calling is None or not calling.is_tallied:
         return task
     if calling.label_kind == "classes":
-        return _Classes(calling.class_axis)
+        return _Classes(calling.class_axis, calling.ignored_class)
     return {"binary": _Binary, "numbers": _Numbers, "loss": Tallied}[calling.label_kind]()

@@ -10,7 +10,6 @@ import copy
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import Any, Literal, Self
 
 import numpy as np
@@ -31,7 +30,7 @@ from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
 from peer.data.sources.own_module.batches import has_forward
 from peer.learning.learner import STEP, UNTESTED, LocalState, Manifest, Scores, Vector
-from peer.learning.modules.calling import Caller, Given, InParts, first_tensor
+from peer.learning.modules.calling import Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatModule, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
@@ -47,8 +46,8 @@ from peer.learning.training.model_checks import (
     fewest_in_batch,
 )
 from peer.learning.training.optimisation import OPTIMISERS, Loss, MlpGradient
-from peer.learning.training.own_step.lightning import lightning_step
-from peer.learning.training.own_step.step import OwnStep, check_plan_for_step
+from peer.learning.training.own_module import caller_for, own_step_for, warn_of_privacy
+from peer.learning.training.own_step.step import OwnStep
 from peer.learning.training.prior import PRIOR, log_prior
 from peer.learning.training.privacy import PrivateSgd, Sampling
 from peer.learning.training.schedule import (
@@ -62,8 +61,8 @@ from peer.learning.training.schedule import (
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
 from peer.learning.training.streamed import Inputs, on_device
-from peer.learning.training.tallied_tasks import Tallied, check_plan_for_arrays, task_of_labels
-from peer.learning.training.tasks import CLASSIFICATION, Task, loss_units, output_count, task_for
+from peer.learning.training.tallied_tasks import task_of_labels
+from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.plan import Plan
 
 _CHUNK, _CHUNK_VALUES = 200, 1 << 22
@@ -98,6 +97,7 @@ class TorchLearner:
         plan's privacy.
         """
         self._device = find_device(device)
+        self.was_double = any(own.dtype == torch.float64 for own in module.parameters())
         self._module = to_device(module, self._device)
         self._calling = data.calling
         self._plan = with_eps(plan, data.calling)
@@ -110,17 +110,7 @@ class TorchLearner:
         calling = data.calling or Calling()
         is_lightning = data.calling is not None and has_training_step(module)
         has_step = step is not None or is_lightning
-        if has_step:
-            check_plan_for_step(plan)
-        if calling.is_tallied:
-            check_plan_for_arrays(plan)
-        self.caller = Caller(
-            calling,
-            data.fields,
-            data.target,
-            is_of_two_classes=task is CLASSIFICATION and data.classes == 2,
-            task=task if isinstance(task, Tallied) else None,
-        )
+        self.caller = caller_for(plan, data, task, has_step=has_step)
         self._width = output_count(task, data.classes)
         self._scorer = Scorer(plan, task, data.classes, data.target, is_text(data.train_x))
         weights = class_weights(plan, data)
@@ -151,7 +141,7 @@ class TorchLearner:
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._bind(FrozenTensors(self._module, self._blank, self.caller))
         self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
-        self._step = self._own_step(step) if has_step else None
+        self._step = own_step_for(plan, self._module, step, calling) if has_step else None
         # The round of the last `fit`, and the local state that it began with.
         self._began: tuple[int, LocalState] | None = None
         self._private: PrivateSgd | None = None
@@ -161,16 +151,6 @@ class TorchLearner:
             self._private = PrivateSgd(
                 self._module, plan, index, self.samples, self._loss, caller=self.caller
             )
-
-    def _own_step(self, step: Callable[..., object] | None) -> OwnStep:
-        """Return what trains by the user's `step`, or without one by the module's own methods."""
-        plan = self._plan
-        if step is None:
-            rounds = (plan.rounds if plan.rolls else plan.last) + plan.training.fine_tune
-            step = partial(lightning_step, rounds=rounds, longest=self._feed.most_batches(plan))
-        calling = self.caller.calling
-        compares = calling.converts_for_step and calling.label_kind != "loss"
-        return OwnStep(self._module, step, compares_inputs=compares)
 
     def _bind(self, frozen: FrozenTensors | None) -> None:
         self._frozen = frozen
@@ -286,25 +266,25 @@ class TorchLearner:
                 else:
                     self._add_gradient(parts)
                 optimiser.step(anchor)
-        return self._trained()
+        if self._frozen is not None:
+            self._frozen.check()
+        return self._flat.vector()
 
     def _fit_by_step(self, step: OwnStep, model: Vector, t: int) -> Vector:
         self._flat.load(model)
         before = step.state
+        frozen = {} if self._frozen is None else self._frozen.sums()
         with self._seeded(t):
             step.run(self._feed.for_step(self._plan, t), t)
         if next(self._module.parameters()).device != self._flat.flat.device:
             self._module.to(self._device)  # the step has moved it, also what is not in the vector
         self._flat.gather()
-        trained = self._trained()
+        if self._frozen is not None:
+            self._frozen.check_sums(frozen)
+        trained = self._flat.vector()
         if not np.isfinite(trained).all():  # the peer goes back, and so must its optimiser
             step.state = before
         return trained
-
-    def _trained(self) -> Vector:
-        if self._frozen is not None:
-            self._frozen.check()
-        return self._flat.vector()
 
     def local_state(self) -> LocalState:
         """Return the module's tensors that are no part of the vector, the personal prior, and the
@@ -501,7 +481,8 @@ class TorchLearner:
         with self._seeded(0):
             if self._step is None:
                 self._trial().run(order, others)
-                self._warn_of_loader()
+                if self._private is not None and self._feed.loader is not None:
+                    warn_of_privacy(self._feed.loader.scan, self.caller.calling)
             else:  # it is called once a round, and may count on that
                 self._trial().check_start()
             if self._plan.task.kind == "custom":
@@ -512,16 +493,6 @@ class TorchLearner:
         self._draws = draws
         self._flat.load(self._initial)
         self._flat.restore(state)
-
-    def _warn_of_loader(self) -> None:
-        if self._feed.loader is None or self._private is None:
-            return
-        scan = self._feed.loader.scan
-        if scan.loader.has_sampler or scan.renews_stream or self.caller.calling.returns_loss:
-            warn_once(
-                "privacy: DP-SGD draws the batches and computes the loss itself, so it uses no "
-                "sampler, no second pass over a stream, and no loss that the model returns"
-            )
 
     def check_same(self, module: nn.Module) -> None:
         """Raise UserError when `module`, from the same factory, computes something else: the kept

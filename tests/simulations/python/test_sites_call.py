@@ -107,8 +107,12 @@ def test_a_result_shows_itself_and_can_be_kept(learned, tmp_path):
 def test_every_form_of_samples_and_factory_gives_one_result():
     expected = quickly(sites(), model=Net).scores
     datasets = sites(lambda index: tuple(loader.dataset for loader in loaders(index)))
-    assert quickly(datasets, model=lambda: Net(4)).scores == expected
-    assert quickly(sites(arrays), model=lambda shape, outputs: Net()).scores == expected
+    as_loaders = {"training.batch": 16}
+    assert quickly(datasets, model=lambda: Net(4), plan=as_loaders).scores == expected
+    assert (
+        quickly(sites(arrays), model=lambda shape, outputs: Net(), plan=as_loaders).scores
+        == expected
+    )
 
 
 def test_a_call_leaves_the_program_as_it_was(tmp_path, monkeypatch):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -22,13 +23,16 @@ _CHANNELS = (1, 3, 4)
 def parts_of(batch: Any) -> dict[str, Any]:
     """Return the parts of a batch by their keys, or by their places from 0.
 
-    A dict that stands first in a tuple gives its keys. Any other object is one part, and may have
-    its label as an attribute, as a batch of graphs has.
+    A dict that stands first in a tuple gives its keys. Any other object is part 0, and its label
+    and the tensors among its attributes are further parts.
     """
     if isinstance(batch, Mapping):
         return {str(key): part for key, part in batch.items()}
     if not isinstance(batch, tuple | list):
-        return {"0": batch} | {key: getattr(batch, key) for key in LABELS if hasattr(batch, key)}
+        attributes = getattr(batch, "__dict__", {}).items()
+        tensors = {key: own for key, own in attributes if isinstance(own, Tensor)}
+        labels = {key: getattr(batch, key) for key in LABELS if hasattr(batch, key)}
+        return {"0": batch} | tensors | labels
     parts = {str(place): part for place, part in enumerate(batch)}
     return parts_of(parts.pop("0")) | parts if isinstance(parts.get("0"), Mapping) else parts
 
@@ -40,7 +44,11 @@ def with_parts(batch: Any, parts: Mapping[str, Any]) -> Any:
         changed.update({key: parts[str(key)] for key in batch if str(key) in parts})
         return changed
     if not isinstance(batch, tuple | list):
-        return parts.get("0", batch)
+        attributes = {key: own for key, own in parts.items() if key != "0"}
+        changed = copy.copy(batch) if attributes else parts.get("0", batch)
+        for key, own in attributes.items():
+            object.__setattr__(changed, key, own)  # a dataclass may be frozen
+        return changed
     members = [parts.get(str(place), part) for place, part in enumerate(batch)]
     if isinstance(batch[0], Mapping):
         members[0] = with_parts(batch[0], parts)
@@ -62,7 +70,16 @@ def _like(sequence: Any, members: list[Any]) -> Any:
 
 def moved(value: Any, device: torch.device) -> Any:
     """Return a batch or a part with all its tensors on a device."""
-    return mapped(lambda own: own.to(device) if hasattr(own, "to") else own, value)
+
+    def to_device(own: Any) -> Any:
+        if hasattr(own, "to"):
+            return own.to(device)
+        if dataclasses.is_dataclass(own) and hasattr(own, "__dict__") and device.type != "cpu":
+            own = copy.copy(own)
+            vars(own).update(moved(vars(own), device))
+        return own
+
+    return mapped(to_device, value)
 
 
 def as_tensor(part: Any) -> Tensor | None:
@@ -88,7 +105,7 @@ def converted(part: Any, conversions: Sequence[Conversion]) -> Any:
     [0, 1], and `numbers` makes floats of everything. `channels` gives images [m, c, h, w], and
     `flat` gives [m, values].
     """
-    if not conversions or (x := as_tensor(part)) is None:
+    if not conversions or (x := as_tensor(part)) is None or x.is_complex():
         return part
     if "pixels" in conversions and x.dtype == torch.uint8:
         x = x.float() * (1 / 255)
@@ -151,6 +168,8 @@ def call(module: nn.Module, inputs: Mapping[str, Any], passing: Passing, **label
     network = network_in(module)
     if passing == "in order":
         return network(*inputs.values(), **label)
+    if passing == "spread":
+        return network(*next(iter(inputs.values())), **label)
     if passing == "as a dict":
         return network(dict(inputs) | label)
     parameters = parameters_of(module)
@@ -170,11 +189,14 @@ def label_keyword(module: nn.Module, calling: Calling) -> str | None:
     return next((name for name in (calling.label, *LABELS) if name in free), None)
 
 
-def logits_of(output: Any) -> Any:
+def logits_of(output: Any, name: str | None = None) -> Any:
     """Return the logits among what `forward` returns: `logits` of a dict or an object, a dict's
-    only value, or the first of a tuple that is no loss. Anything else is returned as it is."""
-    if isinstance(output, Tensor):
-        return output
+    only value, or the first of a tuple that is no loss. Anything else is returned as it is.
+
+    `name` is their key or place, if that is known.
+    """
+    if isinstance(output, Tensor) or name is not None:
+        return output if isinstance(output, Tensor) else parts_of(output)[str(name)]
     if isinstance(output, Mapping):
         keys = [key for key in _LOGITS if key in output] or [*output] * (len(output) == 1)
         return output[keys[0]] if keys else output
@@ -183,6 +205,28 @@ def logits_of(output: Any) -> Any:
     if not isinstance(output, tuple | list) or not output:
         return output
     return next((own for own in output if getattr(own, "ndim", 0)), output[0])
+
+
+def place_of_logits(output: Any, classes: int) -> str | None:
+    """Return the key or place of the logits, where a module gives features before them; None where
+    `logits_of` finds them. They are the narrowest output that has room for all classes."""
+    usual = logits_of(output)
+    if not isinstance(output, Mapping | tuple | list) or hasattr(output, "logits"):
+        return None
+    parts = parts_of(output)
+    widths = {
+        name: own.shape[1]
+        for name, own in parts.items()
+        if isinstance(own, Tensor) and own.ndim == 2 and own.is_floating_point()
+    }
+    fitting = [
+        name for name, width in widths.items() if width >= classes or (width, classes) == (1, 2)
+    ]
+    is_exact = isinstance(usual, Tensor) and usual.shape[1:] in ((), (1,), (classes,))
+    if is_exact or not fitting or "logits" in parts:
+        return None
+    narrowest = min(fitting, key=widths.__getitem__)
+    return None if parts[narrowest] is usual else narrowest
 
 
 def losses_of(output: Any) -> list[Tensor]:

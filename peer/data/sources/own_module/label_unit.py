@@ -104,7 +104,7 @@ def evidence_of(probe: Probe, found: Found, scan: Scan, seed: int) -> UnitEviden
 
     def answers(network: nn.Module, batch: Any) -> Any:
         with seeded(0):
-            return logits_of(probe.output(network, calling, batch, labelled=False))
+            return logits_of(probe.output(network, calling, batch, labelled=False), calling.output)
 
     def can_take_in(names: tuple[str, ...]) -> bool:
         with suppress(Exception):  # a module that cannot be copied, or a layer without a bias

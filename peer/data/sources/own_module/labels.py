@@ -57,8 +57,8 @@ class LabelPart:
         self._classes = request.classes
         shapes = {shape for scan in scans for shape in scan.columns[name].shapes}
         self._shape = max(shapes)
-        self._is_single = all(math.prod(shape) == 1 for shape in shapes)
-        self._is_vector = len(shapes) == 1 and len(self._shape) == 1 and not self._is_single
+        self.is_single = all(math.prod(shape) == 1 for shape in shapes)
+        self._is_vector = len(shapes) == 1 and len(self._shape) == 1 and not self.is_single
 
     @cached_property
     def _values(self) -> Array:
@@ -102,17 +102,23 @@ class LabelPart:
     @cached_property
     def likely_outputs(self) -> int:
         """The number of outputs that a factory is asked for."""
+        if self._values.dtype.kind not in "biufU" or (self._has_names and not self.is_single):
+            return 1
         is_float = self._values.dtype.kind == "f"
         is_quantity = self._targets in ("number", "numbers")
-        if self._is_single and self._targets is None and is_float:
+        if self.is_single and self._targets is None and is_float:
             most = min(_MANY_CLASSES, max(2, len(self._values) // 2))
             is_quantity = not self._is_whole or len(self._distinct) > most
-        if self._is_single:
+        if self.is_single:
             return 1 if is_quantity else self._classes.count or max(2, self._class_count())
         if is_quantity or is_float or self._is_binary:
             return self._shape[0] if self._is_vector or len(self._shape) > 2 else 1
         largest = self._distinct[self._distinct != _NO_PIXEL].max()
         return self._classes.count or min(int(largest) + 1, MAX_CLASSES)
+
+    def has_idle_outputs(self, reading: Reading) -> bool:
+        """Tell whether a module has logits for more classes than the labels show."""
+        return self.is_single and (reading.classes or 0) > max(2, self._class_count())
 
     def _class_count(self) -> int:
         """Names, and numbers among which is a negative one, are numbered in their order."""
@@ -126,13 +132,13 @@ class LabelPart:
         Raises UserError if they make none.
         """
         width = math.prod(outputs)
-        if self._values.dtype.kind == "V" or (self._has_names and not self._is_single):
+        if self._values.dtype.kind == "V" or (self._has_names and not self.is_single):
             raise UserError(f"the label, part {self._name} of a batch, holds no numbers or names")
         if self._targets == "numbers":
             return Reading("custom", True, "as given")
-        if self._has_own_task and self._is_single:  # it says itself how many outputs it takes
+        if self._has_own_task and self.is_single:  # it says itself how many outputs it takes
             return Reading("single", self._targets == "number", "as given")
-        if self._is_single and width == max(outputs, default=1):
+        if self.is_single and width == max(outputs, default=1):
             return self._of_one_output() if width == 1 else self._of_logits(width)
         if self._is_one_hot and outputs == self._shape:
             is_soft = not self._is_whole

@@ -35,13 +35,14 @@ def layouts(
             f"a batch has no part {label!r}", f"it has {shown(names)}", option="label", value=label
         )
     places = [name for name in names if name.isdecimal()]
-    labels = places or [name for name in LABELS if name in names] or names
+    keys = [name for name in LABELS if name in names]
+    labels = keys if places == ["0"] else places or keys or names
     found = []
     for chosen in [label] if label is not None else labels:
         others = [name for name in names if name != chosen]
         numbers = [name for name in others if columns[name].has_numbers]
         firsts = [numbers[:count] for count in range(len(numbers), 0, -1)]
-        for inputs in filter(None, (*firsts[:1], others, *firsts[1:])):
+        for inputs in filter(None, (*firsts[:1], others, *firsts[1:], others[:1])):
             found.append(Layout(tuple(inputs), chosen))
 
     def oddness(layout: Layout) -> tuple[bool, bool, int, int]:
@@ -58,8 +59,8 @@ def layouts(
     return sorted(dict.fromkeys(found), key=oddness)
 
 
-def passings(module: nn.Module, inputs: Sequence[str]) -> Iterator[Passing]:
-    """Yield the ways in which the module may take these inputs."""
+def passings(module: nn.Module, inputs: Sequence[str], *, is_tuple: bool) -> Iterator[Passing]:
+    """Yield the ways in which the module may take these inputs; the only one may be a tuple."""
     usual = usual_passing(module, inputs)
     filled = [*parameters_of(module).values()][1 : len(inputs)]
     if usual == "in order" and any(own.name in LABELS and own.default is None for own in filled):
@@ -69,5 +70,7 @@ def passings(module: nn.Module, inputs: Sequence[str]) -> Iterator[Passing]:
         yield "in order"
     elif usual == "in order" and not inputs[0].isdecimal():
         yield "as a dict"
+    if usual == "in order" and is_tuple:
+        yield "spread"
     if usual != "by name" and not inputs[0].isdecimal():
         yield "by name"  # as forward(**inputs) takes them

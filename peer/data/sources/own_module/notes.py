@@ -27,8 +27,13 @@ def tell_of_calling(found: Found, scan: Scan, request: Request) -> None:
     """Warn of conversions that change values or axes, and of parts that nothing uses."""
     calling = found.calling
     if calling.label_kind == "loss":
-        warn_once("the model's outputs fit no label of a batch, so its own loss is its only score")
+        why = (
+            "" if calling.returns_loss else ", since no built-in task fits: " + found.reading.reason
+        )
+        warn_once("the model is scored by its own loss" + why)
         return
+    if calling.output is not None:
+        warn_once(f"output {calling.output} of the model is scored, since it fits the label best")
     for conversion in calling.conversions if calling.converts_for_step else ():
         if conversion in _CONVERSIONS:
             warn_once(f"{_CONVERSIONS[conversion]}; give network() the same")
@@ -46,13 +51,16 @@ def tell_of_calling(found: Found, scan: Scan, request: Request) -> None:
     omitted = split_list(request.options.get("omit", ""))
     unused = [name for name in numbers if name not in (*used, calling.label, *omitted)]
     is_usual = calling.label in (*LABELS, [*scan.columns][-1], *numbers[-1:])
-    if not is_usual and "label" not in request.options:
+    if not is_usual and calling.label in used:
+        warn_once("the model is scored by how well it gives its input back")
+    elif not is_usual and "label" not in request.options:
         warn_once(
             f"part {calling.label} of a batch is the label, since it fits the model's outputs; "
             + option("label", "PART")
             + " names another, by its key or its place from 0"
         )
-    if unused and not calling.has_step:
+    is_one_object = used == ["0"] and calling.label in LABELS
+    if unused and not (calling.has_step or is_one_object):
         warn_once(
             f"part {shown(unused)} of a batch is neither an input nor the label, and is not used; "
             "a training step of your own gets all parts"

@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -20,15 +20,17 @@ from torch.nn.parameter import is_lazy
 from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
 from peer.compute.device import find_device
+from peer.compute.dry_step import Seen, dry_step
 from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.compute.seeding import seeded
-from peer.compute.steps import first_inputs, has_training_step
+from peer.compute.steps import has_training_step
 from peer.data.dataset.calling import Calling, Conversion
 from peer.data.dataset.fields import Field
 from peer.data.sources.own_module import batches
 from peer.data.sources.own_module.labels import LabelPart, Reading
 from peer.data.sources.own_module.layouts import Layout, layouts, passings
 from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.own_module.step_checks import as_the_step_has_it, has_idle_layers
 from peer.data.sources.spec import Request, flag, split_list
 from peer.errors import UserError
 
@@ -42,7 +44,7 @@ _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
     ("numbers",),
 )
 _RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
-_BY_OWN_LOSS: Final = Reading("loss", False, "the module has a loss of its own")
+_BY_OWN_LOSS: Final = Reading("loss", False, "that is not the plain cross-entropy of its labels")
 
 
 class Found(NamedTuple):
@@ -69,6 +71,7 @@ class Probe:
         self._request = request
         self._module: nn.Module | None = None
         self._made_for: object = None
+        self._seen: Seen | None = None
         self._label = cache(lambda name: LabelPart(scans, name, request))
         self._sizes = (1,) if scans[0].is_apart else _SIZES
         self._places = [np.arange(size) % len(scans[0].numbers) for size in self._sizes]
@@ -88,15 +91,58 @@ class Probe:
                     break
                 for calling in self._callings(layout):
                     try:
-                        return self._tried(calling)
+                        return self._unless_it_takes_labels(self._tried(calling))
                     except UserError as failure:
                         failures.append(failure)
-        if self._module is not None and has_training_step(self._module):
-            calling = next(self._callings(Layout((first,), first)))
-            calling = replace(calling, label=None, label_kind="loss", has_step=True)
-            return Found(calling, _BY_OWN_LOSS, self._module)
-        telling = min(failures, key=lambda failure: isinstance(failure, _CannotTakeError))
+            telling = min(failures, key=lambda failure: isinstance(failure, _CannotTakeError))
+            if found := self._by_own_loss(telling):
+                return found
         raise UserError(telling.message, telling.hint) from telling.__cause__
+
+    def _unless_it_takes_labels(self, found: Found) -> Found:
+        """Distrust a label under an unusual key if `forward` makes a loss of the whole batch: that
+        may hold several labels, as the start and the end of an answer."""
+        is_guessed = found.calling.label not in (
+            *batches.LABELS,
+            self._request.options.get("label"),
+        )
+        if is_guessed and found.calling.passing == "by name" and found.calling.returns_loss:
+            return self._by_own_loss(UserError("the batch has several labels")) or found
+        return found
+
+    def _by_own_loss(self, failure: UserError) -> Found | None:
+        """Return how the user's own loss scores a module that fits no task, if there is one: that
+        of a `forward` which takes the whole batch, or else that of the step."""
+        if (module := self._module) is None or self._request.has_own_task:
+            return None
+        columns = self._scans[0].columns
+        names = tuple(name for name in columns if columns[name].has_numbers) or (*columns,)
+        reading = _BY_OWN_LOSS._replace(reason=failure.message)
+
+        def scored(inputs: tuple[str, ...]) -> Calling:
+            calling = self._described(Layout(inputs, inputs[0]), ())
+            passing = batches.usual_passing(module, inputs)
+            return replace(
+                calling, passing=passing, label=None, label_kind="loss", has_step=self._has_step()
+            )
+
+        with suppress(Exception):  # then it does not take the whole batch
+            if batches.losses_of(
+                self.output(module, scored(names), self._batches[0], labelled=False)
+            ):
+                return Found(replace(scored(names), returns_loss=True), reading, module)
+        calling = scored(names[:1])
+        has_loss = calling.has_step and self._watched(calling).loss is not None
+        return Found(calling, reading, module) if has_loss else None
+
+    def _watched(self, calling: Calling) -> Seen:
+        """Return what the step does with the first batch, as far as it gets."""
+        if self._seen is None or not self.is_fixed:
+            self._seen = Seen()
+            module = self.made(calling, self._request.seed)
+            with suppress(Exception):
+                dry_step(module, self._step, self._copied(self._batches[0]), self._seen)
+        return self._seen
 
     def check_finite(self, found: Found, scan: Scan) -> None:
         """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""
@@ -106,7 +152,7 @@ class Probe:
             batch = scan.fixed_batch([place, place])
             with seeded(0), user_code_errors("the model failed in evaluation"):
                 output = self.output(found.module, found.calling, batch, labelled=False)
-            if not batches.logits_of(output).isfinite().all():
+            if not batches.logits_of(output, found.calling.output).isfinite().all():
                 raise UserError(f"{scan.loader.name}: sample {place} (from 0) is not finite")
 
     def _check_other_loaders(self, found: Found) -> None:
@@ -244,8 +290,19 @@ class Probe:
             gives_probabilities=is_binary and last_operation(logits).startswith("Sigmoid"),
             has_step=self._has_step(),
         )
-        if calling.has_step and calling.conversions:
-            calling = replace(calling, converts_for_step=not self._step_converts(calling))
+        if calling.has_step:
+            may_be_features = (
+                reading.classes is not None
+                and not is_binary
+                and (self._label(name).has_idle_outputs(reading) or has_idle_layers(module, logits))
+            )
+            calling = as_the_step_has_it(
+                calling,
+                batches.parts_of(self._batches[0]),
+                logits,
+                partial(self._watched, calling),
+                may_be_features=may_be_features,
+            )
         self._check_other_loaders(Found(calling, reading, module))
         return self._with_own_loss(Found(calling, reading, module), logits, label)
 
@@ -253,17 +310,24 @@ class Probe:
         """Return how the inputs are passed, and the logits of the first batch. Raises UserError."""
         shape = batches.factory_shape(calling.inputs)
         failures = []
-        for passing in passings(module, [field.name for field in calling.inputs]):
+        names = [field.name for field in calling.inputs]
+        is_tuple = [field.dtype for field in calling.inputs] == ["object"]
+        for passing in passings(module, names, is_tuple=is_tuple):
             calling = replace(calling, passing=passing)
             try:
                 with user_code_errors(f"the model cannot take inputs of shape {shape}"):
                     outputs = [
-                        batches.logits_of(self.output(module, calling, batch, labelled=False))
+                        self.output(module, calling, batch, labelled=False)
                         for batch in self._batches
                     ]
             except UserError as failure:
                 failures.append(failure)
                 continue
+            if self._label(str(calling.label)).is_single and not self._request.has_own_task:
+                calling = replace(
+                    calling, output=batches.place_of_logits(outputs[0], calling.outputs or 1)
+                )
+            outputs = [batches.logits_of(own, calling.output) for own in outputs]
             if not isinstance(outputs[0], Tensor):
                 raise UserError(
                     f"the model gives {type(outputs[0]).__name__}, not logits",
@@ -287,22 +351,6 @@ class Probe:
         is_misread = first is not None and (first.in_channels,) == shape[1:2]
         if adapts and is_misread and len(calling.inputs) == 1 and batches.has_channels_last(shape):
             raise _CannotTakeError(f"the model takes {shape[1]} channels")
-
-    def _step_converts(self, calling: Calling) -> bool:
-        """Tell whether the user's step does these conversions itself, or leaves the inputs as they
-        are. Raises UserError if it does anything else: nobody could score the module then."""
-        batch = self._copied(self._batches[0])
-        parts = batches.parts_of(self._copied(batch))
-        seen = first_inputs(self.made(calling, self._request.seed), self._step, batch)
-        if batches.are_among(seen, batches.inputs_of(parts, calling)):
-            return bool(seen)
-        if batches.are_among(seen, parts):
-            return False
-        raise UserError(
-            "the training step prepares the inputs before it calls the model, so the model cannot "
-            "be scored on the loader's batches",
-            "move that into forward, the Dataset or collate_fn",
-        )
 
     def _with_own_loss(self, found: Found, logits: Tensor, label: Tensor | None) -> Found:
         """Note whether `forward` returns a loss when it gets the label, as transformers' do."""

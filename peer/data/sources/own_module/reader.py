@@ -59,9 +59,12 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     planned = request.classes
     outputs = found.reading.classes if probe.is_fixed else None
     labels, request = named([*zip(origins, labels, strict=True)], request, outputs)
-    inputs, targets, owners = [], [], []
+    step = request.sources.load_step() if calling.label_kind == "loss" else None
+    inputs = []
+    targets = []
+    owners = []
     for side in range(sides):
-        source = LoaderRows(scans[side::sides], calling, makes_batches=makes_batches)
+        source = LoaderRows(scans[side::sides], calling, step, makes_batches=makes_batches)
         rows = np.flatnonzero(np.concatenate(usable[side::sides]))
         inputs.append(lazy(source, len(source))[rows])
         targets.append(np.concatenate(labels[side::sides])[rows])

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from peer.compute.steps import Step
 from peer.data.dataset.calling import Calling
 from peer.data.dataset.fields import packed, packed_shape
 from peer.data.dataset.lazy_rows import Array, Indices, RowSource, turned
@@ -21,13 +22,17 @@ class LoaderRows(RowSource):
     """The samples of some `scans`, one after another.
 
     If it `makes_batches`, a learner gets each batch from the user's loader. Otherwise these are
-    known to be the very rows of one array, and `each` gives them.
+    known to be the very rows of one array, and `each` gives them. `step` is the user's, where only
+    its loss can score a module on these samples.
     """
 
     is_portable = True
 
-    def __init__(self, scans: Sequence[Scan], calling: Calling, *, makes_batches: bool) -> None:
+    def __init__(
+        self, scans: Sequence[Scan], calling: Calling, step: Step | None, *, makes_batches: bool
+    ) -> None:
         self.scans = scans
+        self.step = step
         self.makes_batches = makes_batches
         self.shape = packed_shape(calling.inputs)
         self._calling = calling
@@ -63,6 +68,11 @@ class LoaderRows(RowSource):
         if {"pixels", "channels", "flat"}.isdisjoint(self._conversions):
             return x
         return as_array(converted(torch.tensor(x)[None], self._conversions)[0])
+
+    def batch_numbers(self, rows: Indices) -> Indices:
+        """See `RowSource`."""
+        found = [number for scan, places in self.runs(rows) for number in scan.batches_of(places)]
+        return np.array(found, np.int64)
 
     def hashes(self, rows: Indices) -> Array:
         """See `RowSource`."""

@@ -58,6 +58,7 @@ class Column:
             self.not_finite = len(self.digests) + int(np.argwhere(~np.isfinite(rows))[0, 0])
         if rows.dtype.kind in "iuf" and rows.dtype not in (np.float32, np.uint8):
             self.is_exact = self.is_exact and np.array_equal(rows.astype(np.float32), rows)
+        self.is_exact &= rows.dtype.kind != "c"
         self.digests += [hashlib.blake2b(row.tobytes(), digest_size=8).digest() for row in rows]
         if self.values is not None:
             self.values.extend(rows)
@@ -65,7 +66,7 @@ class Column:
     @property
     def has_numbers(self) -> bool:
         """Whether every sample has an array of numbers here."""
-        return all(dtype.kind in "biuf" for dtype in self.dtypes)
+        return all(dtype.kind in "biufc" for dtype in self.dtypes)
 
 
 class Scan:
@@ -110,10 +111,12 @@ class Scan:
         is_padded = self.loader.collate_fn is not None or "attention_mask" in self.columns
         return not is_padded and any(len(column.shapes) > 1 for column in self.columns.values())
 
-    @property
-    def usual_batch(self) -> int:
-        """The samples of a batch that is not trained on, where a test loader does not say."""
-        return self.loader.batch_size or _USUAL_BATCH
+    def batches_of(self, places: Sequence[int]) -> list[int]:
+        """Return the number of the batch in which each of these samples is scored."""
+        if self.batch_numbers and not self.is_apart:
+            return [self.batch_numbers[self.numbers[place]] for place in places]
+        size = 1 if self.is_apart else self.loader.batch_size or _USUAL_BATCH
+        return [at // size for at in range(len(places))]
 
     @property
     def form(self) -> str:
@@ -192,7 +195,7 @@ class Scan:
             samples = [copied_sample(sample), copied_sample(sample)]
         found = {}
         for name, part in parts_of(self.loader.collated(samples)).items():
-            if (tensor := as_tensor(part)) is not None and not tensor.is_complex():
+            if (tensor := as_tensor(part)) is not None:
                 array = as_array(tensor)
                 found[name] = np.array(array[0] if array.shape[:1] == (len(samples),) else array)
             elif isinstance(part, list | tuple) and part and isinstance(part[0], str):

@@ -57,7 +57,7 @@ class KeptSamples:
         restore: Callable[[Any], Any]
         if isinstance(value, Tensor):
             restore = partial(torch.as_tensor, dtype=value.dtype)
-        elif isinstance(value, Image.Image) and value.mode in ("L", "RGB", "RGBA"):
+        elif hasattr(value, "getbands") and value.mode in ("L", "RGB", "RGBA"):
             restore = Image.fromarray
         elif isinstance(value, np.ndarray) and not value.dtype.hasobject:
             restore = np.asarray

@@ -43,8 +43,44 @@ def kept_by(module: nn.Module) -> dict[str, Any]:
     return found
 
 
+class Settings:
+    """What else a step may set: single numbers and texts on the module, and `requires_grad`.
+
+    Only what differs from the module as it is now is its state.
+    """
+
+    def __init__(self, module: nn.Module) -> None:
+        self._module = module
+        self._parameters = dict(module.named_parameters())
+        self._initial = self._now()
+
+    def _now(self) -> dict[str, Any]:
+        attributes = vars(self._module).items()
+        found = {name: own for name, own in attributes if isinstance(own, int | float | str | None)}
+        found.pop("training", None)
+        return found | {f"{name}/": own.requires_grad for name, own in self._parameters.items()}
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return what was changed."""
+        return {
+            name: own for name, own in self._now().items() if self._initial.get(name, ()) != own
+        }
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Undo all changes, and make those of a `state_dict`."""
+        attributes = vars(self._module)
+        for name in self.state_dict().keys() | state.keys():
+            value = state.get(name, self._initial.get(name, ()))
+            if name.endswith("/"):
+                self._parameters[name[:-1]].requires_grad_(value)
+            elif value == ():
+                del attributes[name]
+            else:
+                attributes[name] = value
+
+
 def saved(kept: Mapping[str, Any]) -> LocalState:
-    """Return a copy of the state of some objects; nothing if there are none."""
+    """Return a copy of the state of some objects; nothing if they have none."""
     arrays: LocalState = {}
 
     def encoded(value: Any) -> Any:
@@ -65,8 +101,9 @@ def saved(kept: Mapping[str, Any]) -> LocalState:
             raise TypeError(type(value))
         return value
 
-    tree = encoded({name: own.state_dict() for name, own in kept.items()})
-    return arrays | {_TREE: np.frombuffer(json.dumps(tree).encode(), np.uint8)} if kept else {}
+    states = {name: state for name, own in kept.items() if (state := own.state_dict())}
+    tree = encoded(states)
+    return arrays | {_TREE: np.frombuffer(json.dumps(tree).encode(), np.uint8)} if states else {}
 
 
 def state_dicts(state: LocalState) -> dict[str, Any]:

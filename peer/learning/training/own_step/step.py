@@ -17,13 +17,14 @@ from torch import nn
 from torch.optim.optimizer import Optimizer, register_optimizer_step_pre_hook
 
 from peer.base.logs import warn_once
+from peer.base.names import shown
 from peer.base.user_code import user_code_errors
 from peer.compute.seeding import seeded
 from peer.compute.steps import Batches, Step, StepStopped
 from peer.data.sources.own_module.batches import are_among, network_in, tensors_in
 from peer.errors import UserError
 from peer.learning.learner import LocalState
-from peer.learning.training.own_step.kept_state import kept_by, saved, state_dicts
+from peer.learning.training.own_step.kept_state import Settings, kept_by, saved, state_dicts
 from peer.plan import Plan
 
 _WATCHED_CALLS = 2
@@ -55,9 +56,12 @@ class OwnStep:
         self._step = step
         self._compares_inputs = compares_inputs
         self._attributes = dict(vars(module))
-        self._initial = saved(kept_by(module))
+        self._children = set(dict(module.named_children()))
+        self._settings = Settings(module)
+        self._initial = saved(self._kept())
         self.state: LocalState = {}
         self._calls = 0
+        self._keeps_state = False
         self._stepped: weakref.WeakSet[Optimizer] = weakref.WeakSet()
 
     def run(self, batches: Batches, t: int) -> None:
@@ -69,31 +73,48 @@ class OwnStep:
             torch.enable_grad(),
             ExitStack() as stack,
         ):
-            self._load(batches)
+            self._load(batches, t)
             if self._calls <= _WATCHED_CALLS:
                 stack.enter_context(self._watching_optimisers())
             if self._calls == 1 and self._compares_inputs:
                 batches = self._watching_inputs(batches, stack)
             self._step(module.train(), batches, t)
-            self.state = saved(kept_by(module))
+            self.state = saved(self._kept())
+        self._keeps_state = bool(self.state)
         module.zero_grad(set_to_none=True)
+        if added := self._added():
+            warn_once(
+                f"the training step adds {shown([*added])} to the module, which is kept for it, "
+                "but is neither exchanged nor a part of network(); make it in __init__ for that"
+            )
 
-    def _load(self, batches: Batches) -> None:
-        attributes = vars(self._module)
+    def _added(self) -> dict[str, nn.Module]:
+        children = self._module.named_children()
+        return {name: child for name, child in children if name not in self._children}
+
+    def _kept(self) -> dict[str, Any]:
+        return kept_by(self._module) | self._added() | {"/settings": self._settings}
+
+    def _load(self, batches: Batches, t: int) -> None:
+        module = self._module
+        self._settings.load_state_dict({})
         if not self.state:  # a new network, for which the step makes a new optimiser
-            for attribute in {name.partition("/")[0] for name in kept_by(self._module)}:
-                del attributes[attribute]
-                if attribute in self._attributes:
-                    attributes[attribute] = self._attributes[attribute]
+            for name in {name.partition("/")[0] for name in kept_by(module) | self._added()}:
+                delattr(module, name)
+                if name in self._attributes:
+                    setattr(module, name, self._attributes[name])
         stored = state_dicts(self.state or self._initial)
-        if not stored.keys() <= kept_by(self._module).keys():
+        has_joined_late = t > 1 and not self.state and (self._calls == 1 or self._keeps_state)
+        if has_joined_late or not stored.keys() <= self._kept().keys():
             self._let_step_make_optimisers(batches)
-        for name, kept in kept_by(self._module).items():
+        if self.state:
+            stored.setdefault("/settings", {})
+        for name, kept in self._kept().items():
             if name in stored:
                 kept.load_state_dict(stored[name])
 
     def _let_step_make_optimisers(self, batches: Batches) -> None:
-        """After a restart, run the step of round 1 until it asks for its first batch."""
+        """After a restart or a late start, run the step of round 1 up to its first batch."""
 
         def stop() -> NoReturn:
             raise StepStopped

@@ -11,6 +11,7 @@ from statistics import fmean
 from typing import Any, Final
 
 from torch import Tensor
+from torch.nn.utils import clip_grad_norm_, clip_grad_value_
 from torch.optim import Optimizer
 from torch.optim.lr_scheduler import ReduceLROnPlateau
 
@@ -48,9 +49,8 @@ class _StepCount:
         self.steps = state["steps"]
 
 
-def lightning_step(module: Any, batches: Batches, t: int, *, rounds: int, longest: int) -> None:
-    """Train a module in round t. Its schedule may ask for the number of `rounds`, of which none has
-    more batches than `longest`."""
+def lightning_step(module: Any, batches: Batches, t: int, *, rounds: int) -> None:
+    """Train a module in round t. Its schedule may ask for the number of `rounds`."""
     optimisers: list[Optimizer] = []
     schedules: list[dict[str, Any]] = []
 
@@ -62,10 +62,11 @@ def lightning_step(module: Any, batches: Batches, t: int, *, rounds: int, longes
         optimizers=lambda *_, **__: one_or_all(optimisers),
         lr_schedulers=lambda: one_or_all([schedule["scheduler"] for schedule in schedules]),
         manual_backward=Tensor.backward,
+        clip_gradients=_clip,
     ) as trainer:
         trainer.current_epoch = t - 1
         trainer.max_epochs = rounds
-        trainer.max_steps = trainer.estimated_stepping_batches = rounds * max(longest, len(batches))
+        trainer.max_steps = trainer.estimated_stepping_batches = rounds * len(batches)
         trainer.num_training_batches = len(batches)
         if not hasattr(module, _KEPT):
             setattr(module, _KEPT, (*_configured(module), _StepCount()))
@@ -89,6 +90,15 @@ def lightning_step(module: Any, batches: Batches, t: int, *, rounds: int, longes
         _hook(module, "on_train_epoch_end")
         if is_automatic:
             _advance(schedules, "epoch", t, losses)
+
+
+def _clip(
+    optimizer: Optimizer, gradient_clip_val: float, gradient_clip_algorithm: str = "norm"
+) -> None:
+    """Stand for a LightningModule's `clip_gradients`, under the names of its arguments."""
+    parameters = [own for group in optimizer.param_groups for own in group["params"]]
+    clip = clip_grad_value_ if gradient_clip_algorithm == "value" else clip_grad_norm_
+    clip(parameters, gradient_clip_val)
 
 
 def _optimise(module: Any, optimisers: list[Any], batch: Any, number: int, t: int) -> Any:

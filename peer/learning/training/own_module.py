@@ -1,0 +1,56 @@
+"""Fits a user's module and step to a plan, and names what of the two cannot go together."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from torch import nn
+
+from peer.base.logs import warn_once
+from peer.compute.lightning_step import lightning_step
+from peer.compute.steps import Step
+from peer.data.dataset.calling import Calling
+from peer.data.dataset.partition import PeerData
+from peer.data.sources.own_module.scan import Scan
+from peer.learning.modules.calling import Caller
+from peer.learning.training.own_step.step import OwnStep, check_plan_for_step
+from peer.learning.training.tallied_tasks import Tallied, check_plan_for_arrays
+from peer.learning.training.tasks import CLASSIFICATION, Task
+from peer.plan import Plan
+
+
+def caller_for(plan: Plan, data: PeerData, task: Task, *, has_step: bool) -> Caller:
+    """Return what calls a module on these data.
+
+    Raises UserError for a key of the plan that a user's step, or these labels, cannot have.
+    """
+    if has_step:
+        check_plan_for_step(plan)
+    if isinstance(task, Tallied):
+        check_plan_for_arrays(plan)
+    return Caller(
+        data.calling or Calling(),
+        data.fields,
+        data.target,
+        is_of_two_classes=task is CLASSIFICATION and data.classes == 2,
+        task=task if isinstance(task, Tallied) else None,
+    )
+
+
+def own_step_for(plan: Plan, module: nn.Module, step: Step | None, calling: Calling) -> OwnStep:
+    """Return what trains by the user's `step`, or without one by the module's own methods."""
+    if step is None:
+        rounds = (plan.rounds if plan.rolls else plan.last) + plan.training.fine_tune
+        step = partial(lightning_step, rounds=rounds)
+    compares = calling.converts_for_step and calling.label_kind != "loss"
+    return OwnStep(module, step, compares_inputs=compares)
+
+
+def warn_of_privacy(scan: Scan, calling: Calling) -> None:
+    """Warn of the user's code that DP-SGD passes over."""
+    has_other_loss = calling.returns_loss and calling.label_kind != "loss"
+    if scan.loader.has_sampler or scan.renews_stream or has_other_loss:
+        warn_once(
+            "privacy: DP-SGD draws the batches and computes the loss itself, so it uses no "
+            "sampler, no second pass over a stream, and no loss that the model returns"
+        )
