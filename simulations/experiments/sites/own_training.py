@@ -1,10 +1,13 @@
-"""How long a round is for a user's module: the loaders and the sites' sizes decide."""
+"""How a user's module is trained: the loaders, and the sites' sizes and classes decide."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from statistics import fmean, median
 from typing import Any, Final
+
+import numpy as np
+from scipy.stats import contingency
 
 from peer.base.logs import warn_once
 from peer.base.names import printable
@@ -17,6 +20,8 @@ STEPS: Final = range(12, 101)
 _UNEQUAL: Final = 4
 """[choice] A site is far larger than the others from so many times the median, if an epoch of it
 also takes so many rounds."""
+_CHANCE: Final = 0.01
+"""[choice] The level of the test of whether the sites have other shares of the classes."""
 
 
 def usual_steps(sizes: Mapping[str, int], batch: int = BATCH) -> int:
@@ -32,7 +37,8 @@ def training_keys(
     # 1 is DataLoader's default, which says nothing of what its user wants.
     batch = dataset.batch_size if dataset.batch_size > 1 else BATCH
     keys: dict[str, Any] = {"training.batch": batch}
-    if dataset.calling.has_step or dataset.calling.returns_loss or dataset.is_tallied:
+    has_own_loss = dataset.calling.has_step or dataset.calling.returns_loss
+    if has_own_loss or not _class_shares_differ(dataset):
         keys["training.prior"] = False
     if changes.keys() & {"training.steps", "training.epochs"}:
         return keys
@@ -55,3 +61,12 @@ def training_keys(
             'matching.weighting is "samples"'
         )
     return keys
+
+
+def _class_shares_differ(dataset: Dataset) -> bool:
+    """Tell whether a prior has anything to correct. Without one, `network()` is nearer to the whole
+    model, and `local` is the very network that a site trains alone."""
+    if dataset.train_y.dtype.kind != "i":
+        return False
+    counts = contingency.crosstab(np.asarray(dataset.train_group), dataset.train_y).count
+    return bool(contingency.chi2_contingency(counts).pvalue < _CHANCE)

@@ -59,7 +59,7 @@ class KeptSamples:
             restore = partial(torch.as_tensor, dtype=value.dtype)
         elif hasattr(value, "getbands") and value.mode in ("L", "RGB", "RGBA"):
             restore = Image.fromarray
-        elif isinstance(value, np.ndarray) and not value.dtype.hasobject:
+        elif isinstance(value, np.ndarray) and value.dtype.kind in "biufc":
             restore = np.asarray
         else:
             return value
