@@ -14,7 +14,9 @@ from torch.utils import data as td
 
 import panmesh
 from panmesh import PanmeshWarning, UserError
+from peer.base.sources import Sources
 from peer.data.dataset import lazy_rows
+from peer.learning.build import prepare
 from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
 
 
@@ -55,7 +57,7 @@ def test_bytes_that_are_codes_stay_codes(cast):
 
 @pytest.mark.parametrize("shape", [(1, 6, 6), (6, 6), (6, 6, 3)])
 @pytest.mark.parametrize("as_images", [False, True])
-def test_a_convolution_on_bytes_learns_what_it_learned_by_the_former_rules(shape, as_images):
+def test_a_convolution_gets_bytes_as_pixels(shape, as_images):
     def make(shape, classes):
         return nn.Sequential(
             nn.Conv2d(shape[0], 2, 3, padding=1), network(2 * shape[1] * shape[2], classes)
@@ -313,6 +315,18 @@ class Pair:
 def test_other_forms_of_batches_and_outputs(form, forward):
     sites = loaders(clouds, collate_fn=lambda samples: form(*td.default_collate(samples)))
     assert reported(federated(sites, Calls(forward, network(6, 3)), rounds=2)) == 1
+
+
+def test_a_program_that_relied_on_conversions_learns_the_very_same_weights(tmp_path):
+    def learned(option):
+        plan = panmesh.Plan(n=2, data="own", model="custom", training={"optimiser": "adamw"})
+        learner = prepare(plan, 0, sources=Sources(f"{file}{option}", module))[0]
+        return learner.fit(learner.initial(), 1)
+
+    module = nn.Sequential(nn.Conv2d(3, 2, 3), network(18, 5))
+    x, y = pixels(100, (5, 5, 3))
+    np.savez(file := tmp_path / "mine.npz", x=x, y=y)
+    assert np.array_equal(learned(""), learned("#version=4"))
 
 
 def test_a_stored_model_goes_on_by_the_rules_that_it_began_with(tmp_path):

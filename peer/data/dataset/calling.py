@@ -41,7 +41,6 @@ class Calling:
         output: the key or place of the logits among several outputs, if it is not the usual one.
         outputs: the number that the factory gets, where the classes do not tell it.
         gives_probabilities: whether the module ends in a sigmoid.
-        has_torch_eps: whether AdamW has torch's eps, and not the one that suits tables.
         has_step: whether the user's code trains the module.
         returns_loss: whether `forward` takes the label, and returns the loss to train by.
         unit: see `Unit`.
@@ -61,11 +60,16 @@ class Calling:
     output: str | None = None
     outputs: int | None = None
     gives_probabilities: bool = False
-    has_torch_eps: bool = True
     has_step: bool = False
     returns_loss: bool = False
     unit: Unit = "standardised"
     last_layers: tuple[str, ...] = ()
+
+    @property
+    def has_torch_eps(self) -> bool:
+        """Whether AdamW has torch's eps, as in the user's own loop. A module on inputs that panmesh
+        prepares was written for panmesh, and keeps the eps that it has always had."""
+        return bool(self.inputs) and {"pixels", "channels"}.isdisjoint(self.conversions)
 
     @property
     def is_tallied(self) -> bool:

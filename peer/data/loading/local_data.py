@@ -114,8 +114,7 @@ class LocalData(ABC):
         if version := self.reading.request.options.get("version"):
             dataset = replace(dataset, data_version=int(version))
         if self.reading.request.as_written and dataset.calling is None:
-            is_ours = bool(dataset.features) or self.name.partition(":")[0] in DATA_SETS
-            dataset = replace(dataset, calling=Calling(has_torch_eps=not is_ours))
+            dataset = replace(dataset, calling=Calling())
         if not quiet:
             advise(dataset, self.reading.spec, self.plan, dealt=self.reading.dealt)
         return dataset

@@ -28,8 +28,8 @@ class TrainingPlan(PlanTable):
         default=None,
         gt=0,
         le=1,
-        description="AdamW's eps; if not given, 1e-8 for your own module on arrays, images or "
-        "loaders, and otherwise 0.001",
+        description="AdamW's eps; if not given, 1e-8 for your own module on arrays or loaders "
+        "that it takes as they are, and otherwise 0.001",
     )
     weight_decay: float = Field(default=0.0, ge=0, description="L2 penalty")
     statistics: Literal["average", "local"] = Field(

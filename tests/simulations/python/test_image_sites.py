@@ -22,10 +22,7 @@ def network():
     return nn.Sequential(nn.Conv2d(3, 3, 4), nn.Flatten())
 
 
-# With torch's eps, the site that lacks a class unlearns it as fast as the other learns it.
-quickly = partial(
-    simulate_sites, model=network, size=4, methods="fedavg", rounds=10, plan={"training.eps": 0.001}
-)
+quickly = partial(simulate_sites, model=network, size=4, methods="fedavg", rounds=10)
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +48,6 @@ def test_paths_pairs_and_the_command_agree_although_a_site_lacks_a_class(folders
     pairs = {site: (f"{folder}/train", folder / "test") for site, folder in folders.items()}
     assert quickly(pairs).scores == result.scores
     flags = f"--model {__name__}:network --size 4 --methods fedavg --rounds 10 --out {tmp_path}/cli"
-    flags += " --set training.eps=0.001"
     done = CliRunner().invoke(app, ["sites", *map(str, folders.values()), *flags.split()])
     assert done.exit_code == 0, done.output
     for name in ("scores.csv", "plan.toml"):

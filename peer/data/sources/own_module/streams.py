@@ -49,8 +49,6 @@ class KeptSamples:
             if len(self) == MOST_SAMPLES:
                 raise UserError(f"{name} must have from 1 to {MOST_SAMPLES:,} samples")
             self._samples.append(mapped(self._kept, sample))
-        if self._file is not None:
-            self._file.flush()
 
     def _kept(self, value: Any) -> Any:
         """Return a copy of an array, since a stream may fill one buffer again and again."""
@@ -72,6 +70,7 @@ class KeptSamples:
             weakref.finalize(self, self._file.close)
         place = _OnDisk(self._file.tell(), array.shape, array.dtype, restore)
         self._file.write(array.tobytes())
+        self._file.flush()
         return place
 
     def __len__(self) -> int:
