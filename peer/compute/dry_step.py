@@ -16,6 +16,8 @@ from peer.compute.seeding import seeded
 from peer.compute.steps import Batches, Step, StepStopped, training_loss, without_trainer
 
 _OF_CLASSES: Final = ("cross_entropy", "nll_loss", "log_softmax", "softmax", "multi_margin_loss")
+_DISTANCES: Final = ("mse_loss", "l1_loss", "smooth_l1_loss", "huber_loss")
+_WITH_LINK: Final = ("binary_cross_entropy_with_logits", "poisson_nll_loss")
 
 
 @dataclass
@@ -26,11 +28,15 @@ class Seen:
         inputs: the arguments with which it first called the module, or a part of it.
         loss: what it wanted the gradient of.
         ignored: by the number of values that it has treated as logits, the `ignore_index` there.
+        compared: the tensors of which it has taken a distance, such as the squared error.
+        has_link: whether it has used a loss that takes logits, or logarithms of rates.
     """
 
     inputs: list[Any] = field(default_factory=list)
     loss: Tensor | None = None
     ignored: dict[int, int | None] = field(default_factory=dict)
+    compared: list[Tensor] = field(default_factory=list)
+    has_link: bool = False
 
 
 class _UntilBackward(TorchFunctionMode):
@@ -48,6 +54,9 @@ class _UntilBackward(TorchFunctionMode):
             raise StepStopped
         if name in _OF_CLASSES and args:
             self._seen.ignored[args[0].numel()] = keywords.get("ignore_index")
+        if name in _DISTANCES:
+            self._seen.compared += args[:2]
+        self._seen.has_link |= name in _WITH_LINK and keywords.get("log_input", True)
         return function(*args, **keywords)
 
 

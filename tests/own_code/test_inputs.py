@@ -17,6 +17,7 @@ from panmesh import PanmeshWarning, UserError
 from peer.base.sources import Sources
 from peer.data.dataset import lazy_rows
 from peer.learning.build import prepare
+from peer.runtime.start_checks import in_common
 from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
 
 
@@ -348,3 +349,21 @@ def test_a_stored_model_goes_on_by_the_rules_that_it_began_with(tmp_path):
     assert run("former", 2) == {(torch.float32, (3, 5, 5))}
     for rounds in (1, 2):
         assert run("new", rounds) == {(torch.uint8, (5, 5, 3))}
+
+
+def test_bytes_that_reach_a_layer_unscaled_are_named():
+    with pytest.warns(PanmeshWarning, match="gets bytes up to 255"):
+        federated(loaders(pixels), Calls(lambda net, x: net(x.float()), network(16, 5)), rounds=1)
+
+
+def test_devices_that_pad_alike_agree_whatever_their_lengths():
+    def collate(samples):
+        return pad_sequence([x for x, _ in samples], True), torch.tensor([y for _, y in samples])
+
+    def agreed(longest):
+        data = td.DataLoader([(x[-longest:], y) for x, y in texts(60)], 8, collate_fn=collate)
+        plan = panmesh.Plan(n=2, data="own", model="custom")
+        learner, card = prepare(plan, 0, sources=Sources(data, nn.EmbeddingBag(7, 3)))
+        return in_common(card.schema, learner)
+
+    assert agreed(5) == agreed(8) == agreed(13)

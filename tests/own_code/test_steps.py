@@ -297,3 +297,18 @@ def test_a_step_that_fits_no_task_is_scored_by_its_loss():
     loss = pulling(result.models["north"].network(), sites["north"][1].dataset.tensors)
     assert result.scores[0]["loss"] == pytest.approx(loss.item(), rel=1e-4)
     assert loss < 0.2
+
+
+@pytest.mark.parametrize(
+    ("loss", "metric"),
+    [
+        (functional.mse_loss, "rmse"),
+        (functional.binary_cross_entropy_with_logits, "loss"),
+        (lambda outputs, y: functional.l1_loss(outputs, y.log()), "loss"),
+    ],
+)
+def test_outputs_get_an_error_only_if_the_step_trains_them_to_equal_the_label(loss, metric):
+    sites = loaders(lambda count: (x := clouds(count)[0], x[:, 0, :1].sigmoid()))
+    own = stepping(lambda net, batch: loss(net(batch[0]), batch[1]))
+    result = federated(sites, network(6, 1), rounds=1, train=own)
+    assert result.scores[0].keys() & {"rmse", "loss"} == {metric}

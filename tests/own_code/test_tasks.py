@@ -194,3 +194,17 @@ def test_a_weight_after_the_label_is_not_taken_for_it():
         assert reported(federated(sites, network(6, 3))) == 1
     with pytest.raises(UserError, match="no class"):
         federated(sites, network(6, 3), label=2)
+
+
+@pytest.mark.parametrize(("centre", "spread"), [(0, 1), (22, 2), (1e-4, 1e-5)])
+def test_a_new_regression_without_a_bias_reaches_labels_of_any_size(centre, spread):
+    draw = labelled(lambda x: centre + spread * x[:, 0, :1])
+    module = network(6, 8, nn.Linear(8, 1, bias=False))
+    assert rmse_of(federated(loaders(draw), module).models["north"].network(), draw) < spread / 5
+
+
+def test_a_regression_that_bounds_its_outputs_answers_in_the_labels_unit():
+    draw = labelled(lambda x: 1 + 9 * x[:, 0, :1].sigmoid())
+    module = Calls(lambda net, x: 1 + 9 * net(x).sigmoid(), network(6, 1))
+    module.load_state_dict(federated(loaders(draw), module).models["north"].network().state_dict())
+    assert rmse_of(module, draw) < 0.3

@@ -90,10 +90,11 @@ def test_each_field_of_a_card_is_known_to_leave_or_to_stay():
     """List a new field in shared_card.py if others need it, and else here."""
     from peer.data.dataset.shared_card import SHARED, SHARED_OF_BASE
 
-    staying = ["left_out", "with_identifiers", "lacking", "site", "threshold", "own"]
+    staying = ["left_out", "with_identifiers", "lacking", "site", "threshold", "own", "code"]
     rebuilt = ["factory", "dialect", "base"]
     # A schema leaves whole, as it does between peers.
     of_schema = "shape classes class_names features colour scale text standardised encoding base"
+    of_schema += " is_ragged keeps_unit"
     for kind, decided in (
         (ModelCard, [*SHARED, *staying, *rebuilt]),
         (BaseCard, [*SHARED_OF_BASE, "folder"]),

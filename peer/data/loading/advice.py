@@ -11,7 +11,7 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import printable, shown
 from peer.data.dataset.dataset import Dataset, is_text
-from peer.data.dataset.lazy_rows import unread
+from peer.data.dataset.lazy_rows import makes_batches, unread
 from peer.data.encoding.columns import MANY
 from peer.data.encoding.summarising import LARGE, SMALL, summarise
 from peer.data.encoding.summary import LEAST_ROWS
@@ -67,8 +67,8 @@ def _warn_of_classes(dataset: Dataset, source: str, plan: Plan) -> None:
     names = dataset.class_names or [str(number) for number in range(dataset.classes)]
     train, test = (np.bincount(y, minlength=len(names)) for y in (dataset.train_y, dataset.test_y))
     share, task = train.max() / train.sum(), plan.task
-    has_own_loss = dataset.calling is not None and dataset.calling.has_step
-    if share >= IMBALANCED and not (task.metric or task.class_weights or has_own_loss):
+    may_be_balanced = makes_batches(dataset.train_x)  # by the user's sampler or loss
+    if share >= IMBALANCED and not (task.metric or task.class_weights or may_be_balanced):
         warn_once(
             f"{source}: {100 * share:.0f} % of the training samples are of class "
             f"{printable(names[train.argmax()])!r}, so accuracy says little; give the plan [task] "

@@ -12,6 +12,7 @@ import os
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -122,6 +123,11 @@ def read_image_sites(sites: Mapping[str, tuple[Path, ...]], request: Request) ->
     owners = [numbers.repeat([len(own.train) for own in listings])]
     if True in tested:
         owners.append(numbers.repeat([len(own.test) for own in listings]))
+    names = sorted({name for own in listings for name in own.classes})
+    has_gaps = all(map(str.isdecimal, names)) and {*map(int, names)} != {*range(len(names))}
+    if has_gaps and len(sites) > 1 and request.classes.count is None:
+        # All sites are here, so folders such as 1, 2 and 10 are three classes, and not eleven.
+        request = replace(request, classes=replace(request.classes, names=tuple(names)))
     return _samples(listings, request)._replace(sites=SampleSites(tuple(sites), *owners))
 
 

@@ -36,6 +36,8 @@ def training_keys(
     assert dataset.calling is not None
     # 1 is DataLoader's default, which says nothing of what its user wants.
     batch = dataset.batch_size if dataset.batch_size > 1 else BATCH
+    if changes.get("privacy.noise"):  # DP-SGD draws its own batches, and large ones cost epsilon
+        batch = BATCH
     keys: dict[str, Any] = {"training.batch": batch}
     has_own_loss = dataset.calling.has_step or dataset.calling.returns_loss
     if has_own_loss or not _class_shares_differ(dataset):

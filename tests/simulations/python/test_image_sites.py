@@ -1,5 +1,6 @@
 """Each site may be a folder of images, with a module of the user's own."""
 
+import shutil
 from functools import partial
 
 import networkx as nx
@@ -74,3 +75,11 @@ def test_what_does_not_fit_is_named(folders):
         quickly(folders | {"north": "absent"})
     with pytest.raises(UserError, match="size is for folders"):
         quickly([(np.eye(9), np.arange(9) % 2)] * 2)
+
+
+def test_folders_with_any_numbers_as_names_are_as_many_classes(folders, tmp_path):
+    for site, folder in folders.items():
+        for colour, name in zip(SITES[site], ("1", "2", "10"), strict=False):
+            shutil.copytree(folder / "train" / colour, tmp_path / site / name)
+    result = quickly({site: tmp_path / site for site in folders}, rounds=1)
+    assert result.plan.class_names == ("1", "10", "2")

@@ -30,12 +30,14 @@ from peer.data.sources.own_module.scan import Scan
 from peer.plan.tables.data import Scale
 
 _AFFINE: Final = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d)
-_POSITIVE: Final = ("Softplus", "Relu", "Exp", "Abs", "Pow")
+_POSITIVE: Final = ("Softplus", "Relu", "Exp", "Abs", "Pow", "Elu", "Sqrt", "Clamp", "Linalg")
+_BOUNDED: Final = ("Sigmoid", "Tanh", "Hardtanh", "Hardsigmoid", "Softmax")
+_ARITHMETIC: Final = ("MulB", "AddB", "SubB", "DivB", "Sum", "Mean")
 _SAMPLES: Final = 48
 _CLEARLY: Final = 9.0
 """[choice] The ratio of two squared errors that leaves no doubt."""
-_OUT_OF_REACH: Final = 30.0
-"""[choice] The size of labels that a new module does not reach in the usual number of steps."""
+_UNIT: Final = 3.0
+"""[choice] Numbers are of unit size within this factor of 1, as a new module's outputs are."""
 
 
 @dataclass(frozen=True)
@@ -46,14 +48,14 @@ class UnitEvidence:
         outputs: the untrained module's answers [m] to some training samples.
         labels: their labels [m].
         is_new: whether its weights are those of a random initialisation.
-        is_positive: whether it ends in a function such as Softplus.
+        ending: autograd's name of its last function, apart from arithmetic with constants.
         last_layers: see `Calling`; none if the outputs are no affine function of any.
     """
 
     outputs: Array
     labels: Array
     is_new: bool
-    is_positive: bool
+    ending: str
     last_layers: tuple[str, ...]
 
     def decided(self, calling: Calling, target: Scale, *, is_private: bool) -> Calling:
@@ -69,14 +71,20 @@ class UnitEvidence:
             is_new = is_new or 2 * as_they_are > of_zero
         if is_new and self.last_layers:
             return replace(calling, unit="standardised", last_layers=self.last_layers)
-        reach = math.hypot(target.centre, target.scale)
-        if not is_new or reach < _OUT_OF_REACH or 5 * np.abs(self.outputs).mean() > reach:
+        size = math.hypot(target.centre, target.scale)
+        is_positive = self.ending.startswith(_POSITIVE)
+        is_in_reach = size < _UNIT and target.scale > 1 / _UNIT
+        if is_positive:
+            is_in_reach = _UNIT**-2 < size < _UNIT**2
+        has_large_outputs = np.abs(self.outputs).mean() > max(_UNIT, size / _UNIT)
+        scales_itself = self.ending.startswith(_BOUNDED) or has_large_outputs
+        if not is_new or is_in_reach or scales_itself:
             return replace(calling, unit="label")
         warn_once(
-            f"the labels are of size {reach:.3g}, and the model does not end in a linear layer; so "
-            "a hook of network() scales its outputs, which its state_dict() does not hold"
+            f"the labels are of size {size:.3g}, and the model does not end in a linear layer with "
+            "a bias; so a hook of network() scales its outputs, which its state_dict() lacks"
         )
-        return replace(calling, unit="scaled" if self.is_positive else "standardised")
+        return replace(calling, unit="scaled" if is_positive else "standardised")
 
 
 def scale_of(unit: Unit, target: Scale) -> Scale:
@@ -117,7 +125,7 @@ def evidence_of(probe: Probe, found: Found, scan: Scan, seed: int) -> UnitEviden
     narrow = tuple(name for name, layer in layers.items() if len(layer.weight) == 1)
     candidates = [*((name,) for name in reversed(narrow)), narrow]
     with scan.loader.errors():
-        is_positive = last_operation(answers(module, batches[0])).startswith(_POSITIVE)
+        ending = last_operation(answers(module, batches[0]), _ARITHMETIC)
         with torch.no_grad():
             first = answers(module, batches[0])
             outputs = [as_array(answers(module, batch)).ravel() for batch in batches]
@@ -126,7 +134,7 @@ def evidence_of(probe: Probe, found: Found, scan: Scan, seed: int) -> UnitEviden
         outputs=np.concatenate(outputs).astype(np.float64),
         labels=np.concatenate(labels).astype(np.float64),
         is_new=_is_new(module, probe.made(calling, seed + 1), [*layers.values()]),
-        is_positive=is_positive,
+        ending=ending,
         last_layers=next(filter(can_take_in, candidates), ()),
     )
 

@@ -81,6 +81,11 @@ class LabelPart:
         return self._values.dtype.kind not in "biuf"
 
     @property
+    def is_positive(self) -> bool:
+        """Whether no number is below 0, so that they may be shares, counts or prices."""
+        return bool(self._distinct.min(initial=0) >= 0)
+
+    @property
     def _is_whole(self) -> bool:
         return self._has_names or not (self._distinct % 1).any()
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
@@ -30,7 +30,11 @@ from peer.data.sources.own_module import batches
 from peer.data.sources.own_module.labels import LabelPart, Reading
 from peer.data.sources.own_module.layouts import Layout, layouts, passings
 from peer.data.sources.own_module.scan import Scan
-from peer.data.sources.own_module.step_checks import as_the_step_has_it, has_idle_layers
+from peer.data.sources.own_module.step_checks import (
+    as_the_step_has_it,
+    check_distance,
+    has_idle_layers,
+)
 from peer.data.sources.spec import Request, flag, split_list
 from peer.errors import UserError
 
@@ -43,6 +47,8 @@ _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
     ("float32", "int64"),
     ("numbers",),
 )
+_UNSCALED: Final = 50
+"""[choice] No scaled pixel is so large, and some pixel of a batch of bytes is."""
 _RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
 _BY_OWN_LOSS: Final = Reading("loss", False, "that is not the plain cross-entropy of its labels")
 
@@ -144,6 +150,22 @@ class Probe:
                 dry_step(module, self._step, self._copied(self._batches[0]), self._seen)
         return self._seen
 
+    def has_unscaled_bytes(self, found: Found) -> bool:
+        """Tell whether the module takes bytes, and hands them to its first layer as they are."""
+        calling, _, module = found
+        if calling.label is None or all(field.dtype != "uint8" for field in calling.inputs):
+            return False
+        largest: list[float] = []
+        with ExitStack() as stack, seeded(0), torch.no_grad(), suppress(Exception):
+            for layer in module.modules():
+                if isinstance(layer, nn.Linear | nn.Conv1d | nn.Conv2d | nn.Conv3d):
+                    hook = layer.register_forward_pre_hook(
+                        lambda _, x: largest.append(float(x[0].max()))
+                    )
+                    stack.enter_context(hook)
+            self.output(module, calling, self._batches[0], labelled=False)
+        return bool(largest) and largest[0] > _UNSCALED
+
     def check_finite(self, found: Found, scan: Scan) -> None:
         """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""
         for field in found.calling.inputs if found.calling.label is not None else ():
@@ -207,8 +229,8 @@ class Probe:
             is_batch_first &= [x.shape[:1] for x in tensors] == [(size,) for size in self._sizes]
             shapes = {shape for scan in self._scans for shape in scan.columns[name].shapes}
             # Where all texts of a site are cut to one length, those of the next may be shorter.
-            may_be_padded = self._scans[0].loader.collate_fn and "attention_mask" in layout.inputs
-            is_ragged |= len(shapes) > 1 or bool(may_be_padded)
+            may_be_padded = self._scans[0].is_padded
+            is_ragged |= len(shapes) > 1 or may_be_padded
             largest = torch.empty(1, *map(max, zip(*shapes, strict=False)), device="meta")
             shape = tuple(batches.converted(largest, conversions).shape[1:])
             dtype: Any = str(tensors[0].dtype).removeprefix("torch.")
@@ -294,7 +316,11 @@ class Probe:
             may_be_features = (
                 reading.classes is not None
                 and not is_binary
-                and (self._label(name).has_idle_outputs(reading) or has_idle_layers(module, logits))
+                and (
+                    reading.has_soft_labels
+                    or self._label(name).has_idle_outputs(reading)
+                    or has_idle_layers(module, logits)
+                )
             )
             calling = as_the_step_has_it(
                 calling,
@@ -303,6 +329,12 @@ class Probe:
                 partial(self._watched, calling),
                 may_be_features=may_be_features,
             )
+            if (
+                reading.is_quantity
+                and not self._request.has_own_task
+                and self._label(name).is_positive
+            ):
+                check_distance(self._watched(calling), label)
         self._check_other_loaders(Found(calling, reading, module))
         return self._with_own_loss(Found(calling, reading, module), logits, label)
 
@@ -333,6 +365,8 @@ class Probe:
                     f"the model gives {type(outputs[0]).__name__}, not logits",
                     "return a tensor, a tuple that begins with it, or a dict with the key logits",
                 )
+            if not outputs[0].is_floating_point():
+                raise UserError(f"the model gives {outputs[0].dtype}, not logits of float32")
             outputs = [*map(batches.with_sample_axis, outputs, self._sizes)]
             if [own.shape[:1] for own in outputs] != [(size,) for size in self._sizes]:
                 raise UserError(
@@ -374,9 +408,13 @@ class Probe:
         return found._replace(calling=calling)
 
 
-def last_operation(outputs: Tensor) -> str:
-    """Return autograd's name of what has computed the outputs, apart from changes of shape."""
+def last_operation(outputs: Tensor, skipped: tuple[str, ...] = ()) -> str:
+    """Return autograd's name of what has computed the outputs, apart from changes of shape and from
+    the `skipped` operations on one tensor."""
     node: Any = outputs.grad_fn
-    while type(node).__name__.startswith(_RESHAPING):
-        node = node.next_functions[0][0]
+    while type(node).__name__.startswith(_RESHAPING + skipped):
+        first, *others = (earlier for earlier, _ in node.next_functions if earlier is not None)
+        if others:
+            break
+        node = first
     return type(node).__name__

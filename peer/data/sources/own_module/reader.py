@@ -40,6 +40,8 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     found = probe.run()
     calling = _as_stored(found.calling, request.calling)
     notes.tell_of_calling(found, scans[0], request)
+    if probe.has_unscaled_bytes(found) and not calling.has_step:
+        warn_once("the model's first layer gets bytes up to 255; divide them by 255 in forward")
     if request.infers_task:
         request = replace(request, targets="number" if found.reading.is_quantity else "classes")
     for scan in scans:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import islice
@@ -17,7 +18,7 @@ from peer.base.rng import Purpose, integer_seed
 from peer.compute.seeding import next_draws, reseed, seeded
 from peer.data.dataset.lazy_rows import Array
 from peer.data.sources.arrays import as_array
-from peer.data.sources.own_module.batches import as_tensor, mapped, parts_of
+from peer.data.sources.own_module.batches import as_tensor, mapped, parts_of, with_parts
 from peer.data.sources.own_module.loader import UserLoader
 from peer.data.sources.torch_data.loaders import copied_sample
 from peer.errors import UserError
@@ -110,6 +111,20 @@ class Scan:
         """Whether the samples differ in shape, and nothing pads them. Each is a batch then."""
         is_padded = self.loader.collate_fn is not None or "attention_mask" in self.columns
         return not is_padded and any(len(column.shapes) > 1 for column in self.columns.values())
+
+    @cached_property
+    def is_padded(self) -> bool:
+        """Whether `collate_fn` pads a batch to its longest sample, even if all are equal here."""
+        if self.loader.collate_fn is None or "attention_mask" in self.columns:
+            return self.loader.collate_fn is not None
+        with suppress(Exception), seeded(0):  # it cannot take samples of two lengths
+            (sample,) = self.fixed_samples([0])
+            name, first = next(iter(parts_of(sample).items()))
+            shorter = with_parts(copied_sample(sample), {name: first[:-1]})
+            self.loader.collated([copied_sample(sample), copied_sample(shorter)])
+            arrays = self.arrays_of(shorter).items()
+            return any(own.shape not in self.columns[key].shapes for key, own in arrays)
+        return False
 
     def batches_of(self, places: Sequence[int]) -> list[int]:
         """Return the number of the batch in which each of these samples is scored."""

@@ -42,6 +42,15 @@ def as_the_step_has_it(
     return replace(calling, ignored_class=seen.ignored[logits.numel()])
 
 
+def check_distance(seen: Seen, label: Tensor | None) -> None:
+    """Raise UserError if a step trains the outputs towards something else than this label, such as
+    its logarithm. Their error would then say nothing."""
+    if label is None or not (seen.has_link or seen.compared):
+        return
+    if not are_among(label.float().flatten(), [own.float().flatten() for own in seen.compared]):
+        raise UserError("the step does not train the model's outputs to equal the label")
+
+
 def has_idle_layers(module: nn.Module, logits: Tensor) -> bool:
     """Tell whether the logits leave trained weights unused, as an encoder does its decoder's."""
     trained = [weights for weights in module.parameters() if weights.requires_grad]
