@@ -25,8 +25,8 @@ from peer.data.dataset.calling import Calling, Unit
 from peer.data.dataset.lazy_rows import Array
 from peer.data.sources.arrays import as_array
 from peer.data.sources.own_module.batches import logits_of, parts_of
-from peer.data.sources.own_module.probing import Found, Probe, last_operation
 from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.own_module.trial_runs import Found, TrialRuns, last_operation
 from peer.plan.tables.data import Scale
 
 _AFFINE: Final = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d)
@@ -104,7 +104,7 @@ def take_in_scale(module: nn.Module, last_layers: Sequence[str], scale: Scale) -
     layers[-1].bias.add_(scale.centre)
 
 
-def evidence_of(probe: Probe, found: Found, scan: Scan, seed: int) -> UnitEvidence:
+def evidence_of(runs: TrialRuns, found: Found, scan: Scan, seed: int) -> UnitEvidence:
     """Return what a regression's module shows on some samples of a scan. Raises UserError."""
     calling, _, module = found
     places = np.linspace(0, len(scan.numbers) - 1, _SAMPLES).astype(int)
@@ -112,7 +112,7 @@ def evidence_of(probe: Probe, found: Found, scan: Scan, seed: int) -> UnitEviden
 
     def answers(network: nn.Module, batch: Any) -> Any:
         with seeded(0):
-            return logits_of(probe.output(network, calling, batch, labelled=False), calling.output)
+            return logits_of(runs.output(network, calling, batch, labelled=False), calling.output)
 
     def can_take_in(names: tuple[str, ...]) -> bool:
         with suppress(Exception):  # a module that cannot be copied, or a layer without a bias
@@ -133,7 +133,7 @@ def evidence_of(probe: Probe, found: Found, scan: Scan, seed: int) -> UnitEviden
     return UnitEvidence(
         outputs=np.concatenate(outputs).astype(np.float64),
         labels=np.concatenate(labels).astype(np.float64),
-        is_new=_is_new(module, probe.made(calling, seed + 1), [*layers.values()]),
+        is_new=_is_new(module, runs.made(calling, seed + 1), [*layers.values()]),
         ending=ending,
         last_layers=next(filter(can_take_in, candidates), ()),
     )

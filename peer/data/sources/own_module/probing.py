@@ -7,21 +7,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.parameter import is_lazy
 
-from peer.base.logs import warn_once
 from peer.base.user_code import user_code_errors
-from peer.compute.device import find_device
-from peer.compute.dry_step import Seen, dry_step
-from peer.compute.factories import instantiate, load_factory, takes_no_shape
 from peer.compute.seeding import seeded
 from peer.compute.steps import has_training_step
 from peer.data.dataset.calling import Calling, Conversion
@@ -35,11 +30,10 @@ from peer.data.sources.own_module.step_checks import (
     check_distance,
     has_idle_layers,
 )
+from peer.data.sources.own_module.trial_runs import Found, TrialRuns, last_operation
 from peer.data.sources.spec import Request, flag, split_list
 from peer.errors import UserError
 
-_SIZES: Final = (3, 2)
-"""Batches of two sizes tell the axis of the samples from one that happens to be as long."""
 _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
     (),
     ("float32",),
@@ -47,18 +41,7 @@ _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
     ("float32", "int64"),
     ("numbers",),
 )
-_UNSCALED: Final = 50
-"""[choice] No scaled pixel is so large, and some pixel of a batch of bytes is."""
-_RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
 _BY_OWN_LOSS: Final = Reading("loss", False, "that is not the plain cross-entropy of its labels")
-
-
-class Found(NamedTuple):
-    """How a `module` takes the batches, and how their labels are read."""
-
-    calling: Calling
-    reading: Reading
-    module: nn.Module
 
 
 class _CannotTakeError(UserError):
@@ -68,20 +51,13 @@ class _CannotTakeError(UserError):
 class Probe:
     """Tries the request's module on the first of the `scans`, which all have the same parts."""
 
-    def __init__(self, scans: Sequence[Scan], request: Request) -> None:
+    def __init__(self, scans: Sequence[Scan], runs: TrialRuns, request: Request) -> None:
+        self._runs = runs
         self._scans = scans
-        self._step = request.sources.load_step()
-        self._factory = load_factory(request.sources.model)
-        self._device = find_device(request.device)
-        self.is_fixed = takes_no_shape(request.sources.model)
         self._request = request
         self._module: nn.Module | None = None
         self._made_for: object = None
-        self._seen: Seen | None = None
         self._label = cache(lambda name: LabelPart(scans, name, request))
-        self._sizes = (1,) if scans[0].is_apart else _SIZES
-        self._places = [np.arange(size) % len(scans[0].numbers) for size in self._sizes]
-        self._batches = [scans[0].fixed_batch(places.tolist()) for places in self._places]
 
     def run(self) -> Found:
         """Return the first way that works. Raises UserError, with the most telling failure."""
@@ -134,61 +110,16 @@ class Probe:
 
         with suppress(Exception):  # then it does not take the whole batch
             if batches.losses_of(
-                self.output(module, scored(names), self._batches[0], labelled=False)
+                self._runs.output(module, scored(names), self._runs.examples[0], labelled=False)
             ):
                 return Found(replace(scored(names), returns_loss=True), reading, module)
         calling = scored(names[:1])
-        has_loss = calling.has_step and self._watched(calling).loss is not None
+        has_loss = calling.has_step and self._runs.watched(calling).loss is not None
         return Found(calling, reading, module) if has_loss else None
-
-    def _watched(self, calling: Calling) -> Seen:
-        """Return what the step does with the first batch, as far as it gets."""
-        if self._seen is None or not self.is_fixed:
-            self._seen = Seen()
-            module = self.made(calling, self._request.seed)
-            with suppress(Exception):
-                dry_step(module, self._step, self._copied(self._batches[0]), self._seen)
-        return self._seen
-
-    def has_unscaled_bytes(self, found: Found) -> bool:
-        """Tell whether the module takes bytes, and hands them to its first layer as they are."""
-        calling, _, module = found
-        if calling.label is None or all(field.dtype != "uint8" for field in calling.inputs):
-            return False
-        largest: list[float] = []
-        with ExitStack() as stack, seeded(0), torch.no_grad(), suppress(Exception):
-            for layer in module.modules():
-                if isinstance(layer, nn.Linear | nn.Conv1d | nn.Conv2d | nn.Conv3d):
-                    hook = layer.register_forward_pre_hook(
-                        lambda _, x: largest.append(float(x[0].max()))
-                    )
-                    stack.enter_context(hook)
-            self.output(module, calling, self._batches[0], labelled=False)
-        return bool(largest) and largest[0] > _UNSCALED
-
-    def check_finite(self, found: Found, scan: Scan) -> None:
-        """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""
-        for field in found.calling.inputs if found.calling.label is not None else ():
-            if (place := scan.columns[field.name].not_finite) is None:
-                continue
-            batch = scan.fixed_batch([place, place])
-            with seeded(0), user_code_errors("the model failed in evaluation"):
-                output = self.output(found.module, found.calling, batch, labelled=False)
-            if not batches.logits_of(output, found.calling.output).isfinite().all():
-                raise UserError(f"{scan.loader.name}: sample {place} (from 0) is not finite")
-
-    def _check_other_loaders(self, found: Found) -> None:
-        """Raise UserError unless the module takes the first batch of every other loader, too."""
-        for scan in self._scans[1:]:
-            batch = scan.fixed_batch([0, 0])
-            failure = f"{scan.loader.name}: the model cannot take these samples"
-            hint = "all training and test data need samples of one form and type"
-            with seeded(0), torch.no_grad(), user_code_errors(failure, hint):
-                self.output(found.module, found.calling, batch, labelled=False)
 
     def _has_step(self) -> bool:
         is_by_module = self._module is not None and has_training_step(self._module)
-        return self._step is not None or is_by_module
+        return self._runs.step is not None or is_by_module
 
     def _callings(self, layout: Layout) -> Iterator[Calling]:
         """Yield a layout with each of the conversions that give other inputs."""
@@ -219,14 +150,16 @@ class Probe:
         is_ragged = has_bytes = False
         is_batch_first = True
         for name in layout.inputs:
-            given = [batches.parts_of(batch)[name] for batch in self._batches]
+            given = [batches.parts_of(batch)[name] for batch in self._runs.examples]
             tensors = [batches.converted(part, conversions) for part in given]
             if not isinstance(tensors[0], Tensor):
                 fields.append(Field(name, (), "object"))
                 is_batch_first = False
                 continue
             has_bytes |= getattr(given[0], "dtype", None) == torch.uint8
-            is_batch_first &= [x.shape[:1] for x in tensors] == [(size,) for size in self._sizes]
+            is_batch_first &= [x.shape[:1] for x in tensors] == [
+                (size,) for size in self._runs.sizes
+            ]
             shapes = {shape for scan in self._scans for shape in scan.columns[name].shapes}
             # Where all texts of a site are cut to one length, those of the next may be shorter.
             may_be_padded = self._scans[0].is_padded
@@ -244,41 +177,17 @@ class Probe:
             outputs=self._label(layout.label).likely_outputs,
         )
 
-    def made(self, calling: Calling, seed: int) -> nn.Module:
-        """Return a new module for these inputs, in evaluation mode. Raises UserError."""
-        shape = batches.factory_shape(calling.inputs)
-        module = instantiate(self._factory, shape, calling.outputs or 1, seed)
-        if any(
-            weights.dtype in (torch.float64, torch.half, torch.bfloat16)
-            for weights in module.parameters()
-        ):
-            warn_once("the model's weights become float32, in which all peers keep them")
-        with user_code_errors("the model cannot be moved to its device"):
-            return module.to(self._device, torch.float32).eval()
-
     def _module_for(self, calling: Calling) -> nn.Module:
         wanted: object = [own.shape for own in calling.inputs], calling.outputs
-        wanted = "any" if self.is_fixed else wanted
+        wanted = "any" if self._runs.is_fixed else wanted
         if self._module is None or wanted != self._made_for:
             try:
-                self._module = self.made(calling, self._request.seed)
+                self._module = self._runs.made(calling, self._request.seed)
             except UserError as error:
                 raise _CannotTakeError(error.message, error.hint) from error.__cause__
             # A lazy layer keeps the shape of the first inputs that reach it.
             self._made_for = None if any(map(is_lazy, self._module.parameters())) else wanted
         return self._module
-
-    def output(self, module: nn.Module, calling: Calling, batch: Any, *, labelled: bool) -> Any:
-        """Return what `forward` gives for a batch. Raises whatever it raises."""
-        parts = batches.parts_of(self._copied(batch))
-        keyword = batches.label_keyword(module, calling) if labelled else None
-        label = {keyword: parts[calling.label]} if keyword and calling.label else {}
-        return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
-
-    def _copied(self, batch: Any) -> Any:
-        """The module may change its inputs in place."""
-        copy = batches.mapped(lambda own: own.clone() if isinstance(own, Tensor) else own, batch)
-        return batches.moved(copy, self._device)
 
     def _tried(self, calling: Calling) -> Found:
         """Return all that is known, if the module takes these inputs. Raises UserError."""
@@ -286,12 +195,12 @@ class Probe:
         calling, logits = self._logits(module, calling)
         self._check_channels(module, calling)
         name = str(calling.label)
-        label = batches.as_tensor(batches.parts_of(self._batches[0])[name])
+        label = batches.as_tensor(batches.parts_of(self._runs.examples[0])[name])
         if is_input := name in [field.name for field in calling.inputs]:
             label = batches.converted(label, calling.conversions)
-        if label is not None and label.shape[:1] != self._sizes[:1]:
+        if label is not None and label.shape[:1] != self._runs.sizes[:1]:
             raise UserError(
-                f"a batch of {self._sizes[0]} has labels of shape {tuple(label.shape)}",
+                f"a batch of {self._runs.sizes[0]} has labels of shape {tuple(label.shape)}",
                 "axis 0 of the labels must count the samples",
             )
         shapes = tuple(logits.shape[1:]), () if label is None else tuple(label.shape[1:])
@@ -324,9 +233,9 @@ class Probe:
             )
             calling = as_the_step_has_it(
                 calling,
-                batches.parts_of(self._batches[0]),
+                batches.parts_of(self._runs.examples[0]),
                 logits,
-                partial(self._watched, calling),
+                partial(self._runs.watched, calling),
                 may_be_features=may_be_features,
             )
             if (
@@ -334,8 +243,8 @@ class Probe:
                 and not self._request.has_own_task
                 and self._label(name).is_positive
             ):
-                check_distance(self._watched(calling), label)
-        self._check_other_loaders(Found(calling, reading, module))
+                check_distance(self._runs.watched(calling), label)
+        self._runs.check_other_loaders(Found(calling, reading, module))
         return self._with_own_loss(Found(calling, reading, module), logits, label)
 
     def _logits(self, module: nn.Module, calling: Calling) -> tuple[Calling, Tensor]:
@@ -349,8 +258,8 @@ class Probe:
             try:
                 with user_code_errors(f"the model cannot take inputs of shape {shape}"):
                     outputs = [
-                        self.output(module, calling, batch, labelled=False)
-                        for batch in self._batches
+                        self._runs.output(module, calling, batch, labelled=False)
+                        for batch in self._runs.examples
                     ]
             except UserError as failure:
                 failures.append(failure)
@@ -367,10 +276,10 @@ class Probe:
                 )
             if not outputs[0].is_floating_point():
                 raise UserError(f"the model gives {outputs[0].dtype}, not logits of float32")
-            outputs = [*map(batches.with_sample_axis, outputs, self._sizes)]
-            if [own.shape[:1] for own in outputs] != [(size,) for size in self._sizes]:
+            outputs = [*map(batches.with_sample_axis, outputs, self._runs.sizes)]
+            if [own.shape[:1] for own in outputs] != [(size,) for size in self._runs.sizes]:
                 raise UserError(
-                    f"the model gives {tuple(outputs[0].shape)} for {self._sizes[0]} inputs",
+                    f"the model gives {tuple(outputs[0].shape)} for {self._runs.sizes[0]} inputs",
                     "axis 0 of its outputs must count the samples",
                 )
             return calling, outputs[0]
@@ -381,7 +290,7 @@ class Probe:
         """Raise UserError if a factory has taken the height of images for their channels."""
         shape = (0, *calling.inputs[0].shape)
         first = next((part for part in module.modules() if isinstance(part, nn.Conv2d)), None)
-        adapts = not self.is_fixed or self._made_for is None
+        adapts = not self._runs.is_fixed or self._made_for is None
         is_misread = first is not None and (first.in_channels,) == shape[1:2]
         if adapts and is_misread and len(calling.inputs) == 1 and batches.has_channels_last(shape):
             raise _CannotTakeError(f"the model takes {shape[1]} channels")
@@ -394,7 +303,7 @@ class Probe:
         losses = []
         with suppress(Exception):  # then the parameter is for something else
             losses = batches.losses_of(
-                self.output(module, calling, self._batches[0], labelled=True)
+                self._runs.output(module, calling, self._runs.examples[0], labelled=True)
             )
         if not losses or calling.label_kind == "custom":
             return found
@@ -406,15 +315,3 @@ class Probe:
             if not torch.isclose(plain, losses[0], rtol=1e-5):
                 return Found(replace(calling, label_kind="loss"), _BY_OWN_LOSS, module)
         return found._replace(calling=calling)
-
-
-def last_operation(outputs: Tensor, skipped: tuple[str, ...] = ()) -> str:
-    """Return autograd's name of what has computed the outputs, apart from changes of shape and from
-    the `skipped` operations on one tensor."""
-    node: Any = outputs.grad_fn
-    while type(node).__name__.startswith(_RESHAPING + skipped):
-        first, *others = (earlier for earlier, _ in node.next_functions if earlier is not None)
-        if others:
-            break
-        node = first
-    return type(node).__name__

@@ -21,9 +21,10 @@ from peer.data.sources.own_module import notes
 from peer.data.sources.own_module.label_unit import evidence_of
 from peer.data.sources.own_module.labels import Reading
 from peer.data.sources.own_module.loader import Arrays, UserLoader
-from peer.data.sources.own_module.probing import Found, Probe
+from peer.data.sources.own_module.probing import Probe
 from peer.data.sources.own_module.rows import LoaderRows
 from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.own_module.trial_runs import Found, TrialRuns
 from peer.data.sources.spec import Request, flag
 from peer.data.sources.torch_data.class_names import Origin, named
 from peer.errors import UserError
@@ -36,16 +37,16 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     """
     scans = _scans(sites, request)
     sides = len(scans) // len(sites)
-    probe = Probe(scans, request)
-    found = probe.run()
+    runs = TrialRuns(scans, request)
+    found = Probe(scans, runs, request).run()
     calling = _as_stored(found.calling, request.calling)
     notes.tell_of_calling(found, scans[0], request)
-    if probe.has_unscaled_bytes(found) and not calling.has_step:
+    if runs.has_unscaled_bytes(found) and not calling.has_step:
         warn_once("the model's first layer gets bytes up to 255; divide them by 255 in forward")
     if request.infers_task:
         request = replace(request, targets="number" if found.reading.is_quantity else "classes")
     for scan in scans:
-        probe.check_finite(found, scan)
+        runs.check_finite(found, scan)
     for scan in scans[::sides]:
         notes.decide_on_stream(scan, calling, has_test_loader=sides == 2)
     makes_batches = _needs_loaders(scans, sides, found)
@@ -59,7 +60,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
         request = replace(request, targets="numbers")
     origins = [Origin(s.loader.dataset, None if s.loader.is_stream else s.numbers) for s in scans]
     planned = request.classes
-    outputs = found.reading.classes if probe.is_fixed else None
+    outputs = found.reading.classes if runs.is_fixed else None
     labels, request = named([*zip(origins, labels, strict=True)], request, outputs)
     step = request.sources.load_step() if calling.label_kind == "loss" else None
     inputs = []
@@ -80,7 +81,7 @@ def read_for_module(sites: Mapping[str, Sequence[Any]], request: Request) -> Sam
     if is_regression and (calling.has_step or calling.returns_loss):
         calling = replace(calling, unit="label")
     elif is_regression and not request.infers_task:
-        decide_unit = partial(evidence_of(probe, found, scans[0], request.seed).decided, calling)
+        decide_unit = partial(evidence_of(runs, found, scans[0], request.seed).decided, calling)
     (first, *others) = calling.inputs
     is_plain = (first.name, first.dtype) == ("0", "float32") and bool(first.shape) and not others
     sizes = [scan.loader.batch_size or 1 for scan in scans[::sides]]

@@ -1,0 +1,142 @@
+"""Makes copies of a user's module, and runs them and the user's step on a few batches."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor, nn
+
+from peer.base.logs import warn_once
+from peer.base.user_code import user_code_errors
+from peer.compute.device import find_device
+from peer.compute.dry_step import Seen, dry_step
+from peer.compute.factories import instantiate, load_factory, takes_no_shape
+from peer.compute.seeding import seeded
+from peer.data.dataset.calling import Calling
+from peer.data.sources.own_module import batches
+from peer.data.sources.own_module.labels import Reading
+from peer.data.sources.own_module.scan import Scan
+from peer.data.sources.spec import Request
+from peer.errors import UserError
+
+_SIZES: Final = (3, 2)
+"""Batches of two sizes tell the axis of the samples from one that happens to be as long."""
+_UNSCALED: Final = 50
+"""[choice] No scaled pixel is so large, and some pixel of a batch of bytes is."""
+_RESHAPING: Final = ("View", "Squeeze", "Unsqueeze", "Reshape", "Select", "Slice", "Permute")
+
+
+class Found(NamedTuple):
+    """How a `module` takes the batches, and how their labels are read."""
+
+    calling: Calling
+    reading: Reading
+    module: nn.Module
+
+
+class TrialRuns:
+    """Runs the request's code on the samples of some `scans`.
+
+    Attributes:
+        step: the user's, if there is one.
+        is_fixed: whether the factory ignores the shape of the inputs and the number of outputs.
+        sizes: the numbers of samples of the `examples`.
+        examples: some batches of the first loader.
+    """
+
+    def __init__(self, scans: Sequence[Scan], request: Request) -> None:
+        self._scans = scans
+        self._request = request
+        self.step = request.sources.load_step()
+        self._factory = load_factory(request.sources.model)
+        self._device = find_device(request.device)
+        self.is_fixed = takes_no_shape(request.sources.model)
+        self._seen: Seen | None = None
+        self.sizes = (1,) if scans[0].is_apart else _SIZES
+        places = [np.arange(size) % len(scans[0].numbers) for size in self.sizes]
+        self.examples = [scans[0].fixed_batch(own.tolist()) for own in places]
+
+    def made(self, calling: Calling, seed: int) -> nn.Module:
+        """Return a new module for these inputs, in evaluation mode. Raises UserError."""
+        shape = batches.factory_shape(calling.inputs)
+        module = instantiate(self._factory, shape, calling.outputs or 1, seed)
+        if any(
+            weights.dtype in (torch.float64, torch.half, torch.bfloat16)
+            for weights in module.parameters()
+        ):
+            warn_once("the model's weights become float32, in which all peers keep them")
+        with user_code_errors("the model cannot be moved to its device"):
+            return module.to(self._device, torch.float32).eval()
+
+    def output(self, module: nn.Module, calling: Calling, batch: Any, *, labelled: bool) -> Any:
+        """Return what `forward` gives for a batch. Raises whatever it raises."""
+        parts = batches.parts_of(self._copied(batch))
+        keyword = batches.label_keyword(module, calling) if labelled else None
+        label = {keyword: parts[calling.label]} if keyword and calling.label else {}
+        return batches.call(module, batches.inputs_of(parts, calling), calling.passing, **label)
+
+    def _copied(self, batch: Any) -> Any:
+        """The module may change its inputs in place."""
+        copy = batches.mapped(lambda own: own.clone() if isinstance(own, Tensor) else own, batch)
+        return batches.moved(copy, self._device)
+
+    def watched(self, calling: Calling) -> Seen:
+        """Return what the step does with the first batch, as far as it gets."""
+        if self._seen is None or not self.is_fixed:
+            self._seen = Seen()
+            module = self.made(calling, self._request.seed)
+            with suppress(Exception):
+                dry_step(module, self.step, self._copied(self.examples[0]), self._seen)
+        return self._seen
+
+    def has_unscaled_bytes(self, found: Found) -> bool:
+        """Tell whether the module takes bytes, and hands them to its first layer as they are."""
+        calling, _, module = found
+        if calling.label is None or all(field.dtype != "uint8" for field in calling.inputs):
+            return False
+        largest: list[float] = []
+        with ExitStack() as stack, seeded(0), torch.no_grad(), suppress(Exception):
+            for layer in module.modules():
+                if isinstance(layer, nn.Linear | nn.Conv1d | nn.Conv2d | nn.Conv3d):
+                    hook = layer.register_forward_pre_hook(
+                        lambda _, x: largest.append(float(x[0].max()))
+                    )
+                    stack.enter_context(hook)
+            self.output(module, calling, self.examples[0], labelled=False)
+        return bool(largest) and largest[0] > _UNSCALED
+
+    def check_finite(self, found: Found, scan: Scan) -> None:
+        """Raise UserError for a NaN or an infinity in the inputs, unless the module removes it."""
+        for field in found.calling.inputs if found.calling.label is not None else ():
+            if (place := scan.columns[field.name].not_finite) is None:
+                continue
+            batch = scan.fixed_batch([place, place])
+            with seeded(0), user_code_errors("the model failed in evaluation"):
+                output = self.output(found.module, found.calling, batch, labelled=False)
+            if not batches.logits_of(output, found.calling.output).isfinite().all():
+                raise UserError(f"{scan.loader.name}: sample {place} (from 0) is not finite")
+
+    def check_other_loaders(self, found: Found) -> None:
+        """Raise UserError unless the module takes the first batch of every other loader, too."""
+        for scan in self._scans[1:]:
+            batch = scan.fixed_batch([0, 0])
+            failure = f"{scan.loader.name}: the model cannot take these samples"
+            hint = "all training and test data need samples of one form and type"
+            with seeded(0), torch.no_grad(), user_code_errors(failure, hint):
+                self.output(found.module, found.calling, batch, labelled=False)
+
+
+def last_operation(outputs: Tensor, skipped: tuple[str, ...] = ()) -> str:
+    """Return autograd's name of what has computed the outputs, apart from changes of shape and from
+    the `skipped` operations on one tensor."""
+    node: Any = outputs.grad_fn
+    while type(node).__name__.startswith(_RESHAPING + skipped):
+        first, *others = (earlier for earlier, _ in node.next_functions if earlier is not None)
+        if others:
+            break
+        node = first
+    return type(node).__name__
