@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from peer.base.condition import Cause
-from peer.base.logs import collected_warnings
+from peer.base.logs import collected_warnings, warn_once
 from peer.base.tasks import Start
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
@@ -38,6 +38,7 @@ from peer.runtime.table_keeper import TableKeeper
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout
 from peer.storage.state import StateDirectory, predates_0_5
+from peer.wording import flag
 
 if TYPE_CHECKING:
     from peer.storage.start import Start as StartModel
@@ -143,6 +144,7 @@ class Preparation:
         learner, card = await self._in_worker(self._learner, dataset)
         await self._in_worker(fit_to_checkpoint, learner, card, checkpoint, plan, self._settings)
         if card is not None:
+            _warn_of_lost_step(state.card() if checkpoint else None, card)
             card = self._in_known_order(card, checkpoint)
             state.keep_card(card)
             remember_code(card)
@@ -274,6 +276,16 @@ class Preparation:
             return with_personal(learner, plan), None
         own = budget if isinstance(budget, Budget) else None
         return build_learner(plan, index, self._settings, dataset, budget=own, start=self._start)
+
+
+def _warn_of_lost_step(stored: ModelCard | None, card: ModelCard) -> None:
+    had_step = stored is not None and stored.calling is not None and stored.calling.has_step
+    if had_step and card.calling is not None and not card.calling.has_step:
+        warn_once(
+            "a step of your own has trained this model so far; without "
+            + flag("train")
+            + ", panmesh's step goes on, and your optimiser's state is dropped"
+        )
 
 
 def build_learner(

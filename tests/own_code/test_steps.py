@@ -116,6 +116,8 @@ def test_live_peers_with_a_step_equal_the_simulation_and_export(tmp_path, method
     live.export(tmp_path / "m.pt2")
     found = torch.export.load(tmp_path / "m.pt2").module()(x).softmax(1).detach()
     np.testing.assert_allclose(found, live.scores(x), atol=1e-6)
+    with pytest.warns(PanmeshWarning, match="a step of your own has trained this model"):
+        panmesh.run(result.plan, data=sites, model=module, state=tmp_path / "s")
 
 
 @pytest.mark.parametrize(

@@ -57,6 +57,7 @@ class Probe:
         self._request = request
         self._module: nn.Module | None = None
         self._made_for: object = None
+        self._has_quantity = False
         self._label = cache(lambda name: LabelPart(scans, name, request))
 
     def run(self) -> Found:
@@ -99,7 +100,7 @@ class Probe:
             return None
         columns = self._scans[0].columns
         names = tuple(name for name in columns if columns[name].has_numbers) or (*columns,)
-        reading = _BY_OWN_LOSS._replace(reason=failure.message)
+        reading = _BY_OWN_LOSS._replace(is_quantity=self._has_quantity, reason=failure.message)
 
         def scored(inputs: tuple[str, ...]) -> Calling:
             calling = self._described(Layout(inputs, inputs[0]), ())
@@ -130,7 +131,8 @@ class Probe:
             of_axes += [("channels",), ("flat",)]
         for axes in of_axes:
             is_scalar = self._scans[0].columns[layout.inputs[0]].shapes == {()}
-            if "flat" in axes and not (is_scalar or self._has_step()):
+            was_flat = self._request.calling and "flat" in self._request.calling.conversions
+            if "flat" in axes and not (is_scalar or was_flat or self._has_step()):
                 return
             for types in _OF_TYPES[-1:] if is_standardised else _OF_TYPES:
                 calling = self._described(layout, types + axes)
@@ -210,6 +212,7 @@ class Probe:
                 "let the Dataset give (input, label), or a dict",
             )
         reading = self._label(name).reading(*shapes)
+        self._has_quantity |= reading.is_quantity
         # Where both axes could count the classes, a linear layer has made the last one.
         last_layer = [part for part in module.modules() if [*part.parameters(False)]][-1:]
         is_linear = [*map(type, last_layer)] == [nn.Linear] and logits.is_contiguous()
