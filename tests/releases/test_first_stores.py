@@ -171,7 +171,7 @@ async def test_other_data_are_refused_and_change_no_prediction(answers, tmp_path
 def test_a_newcomer_reads_its_table_as_the_members_do():
     _, card = prepare(plan_of("table"), 0, data="table-0.csv#label=State&version=1")
     assert card == load_model("finished/table/peer-0").card
-    for options, cause in (("version=4", "no version=4"), ("version=1&omit=pH", "option 'omit'")):
+    for options, cause in (("version=5", "no version=5"), ("version=1&omit=pH", "option 'omit'")):
         with pytest.raises(UserError, match=cause):
             prepare(plan_of("table"), 0, data=f"table-0.csv#label=State&{options}")
 

@@ -92,7 +92,7 @@ def test_epsilon_refuses_data_that_get_no_models_from_sums():
 )
 def test_the_virtual_network_has_the_bits_of_the_laboratory(keys, tmp_path):
     plan, spec = sites(tmp_path, 3, **keys)
-    plan = with_public_ranges(plan, spec, "regression", None, "cpu")
+    plan = with_public_ranges(plan, spec, "regression", "cpu")
     rows = virtual(plan, spec, tmp_path / "virtual")
     with PopulationMaker(ComputeOptions(True, data=spec), workers=0) as maker:
         run_population(plan, tmp_path / "laboratory", maker=maker, models=True)
