@@ -242,6 +242,8 @@ class PopulationMaker:
         special = own_gate or plan.traits.validates or plan.proximal or plan.traits.blend
         holds_out = plan.gated or plan.traits.validates or plan.traits.blend
         gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})
+        # A method's own prior gives way to a user's step; one that the plan asks for is refused.
+        prior = plan.training.prior if special else plan.prior
         common = plan.model_copy(
             update={
                 # One method stands for all that train in the usual way.
@@ -250,7 +252,7 @@ class PopulationMaker:
                 "defence": DefencePlan.model_validate(gate) if holds_out else UNDEFENDED,
                 "matching": MatchingPlan.model_validate(matching),
                 "network": plan.network.model_copy(update={"quantisation": plan.quantisation}),
-                "training": plan.training.model_copy(update={"prior": plan.prior}),
+                "training": plan.training.model_copy(update={"prior": prior}),
                 "final": FinalPlan(
                     blend=plan.blends,
                     sums=plan.has_sums,

@@ -6,6 +6,7 @@ import warnings
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 import pytest
 import torch
 from torch import nn
@@ -18,6 +19,7 @@ from panmesh import PanmeshWarning, Plan, UserError
 from peer.base.sources import Sources
 from peer.learning.build import prepare
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
+from simulations.running.maker import ComputeOptions, PopulationMaker
 from tests.own_code.made_up import SITES, Calls, clouds, federated, loaders, network, reported
 
 GUIDE = Path(__file__).parents[2] / "docs/guides/own-code.md"
@@ -314,3 +316,13 @@ def test_outputs_get_an_error_only_if_the_step_trains_them_to_equal_the_label(lo
     own = stepping(lambda net, batch: loss(net(batch[0]), batch[1]))
     result = federated(sites, network(6, 1), rounds=1, train=own)
     assert result.scores[0].keys() & {"rmse", "loss"} == {metric}
+
+
+def test_the_prior_of_auto_gives_way_to_a_step_on_tables_and_in_the_engine():
+    x, y = clouds(240)
+    frame = pd.DataFrame(x.flatten(1).numpy()).add_prefix("x").assign(y=y, site=np.arange(240) % 2)
+    result = panmesh.simulate_sites(frame, "y", "site", train=step, methods="auto", rounds=2)
+    assert reported(result) > 0.95
+    with PopulationMaker(ComputeOptions(step=step), workers=0) as maker:
+        *_, last = maker.make(Plan(n=2, rounds=2, method="auto")).run()
+    assert last[0]["accuracy"] > 0.8

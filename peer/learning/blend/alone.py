@@ -109,8 +109,12 @@ class OwnModels:
                 x = blank_inputs(2, (encoding.width,), text=False)
                 y = data.train_y[[0, 0]]
                 data = PeerData(x, y, x, y, data.classes, x.shape[1:], data.class_names)
-            self._apart[encoding] = Networks(self._make(self.tracks[OWN].plan, data))
-            restore(self._apart[encoding].learner, local_state(self._shared.learner))  # the prior
+            # The prior comes with the shared learner's state, which has none under a user's step.
+            plan = self.tracks[OWN].plan
+            training = plan.training.model_copy(update={"prior": False})
+            learner = self._make(plan.model_copy(update={"training": training}), data)
+            self._apart[encoding] = Networks(learner)
+            restore(learner, local_state(self._shared.learner))
         return self._apart[encoding]
 
     def train(self, t: int, *names: str) -> None:
