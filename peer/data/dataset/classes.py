@@ -18,6 +18,8 @@ from peer.data.tables.cells import canonical, is_missing, is_numeric, whole
 from peer.errors import UserError
 
 MAX_CLASSES = 100_000
+MANY_CLASSES = 20
+"""[choice] More different numbers than these are most likely a quantity."""
 
 SPARSE = 10
 """Whole numbers are names, not class numbers, if the largest is at least 1,000 and at least this
@@ -117,6 +119,11 @@ def one_class(source: str) -> UserError:
         f"{source} has one class only: there is nothing to learn",
         'if other peers have more, list all of them in the plan: class_names = ["a", "b"]',
     )
+
+
+def are_too_many(different: int, labels: int) -> bool:
+    """Tell whether so many `different` whole numbers among some `labels` are a quantity."""
+    return different > min(MANY_CLASSES, max(2, labels // 2))
 
 
 def is_sparse(values: set[int]) -> bool:

@@ -16,7 +16,14 @@ from peer.base.logs import warn_once
 from peer.base.names import name_key, natural, printable, shown
 from peer.base.sources import Sources, as_sources
 from peer.base.user_code import HELD
-from peer.data.dataset.classes import MAX_CLASSES, ClassPlan, is_sparse, numbered
+from peer.data.dataset.classes import (
+    MANY_CLASSES,
+    MAX_CLASSES,
+    ClassPlan,
+    are_too_many,
+    is_sparse,
+    numbered,
+)
 from peer.data.dataset.dataset import Array, Samples
 from peer.data.encoding.columns import as_numbers, distinct, is_yes_no, truth_of
 from peer.data.encoding.summary import category_key
@@ -32,8 +39,6 @@ from peer.plan.catalog import CUSTOM, HUB
 from peer.plan.tables.data import MAX_NAME, TablePlan, Targets
 from peer.wording import flag, option
 
-MANY_CLASSES = 20
-"""[choice] More different numbers than these are most likely a quantity."""
 _COMPARISON = re.compile(r"(>=|<=|!=|>|<) *([+-]?[0-9]*\.?[0-9]+)")
 _BOUND = re.compile(r"[<>≤≥]=? *([+-]?[0-9]*\.?[0-9]+)|([0-9]+) *\+")
 _OPERATORS = {
@@ -348,6 +353,6 @@ def task_of_labels(columns: Sequence[Column]) -> tuple[str, str]:
         return "classification", f"{name} holds codes such as {code}"
     if len(different) > 2 and (different % 1).any():
         return "regression", f"{name} holds fractions"
-    many = len(different) > min(MANY_CLASSES, max(2, len(values) // 2))
+    many = are_too_many(len(different), len(values))
     kind = "regression" if many else "classification"
     return kind, f"{name} holds {len(different):,} different numbers"

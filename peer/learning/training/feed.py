@@ -126,7 +126,7 @@ class Feed:
         return Batches(draw, len(first[0]), dataset, size)
 
     def _order_for_step(self, plan: Plan, t: int, size: int) -> list[Indices]:
-        if self.loader is not None and self.loader.scan.loader.makes_batches:
+        if self.loader is not None and self.loader.scan.loader.has_batch_sampler:
             return self._sampled(plan, t, size)
         orders = epoch_orders(plan, self._index, t, len(self._y), self._ties)
         shuffled = map(np.random.permutation, orders)  # a step may take several epochs

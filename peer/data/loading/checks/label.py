@@ -9,13 +9,14 @@ import numpy as np
 
 from peer.base.logs import warn_once
 from peer.base.names import name_key, printable, shown
+from peer.data.dataset.classes import MANY_CLASSES
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.splits import mixed
 from peer.data.dataset.units import CATEGORY, count_of, words_of
 from peer.data.encoding.columns import MANY, Rows
 from peer.data.loading.checks.notes import MOST_COLUMNS, SAMPLE, Note, quoted, sampled
 from peer.data.loading.checks.numbers import code_notes, is_dated
-from peer.data.loading.labels import MANY_CLASSES, Classes, RowLabels, bounds_hint
+from peer.data.loading.labels import Classes, RowLabels, bounds_hint
 from peer.data.loading.sites import Site
 from peer.data.sources.mending import mending_option
 from peer.data.tables.cells import is_numeric

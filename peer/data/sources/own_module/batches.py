@@ -13,9 +13,8 @@ from torch import Tensor, nn
 
 from peer.data.dataset.calling import Calling, Conversion, Passing
 from peer.data.dataset.fields import Field
+from peer.data.sources.torch_data.loaders import LABELS
 
-LABELS = ("label", "labels", "y", "target", "targets")
-"""The keys under which a dict has its label, unless the option `label` names one."""
 _LOGITS = ("logits", "out", "output", "prediction")
 _CHANNELS = (1, 3, 4)
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from peer.base.names import shown
 from peer.data.dataset.calling import LabelKind
-from peer.data.dataset.classes import MAX_CLASSES
+from peer.data.dataset.classes import MAX_CLASSES, REGRESSION, are_too_many
 from peer.data.dataset.lazy_rows import Array
 from peer.data.sources.own_module.scan import Scan
 from peer.data.sources.spec import Request
@@ -24,11 +24,7 @@ _NO_PIXEL: Final = 255
 """Marks a pixel without a class in the masks of PASCAL VOC and Cityscapes."""
 _LOOKED_AT: Final = 64
 """[choice] Samples of each loader that stand for labels which are large arrays."""
-_MANY_CLASSES: Final = 20
-AS_REGRESSION: Final = either(
-    'for a quantity, give the plan [task] kind = "regression"',
-    python='for a quantity, give task="regression"',
-)
+AS_REGRESSION: Final = either(REGRESSION, python='for a quantity, give task="regression"')
 
 
 class Reading(NamedTuple):
@@ -112,8 +108,7 @@ class LabelPart:
         is_float = self._values.dtype.kind == "f"
         is_quantity = self._targets in ("number", "numbers")
         if self.is_single and self._targets is None and is_float:
-            most = min(_MANY_CLASSES, max(2, len(self._values) // 2))
-            is_quantity = not self._is_whole or len(self._distinct) > most
+            is_quantity = not self._is_whole or are_too_many(len(self._distinct), len(self._values))
         if self.is_single:
             return 1 if is_quantity else self._classes.count or max(2, self._class_count())
         if is_quantity or is_float or self._is_binary:

@@ -9,8 +9,9 @@ from torch import nn
 
 from peer.base.names import shown
 from peer.data.dataset.calling import Passing
-from peer.data.sources.own_module.batches import LABELS, parameters_of, usual_passing
+from peer.data.sources.own_module.batches import parameters_of, usual_passing
 from peer.data.sources.own_module.scan import Column
+from peer.data.sources.torch_data.loaders import LABELS
 from peer.errors import UserError
 
 

@@ -73,8 +73,8 @@ class UserLoader:
             self.collate_fn = given.collate_fn
         is_unbatched = self._loader is not None and self._batcher is None
         self.is_stream = is_unbatched or isinstance(self.dataset, torch_data.IterableDataset)
-        self.makes_batches = self._batcher is not None
-        self.has_order = self.makes_batches and not self.is_stream
+        self.has_batch_sampler = self._batcher is not None
+        self.has_order = self.has_batch_sampler and not self.is_stream
         with self.errors(), seeded(0):
             self.samples: Any = self.read_stream(shows=True) if self.is_stream else self.dataset
             self.numbers = self._all_numbers()

@@ -9,10 +9,11 @@ import numpy as np
 from peer.base.logs import warn_once
 from peer.base.names import shown
 from peer.data.dataset.calling import Calling
-from peer.data.sources.own_module.batches import LABELS, parameters_of
+from peer.data.sources.own_module.batches import parameters_of
 from peer.data.sources.own_module.scan import Scan
 from peer.data.sources.own_module.trial_runs import Found
 from peer.data.sources.spec import Request, split_list
+from peer.data.sources.torch_data.loaders import LABELS
 from peer.errors import UserError
 from peer.wording import option
 

@@ -32,6 +32,7 @@ from peer.data.sources.own_module.step_checks import (
 )
 from peer.data.sources.own_module.trial_runs import Found, TrialRuns, last_operation
 from peer.data.sources.spec import Request, flag, split_list
+from peer.data.sources.torch_data.loaders import LABELS
 from peer.errors import UserError
 
 _OF_TYPES: Final[tuple[tuple[Conversion, ...], ...]] = (
@@ -85,10 +86,7 @@ class Probe:
     def _unless_it_takes_labels(self, found: Found) -> Found:
         """Distrust a label under an unusual key if `forward` makes a loss of the whole batch: that
         may hold several labels, as the start and the end of an answer."""
-        is_guessed = found.calling.label not in (
-            *batches.LABELS,
-            self._request.options.get("label"),
-        )
+        is_guessed = found.calling.label not in (*LABELS, self._request.options.get("label"))
         if is_guessed and found.calling.passing == "by name" and found.calling.returns_loss:
             return self._by_own_loss(UserError("the batch has several labels")) or found
         return found
@@ -136,13 +134,9 @@ class Probe:
                 return
             for types in _OF_TYPES[-1:] if is_standardised else _OF_TYPES:
                 calling = self._described(layout, types + axes)
-                if (
-                    key := (
-                        calling.inputs,
-                        "pixels" in calling.conversions,
-                        types[:1] == ("float32",),
-                    )
-                ) not in seen:
+                # The inputs are the first loader's, and another loader may have other floats.
+                key = calling.inputs, "pixels" in calling.conversions, "float32" in types
+                if key not in seen:
                     seen.add(key)
                     yield calling
 

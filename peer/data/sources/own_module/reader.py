@@ -124,12 +124,13 @@ def _scans(sites: Mapping[str, Sequence[Any]], request: Request) -> list[Scan]:
         given = [*map(Arrays, parts[::2], parts[1::2])] if is_of_arrays else parts
         most_values = lazy_rows.HELD // len(sites)
         for is_test, data in enumerate(given):
-            # The entry holds the loader, so that no other object gets its id.
-            key = ("scan", id(data), is_test)
+            # The entry holds a loader, so that no other object gets its id. Arrays are new objects
+            # at every reading, and a device's own may have changed.
+            key = ("scan", (request.argument, site) if is_of_arrays else id(data), is_test)
             if key not in kept:
                 loader = UserLoader(data, name, most_bytes=4 * most_values)
                 kept[key] = data, Scan(loader, most_values, is_test=bool(is_test))
-            scans.append((kept.pop(key) if is_of_arrays else kept[key])[1])
+            scans.append((kept.pop(key) if is_of_arrays and not site else kept[key])[1])
     for scan in scans[1:]:
         if scan.form != scans[0].form:
             raise UserError(

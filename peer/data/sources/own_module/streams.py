@@ -20,11 +20,8 @@ from torch.utils import data as torch_data
 from peer.data.dataset.lazy_rows import unnamed_file
 from peer.data.sources.arrays import as_array
 from peer.data.sources.own_module.batches import as_tensor, mapped, parts_of
-from peer.data.sources.torch_data.loaders import iterated, sample_at
+from peer.data.sources.torch_data.loaders import MOST_SAMPLES, iterated, sample_at
 from peer.errors import UserError
-
-MOST_SAMPLES = 5_000_000
-"""An IterableDataset may have no end."""
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,10 @@ from peer.data.dataset.lazy_rows import Array
 from peer.errors import UserError
 from peer.wording import option
 
+LABELS = ("label", "labels", "y", "target", "targets")
+"""The keys under which a dict has its label, unless #label names one."""
+MOST_SAMPLES = 5_000_000
+"""An IterableDataset may have no end."""
 _TRIED: Final = 4
 """[choice] Samples whose pairs a `collate_fn` is tried on."""
 

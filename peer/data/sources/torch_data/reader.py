@@ -36,15 +36,11 @@ from peer.data.dataset.lazy_rows import (
 from peer.data.sources.arrays import as_array, channels_first, labelled
 from peer.data.sources.spec import Request, split_list
 from peer.data.sources.torch_data.class_names import Origin, named
-from peer.data.sources.torch_data.loaders import Loader
+from peer.data.sources.torch_data.loaders import LABELS, MOST_SAMPLES, Loader
 from peer.errors import UserError
 from peer.plan.catalog import CUSTOM
 from peer.wording import option
 
-LABELS = ("label", "labels", "y", "target", "targets")
-"""The keys under which a dict has its label, unless #label names one."""
-MOST_SAMPLES = 5_000_000
-"""An IterableDataset may have no end."""
 _PROBED = 32
 """Samples that are read twice, to find out whether reading draws random numbers."""
 
