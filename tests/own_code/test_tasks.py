@@ -133,6 +133,7 @@ def test_labels_that_are_arrays_are_learned(label, make, metric, method):
     else:
         assert min(1 - errors.mean(), reported(result, metric)) > 0.92
     assert result.verdicts["north"]["outcome"] in ("gain", "loss", "unclear")
+    assert "of one class" not in result.report
 
 
 def test_samples_without_a_label_train_an_autoencoder():

@@ -193,6 +193,8 @@ class Results:
                     yield (method, seed, name, *sizes, chosen, *map(site.get, names))
 
     def _has_one_class(self, index: int) -> bool:
+        if self.first.dataset.is_tallied:  # the labels stay in their batches
+            return False
         labels = self.first.dataset.test_y[self.first.tests_of(index)]
         return self.first.plan.task.kind == "classification" and len(np.unique(labels)) == 1
 
