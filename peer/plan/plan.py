@@ -178,6 +178,12 @@ class Plan(PlanTable):
         description="fit the encoding and the models of a table to long tails, large offsets, idle "
         "columns and many classes; bootstrap init and simulate sites set it",
     )
+    tailored: bool = Field(
+        default=False,
+        description="the rules for a module of your own: auto forms only groups that pay, a blend "
+        "ends with tuned networks, and the model alone stops early; bootstrap init and "
+        "simulate_sites set it",
+    )
     task: TaskPlan = TaskPlan()
     table: TablePlan = TablePlan()
     encoding: Encoding = Encoding()
@@ -276,6 +282,8 @@ class Plan(PlanTable):
                 f"network.quantisation and network.precision = {self.network.precision} both "
                 "round models: leave out one of them"
             )
+        if self.training.tailor and self.privacy.enabled:
+            raise ValueError("[privacy] needs the same training at all peers: omit training.tailor")
         if self.ema and self.proximal:
             raise ValueError(
                 "matching.ema and matching.proximal both make the exported model: leave out one"
@@ -465,7 +473,7 @@ class Plan(PlanTable):
         own = self.matching.outer_momentum
         if own is None or not self.traits.reads("matching.outer_momentum"):
             holds = self.traits.momentum_with_adamw or self.training.optimiser != "adamw"
-            return self.traits.outer_momentum if holds else 0.0
+            return self.traits.outer_momentum if holds or self.tailors_blend else 0.0
         return own
 
     def outer_momentum_in(self, t: int) -> float:
@@ -515,6 +523,17 @@ class Plan(PlanTable):
             return self.final.blend or self.final.single_network
         can = self.task.kind != "custom" and not (self.privacy.enabled or self.adapter)
         return self.final.single_network or ((self.traits.blend or self._wants_sums) and can)
+
+    @property
+    def tailors_blend(self) -> bool:
+        """Whether the peers end with the candidates for a user's module."""
+        return self.tailored and self.blends and not self.has_noise
+
+    @property
+    def groups_by_gain(self) -> bool:
+        """Whether the peers match by `peer.matching.by_gain`, so that their bags are the groups
+        that pay."""
+        return self.tailors_blend and self.method == AUTO and not self.by_sums
 
     @property
     def has_sums(self) -> bool:

@@ -57,18 +57,20 @@ _KEYS_BY_EFFECT: Final = {
         partition="names",
     ),
     Effect.ROWS: _keys(
-        table="split_by_time test_from test train_rows", partition="kind", training="steps batch"
+        table="split_by_time test_from test train_rows",
+        partition="kind",
+        training="steps batch tailor",
     ),
     # Every device refuses the values of these that DP-SGD does not cover: see `check_privacy`.
     Effect.LEARNING: _keys(
-        "method model adaptive",
+        "method model adaptive tailored",
         task="class_weights",
         pretrained="revision max_tokens image_size",
         lora="rank alpha targets",
         matching="loss_samples weighting proximal",
         defence="gate gate_samples gate_share gate_ratio gate_margin",
         training="optimiser epochs lr lr_decay momentum weight_decay statistics personal prior "
-        "fine_tune eps",
+        "fine_tune eps cosine",
         final="blend sums single_network verdict",
     ),
 }
@@ -113,7 +115,8 @@ def check_rows(plan: Plan) -> None:
         return
     if table.test is not None and table.test > MOST_TESTED:
         raise _unsafe("table.test", "leaves under half of this site's rows in the sums")
-    if training.steps is not None and training.steps * training.batch < LEAST_IN_ROUND:
+    batch = 1 if "batch" in training.tailor else training.batch  # a loader's may be any
+    if training.steps is not None and training.steps * batch < LEAST_IN_ROUND:
         raise _unsafe("training.steps", f"trains on under {LEAST_IN_ROUND} rows in a round")
 
 

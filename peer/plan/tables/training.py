@@ -23,6 +23,16 @@ class TrainingPlan(PlanTable):
     batch: int = Field(default=50, ge=1, description="batch size")
     lr: float = Field(default=0.05, gt=0, description="learning rate of round 1")
     lr_decay: float = Field(default=0.99, gt=0, le=1, description="factor on lr after each round")
+    cosine: bool = Field(
+        default=False, description="let lr fall along a cosine until each usable model"
+    )
+    tailor: tuple[Literal["lr", "steps", "batch", "prior"], ...] = Field(
+        default=(),
+        max_length=4,
+        description="keys that each peer fits to its torch module and samples: lr falls for over "
+        "10,000 weights, steps grow to an epoch or 100, batch is the DataLoader's, and evenly "
+        "spread classes get no prior",
+    )
     momentum: float = Field(default=0.9, ge=0, lt=1, description="momentum")
     eps: float | None = Field(
         default=None,
