@@ -125,7 +125,8 @@ def tell_of_limits(plan: Plan, dataset: Dataset, rows: int, task: str) -> None:
 def tell_of_batch(plan: Plan, dataset: Dataset) -> None:
     """Warn where panmesh's step takes batches of another size than the user's DataLoader."""
     has_step = dataset.calling is not None and dataset.calling.has_step
-    if dataset.batch_size not in (1, plan.training.batch) and not has_step:
+    is_the_loaders = has_step or "batch" in plan.training.tailor
+    if dataset.batch_size not in (1, plan.training.batch) and not is_the_loaders:
         warn_once(
             f"batches have {plan.training.batch} samples, as the plan's training.batch says, and "
             f"not the DataLoader's {dataset.batch_size}"

@@ -6,6 +6,7 @@ fit, which parts the clusters. Then NAEM lets in everybody on the near side of a
 without a gap, NSMC goes on. So k need not be below the smallest cluster.
 
 The defaults (prior, blend, outer momentum, merging, quantisation) are in `peer.plan.methods`.
+A user's module is matched by `peer.matching.by_gain` instead.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from peer.matching.base import Choice, Evidence, Matcher, MatcherSettings, PulledModels
+from peer.matching.by_gain import ByGain
 from peer.matching.common import BaseMatcher, Round, Similarities
 from peer.matching.indices import Without, among
 from peer.matching.mixture import fit_two_gaussians
@@ -40,6 +42,8 @@ OWN_MARGIN = 0.3
 @method("auto")
 def auto(settings: MatcherSettings) -> Matcher:
     """Return the matcher; with privacy PANM-Grad, as epsilon does not cover choices by losses."""
+    if settings.by_gain:
+        return ByGain(settings)
     return PanmGrad(settings) if settings.private else Auto(settings)
 
 

@@ -54,6 +54,7 @@ class MatcherSettings:
         periods: where rounds go on after T, those that end with a usable model.
         by_sums: whether only masked sums leave a peer, so that it can choose nobody.
         guards_naem: whether NAEM has the guards that the paper lacks (`peer.matching.mixture`).
+        by_gain: whether `auto` is `peer.matching.by_gain`. classifies: whether losses are in nats.
     """
 
     index: int
@@ -74,6 +75,8 @@ class MatcherSettings:
     periods: Periods | None = None
     by_sums: bool = False
     guards_naem: bool = True
+    by_gain: bool = False
+    classifies: bool = True
 
     def merges(self, t: int) -> bool:
         """Tell whether round t is one of the `merge_rounds` before a usable model."""
@@ -102,6 +105,8 @@ class MatcherSettings:
             validated_until=plan.validated_until,
             periods=None if plan.until is None else plan.periods,
             by_sums=plan.by_sums,
+            by_gain=plan.groups_by_gain,
+            classifies=plan.task.kind == "classification",
         )
 
 

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from operator import attrgetter
 from typing import Any
 
 import numpy as np
 
 from peer.aggregation import defence
-from peer.aggregation.mean import with_own_statistics
-from peer.learning.blend.access import at_finishing, can_finish, reopen, summary_of
+from peer.aggregation.mean import average, with_own_statistics
+from peer.learning.blend.access import at_finishing, can_finish, head_of, reopen, summary_of
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
+from peer.matching.by_gain import ByGain
 from peer.metrics.difference import Errors, Overall, terms_of
 from peer.metrics.verdict_figures import counted_errors, with_partners
 from peer.network.wire.vectors import is_sound
@@ -57,6 +58,9 @@ class LocalWork:
         self._outer_step: Vector | None = None
         self._models: dict[int, Vector] = {}
         self._samples: Mapping[int, int] = {}
+        # A robust rule judges whole models, so it gets no mixture of two means.
+        if isinstance(matcher, ByGain) and not plan.defence.is_robust:
+            matcher.mixer = self._mean_of
 
     def saved(self) -> PeerState:
         """Return the state between two rounds, with those of matcher and learner."""
@@ -199,6 +203,8 @@ class LocalWork:
         chosen = [self._models[j] for j in neighbours]
         if take_over:
             mixed, state.previous = chosen[0], None
+        elif isinstance(self.matcher, ByGain) and self.matcher.mixer is not None:
+            mixed = self._mean_of([self.index, *neighbours], {self.index, *self.matcher.bag})
         else:
             mixed = defence.aggregate(plan.defence, state.own, state.model, chosen, shares)
         if plan.training.statistics == "local":
@@ -208,6 +214,26 @@ class LocalWork:
             mixed[: self._trainable] += self._outer_step
         state.t, state.model, self._outer_step = t, mixed, None
         self._models.clear()
+
+    def _mean_of(self, peers: Sequence[int], bag: Collection[int]) -> Vector:
+        """Return the mean [e] of these peers' models, with the head of those in the `bag`."""
+        samples = {**self._samples, self.index: self.learner.samples}
+        by_samples = self.plan.matching.weighting == "samples"
+
+        def mean(of: Sequence[int], part: slice) -> Vector:
+            first, *others = (self._models[j][part] for j in of)
+            return average(first, others, [samples[j] for j in of] if by_samples else None)
+
+        mixed = mean(peers, slice(None))
+        members = [j for j in peers if j in bag]
+        if len(members) < len(peers):
+            for part in self._head:
+                mixed[part] = mean(members or [self.index], part)
+        return mixed
+
+    @cached_property
+    def _head(self) -> list[slice]:
+        return head_of(self.learner)
 
     @property
     def _holds_out(self) -> bool:

@@ -74,6 +74,8 @@ class PeerData:
     """How a user's module takes the inputs; see `Preprocessing`."""
     is_blank: bool = False
     """Whether the samples are made up, for a model that is only applied."""
+    batch_size: int = 1
+    """That of the user's DataLoader; 1 without one."""
 
     @property
     def ties(self) -> Ties:
@@ -142,6 +144,7 @@ def deal(
         dataset.encoding,
         dataset.fields,
         dataset.calling,
+        batch_size=dataset.batch_size,
     )
 
 

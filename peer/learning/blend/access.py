@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import accumulate
 from operator import attrgetter, methodcaller
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
@@ -13,6 +14,7 @@ from peer.learning.learner import Learner, Vector
 from peer.learning.personal import PartlyPersonal
 from peer.learning.sums.common import Common
 from peer.plan import Plan
+from peer.plan.catalog import HEAD
 
 Item = TypeVar("Item")
 
@@ -48,6 +50,16 @@ def at_finishing(learner: Learner, function: Callable[[Finishing], Item]) -> Ite
 def summary_of(learner: Learner) -> ErrorSummary | None:
     """Return the summary that a learner's peer gives out, if it has one."""
     return at_finishing(learner, methodcaller("summary"))
+
+
+def head_of(learner: Learner) -> list[slice]:
+    """Return where a learner's vector has its last layer. If that is not known, all of it is."""
+    names = (at_finishing(learner, methodcaller("groups")) or {}).get(HEAD)
+    if not names:
+        return [slice(None)]
+    entries = learner.manifest.entries
+    ends = zip(entries, accumulate(entry.size for entry in entries), strict=True)
+    return [slice(end - entry.size, end) for entry, end in ends if entry.name in names]
 
 
 def common_of(learner: Learner) -> Common | None:

@@ -17,20 +17,21 @@ import numpy as np
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData, blank_inputs
 from peer.data.encoding.own import OwnEncoding
-from peer.learning.blend import weights
+from peer.learning.blend import early_stopping, weights
 from peer.learning.blend.blend import Blend, Inputs, Part, encoding_of, estimator_in
 from peer.learning.blend.bounds import Bounds, bounds_of
 from peer.learning.blend.candidates import CANDIDATES, MEAN, NETWORK, own_estimators
+from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.estimators import MOST_ROWS, fit_linear, scores_of
 from peer.learning.blend.logarithm import LogLabels
 from peer.learning.blend.networks import Network, Networks
-from peer.learning.blend.progress import OWN, TRIAL, Progress, tracks
-from peer.learning.blend.reuse import STORE
+from peer.learning.blend.progress import OWN, TRIAL, Progress, stopped_early, tracks
+from peer.learning.blend.reuse import KEPT, STORE
 from peer.learning.blend.summary import summarise
-from peer.learning.learner import LocalState, local_state, restore
+from peer.learning.learner import MAKING, LocalState, local_state, restore
 from peer.learning.training.folds import folds
 from peer.learning.training.schedule import Indices, validation
-from peer.learning.training.scoring import class_weights
+from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.tallied_tasks import mean_losses
 from peer.plan import Plan
 from peer.plan.tables.data import Scale
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 FOLDS = 3
+_CURVE = f"{MAKING}curve"
+LARGEST_ERROR = 1e18
 _ENOUGH = 500
 """[choice] Validation rows from which on they replace the folds."""
 _NETWORK_SHARE = 0.2
@@ -84,7 +87,9 @@ class OwnModels:
         progress: Progress,
         is_table: bool,
         classifies: bool,
+        scorer: Scorer,
     ) -> None:
+        self._scorer = scorer
         self._plan = plan
         self._index = index
         self._data = data
@@ -121,11 +126,66 @@ class OwnModels:
         """Bring the networks of all tracks, or of some, up to round t. A peer that was absent has
         several rounds to train."""
         progress = self._progress
-        for name in names or self.tracks:
+        names = names or tuple(self.tracks)
+        if self._plan.tailored:
+            self._try_out(t)
+            if OWN not in names or t < self.tracks[TRIAL].until:
+                return
+            # The own network begins when its length is known, and catches up at twice the pace.
+            names = (OWN,)
+            t = min(t, 2 * t - self._plan.rounds)
+        for name in names:
             last = min(t, self.tracks[name].until)
             if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
                 progress.networks[name] = self._trained(name, rounds)
                 progress.rounds[name] = rounds[-1]
+
+    def _try_out(self, t: int) -> None:
+        """Bring the trial network up to round t. If it overfits, shorten both tracks: the trial one
+        is trained again up to its best round, and the own one gets a schedule of that length."""
+        progress = self._progress
+        rounds = range(progress.rounds.get(TRIAL, 0) + 1, min(t, self.tracks[TRIAL].until) + 1)
+        if rounds and self.stopped_at is None:
+            tensors = self._reused(f"{KEPT}{rounds[-1]}", partial(self._tried, rounds))
+            progress.networks[TRIAL] = Network.of(tensors, self._own_networks.learner.manifest)
+            progress.rounds[TRIAL] = rounds[-1]
+            progress.curve = tensors[_CURVE]
+        if (best := self.stopped_at) is not None:
+            self.tracks[OWN] = stopped_early(self.tracks[OWN], best)
+
+    def _tried(self, rounds: range) -> LocalState:
+        """Return the trial network's tensors after some more rounds, and its errors so far."""
+        networks = self._own_networks
+        plan = self.tracks[TRIAL].plan
+        network = self.network(TRIAL)
+        rows = self.validation[-early_stopping.MOST_SAMPLES :]
+        curve = self._progress.curve
+        if curve is None or curve.shape[1] != len(rows):  # the samples may have changed
+            network = networks.initial()
+            rounds = range(1, rounds.stop)
+            curve = np.empty((0, len(rows)), np.float32)
+        for t in rounds:
+            network = networks.trained(network, plan, range(t, t + 1))
+            curve = np.vstack([curve, self._sample_errors(network, rows)], dtype=np.float32)
+            if best := early_stopping.best_round(curve):
+                network = networks.trained(networks.initial(), plan, range(1, best + 1))
+                break
+        return network.tensors(networks.learner.manifest) | {_CURVE: curve}
+
+    def _sample_errors(self, network: Network, rows: Indices) -> Array:
+        """Return an own network's errors [m] on some training rows, as a verdict counts them."""
+        data = self._view if encoding_of(NETWORK, self.encoding) else self._data
+        if not len(rows):
+            return np.empty(0)
+        outputs = self._own_networks.outputs(network, data.train_x[rows])
+        errors = row_errors(self._scorer, replace(data, test_y=data.train_y[rows]), outputs)
+        return np.nan_to_num(errors, nan=LARGEST_ERROR).clip(-LARGEST_ERROR, LARGEST_ERROR)
+
+    @property
+    def stopped_at(self) -> int | None:
+        """The best round of a trial network that has overfitted; None if it has not."""
+        curve = self._progress.curve
+        return None if curve is None else early_stopping.best_round(curve)
 
     def keep_up(self, t: int, *names: str) -> None:
         """Train beside round t, unless another learner may do that before it is needed."""

@@ -65,6 +65,10 @@ def _always(_plan: Plan, _is_table: bool) -> bool:
     return True
 
 
+def _tunes_heavily(plan: Plan, is_table: bool) -> bool:
+    return is_table or plan.tailors_blend
+
+
 def _with_groups(plan: Plan, is_table: bool) -> bool:
     return is_table and plan.finds_groups
 
@@ -77,7 +81,7 @@ CANDIDATES: dict[str, NetworkCandidate | EstimatorCandidate | SummedCandidate] =
     FEDERATED: NetworkCandidate(is_default=True, applies=_always),
     "tuned-lightly": NetworkCandidate(tuning=1, is_default=True, applies=_always),
     NETWORK: NetworkCandidate(is_own=True, applies=_always),
-    "tuned-heavily": NetworkCandidate(tuning=8),
+    "tuned-heavily": NetworkCandidate(tuning=8, applies=_tunes_heavily),
     "linear": EstimatorCandidate(model=Linear, fit=fit_linear, is_own=True),
     "trees": EstimatorCandidate(model=Forest, fit=fit_forest, trial=try_forest, is_own=True),
     MEAN: EstimatorCandidate(model=Linear, fit=fit_mean, is_own=True),

@@ -139,7 +139,7 @@ def _observations(data: PeerData) -> Array:
     return units * blocks // count if data.in_time and blocks < count else units
 
 
-def _row_errors(scorer: Scorer, data: PeerData, outputs: Array) -> Array:
+def row_errors(scorer: Scorer, data: PeerData, outputs: Array) -> Array:
     """Return each test row's error [m]: the squared error in the label's unit, the Brier score with
     the weight of the row's class, or the loss of another task."""
     labels = data.test_y
@@ -165,7 +165,7 @@ def errors_of(scorer: Scorer, data: PeerData, federated: Array, alone: Array) ->
     labels, task = data.test_y, scorer.task
     if not len(labels):
         return None
-    ours, theirs = (_row_errors(scorer, data, outputs) for outputs in (federated, alone))
+    ours, theirs = (row_errors(scorer, data, outputs) for outputs in (federated, alone))
     if np.allclose(ours, theirs, rtol=1e-4, atol=1e-6 * theirs.mean()):
         ours = theirs  # the same model, computed in two ways
     units, observations = int(_units(data).max()) + 1, _observations(data)
@@ -237,7 +237,7 @@ def _warnings(scorer: Scorer, data: PeerData, outputs: Array) -> dict[str, str]:
         found["constant"] = f"answers {first} for every test row"
     plain, best = (np.broadcast_to(own, outputs.shape) for own in (plain, best))
     ours, theirs = (_score(scorer, labels, own) for own in (outputs, plain))
-    error, rival = (float(_row_errors(scorer, data, own).mean()) for own in (outputs, best))
+    error, rival = (float(row_errors(scorer, data, own).mean()) for own in (outputs, best))
     beaten = f"is no better than always answering {usual}"
     if ours is not None and theirs is not None and headline.sign * (ours - theirs) <= 0:
         found["baseline"] = f"{beaten} ({headline.text(ours)} against {headline.format(theirs)})"

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from peer.base.rng import Purpose, generator
 from peer.data.dataset.dataset import Array, is_text
 from peer.data.dataset.lazy_rows import unread
 from peer.data.dataset.partition import PeerData
@@ -44,6 +45,7 @@ from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.short_series import towards_plain_mean
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
 from peer.learning.blend.summed import SummedModels, linear_of, private_site_of, site_of
+from peer.learning.blend.tuning import tuned, tuned_heavily
 from peer.learning.learner import MAKING, LocalState, Scores, Vector, Wrapper, local_state, restore
 from peer.learning.sums.common import Common, can_fit
 from peer.learning.sums.rows import Site
@@ -59,8 +61,8 @@ if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
     from peer.learning.training.torch_learner import TorchLearner
 
-TUNING_RATE = 0.3
-"""[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
+_STATISTICS_SAMPLES = 400
+"""[choice] Training samples on which BatchNorm's statistics are measured."""
 _RANKING_SHARE = 0.1
 """[choice] The weight of the federation's model at a site that has seen one class only."""
 
@@ -110,15 +112,16 @@ class Finishing(Wrapper):
         self._networks = Networks(make(plan_alone(plan), data) if plan.privacy.enabled else whole)
         self.alone = OwnModels(
             plan, index, data, self._networks, make=make, progress=self.progress,
-            is_table=self._is_table, classifies=self._classifies,
+            is_table=self._is_table, classifies=self._classifies, scorer=self._scorer,
         )  # fmt: skip
         self._candidates = [
             n for n in summarised(plan, is_table=self._is_table) if n not in FROM_SUMS
         ]
         self._last_summed: SummedModels | None = None
         self._is_rolling = False
-        # Beside models from sums the own network is seldom used, so it waits until that is known.
-        self._tracks = [TRIAL] if plan.has_sums and not plan.has_verdict else [*self.alone.tracks]
+        # In such a blend the own network is seldom used, so it waits until that is known.
+        waits = (plan.has_sums or plan.tailors_blend) and not plan.has_verdict
+        self._tracks = [TRIAL] if waits else [*self.alone.tracks]
         self._spent = 0.0
         if plan.epsilon and plan.has_sums and not self._gives_rows:
             raise UserError(
@@ -139,7 +142,7 @@ class Finishing(Wrapper):
     def weigh(self, model: Vector) -> None:
         """Measure the candidates that come of the federated `model` [e] on the validation rows."""
         self.alone.train(self._plan.validated_until, *self._tracks)
-        federated = self._networks.current(model)
+        federated = self._federated(model)
         rows = self.alone.validation
         summed = self._summed
         names = [*self._candidates, *(ON_FOLDS[:2] if summed else ())]
@@ -240,7 +243,7 @@ class Finishing(Wrapper):
         self.alone.train(t + plan.training.fine_tune, *self._tracks)
         if plan.blends:
             # A copy: it may become a part, and an engine writes the result over `model`.
-            federated = self._networks.current(model.copy())
+            federated = self._federated(model.copy())
             made = cache(partial(self._candidate, federated=federated, track=OWN))
             shares = self._shares_of_one_class(advice) or self._shares(made, advice)
             if self._forecasts and progress.summary and progress.summary.folds:
@@ -260,6 +263,7 @@ class Finishing(Wrapper):
         if t >= plan.last:
             progress.networks = {}
             progress.rounds = {}
+            progress.curve = None
             self.alone.forget()
         return model
 
@@ -320,7 +324,13 @@ class Finishing(Wrapper):
             networks = [at for at in allowed if isinstance(CANDIDATES[names[at]], NetworkCandidate)]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}
         while True:
-            found = weights.blend_weights(own, pooled, allowed or [alone], wary=self._is_table)
+            found = weights.blend_weights(
+                own,
+                pooled,
+                allowed or [alone],
+                wary=self._is_table,
+                tailored=self._plan.tailors_blend,
+            )
             shares = {names[at]: float(found[at]) for at in np.flatnonzero(found)}
             summed = shares.pop(weights.SUMS, 0.0)
             unfit = [name for name in shares if name != NETWORK and self._is_unfit(made(name))]
@@ -412,18 +422,21 @@ class Finishing(Wrapper):
         if isinstance(entry, SummedCandidate):
             assert self._summed is not None
             return Blend({name: 1.0}, {name: self._summed.model(name)})
-        if not entry.tuning:
-            return Blend({name: 1.0}, {name: federated})
-        training = plan.training
-        times = entry.tuning
-        tuning = {
-            "lr": TUNING_RATE * training.lr,
-            "lr_decay": 1.0,
-            "epochs": times * training.epochs,
-            "steps": training.steps and times * training.steps,
-        }
-        plan = plan.model_copy(update={"training": training.model_copy(update=tuning)})
-        return Blend({name: 1.0}, {name: self._networks.trained(federated, plan, range(1, 2))})
+        is_tailored = self._plan.tailors_blend
+        if is_tailored and entry.tuning > 1:
+            federated = tuned_heavily(self._networks, federated, plan)
+        elif entry.tuning:
+            federated = tuned(self._networks, federated, plan, entry.tuning)
+        return Blend({name: 1.0}, {name: federated})
+
+    def _federated(self, model: Vector) -> Network:
+        """Return the network of the federated `model` [e], as a candidate has it."""
+        network = self._networks.current(model)
+        if not self._plan.tailors_blend:
+            return network
+        rng = generator(self._plan.seed, Purpose.LOSS_SAMPLES, index=self._index)
+        samples = rng.permutation(self.samples)[:_STATISTICS_SAMPLES]
+        return self._networks.with_own_statistics(network, samples)
 
     def _verdict(self, model: Vector) -> Verdict:
         alone = self.alone

@@ -64,6 +64,17 @@ class Networks:
             of_step = {name: own for name, own in state.items() if name.startswith(STEP)}
             return Network(model, self._integers() | of_step)
 
+    def plan_in_use(self, plan: Plan) -> Plan:
+        """Return a plan as the learner trains by it; only torch's tailors one."""
+        return self.learner.plan_in_use(plan) if hasattr(self.learner, "plan_in_use") else plan
+
+    def with_own_statistics(self, network: Network, samples: Array) -> Network:
+        """Return a network with the statistics of some training samples [m], where these help."""
+        if not hasattr(self.learner, "with_own_statistics"):
+            return network
+        with self._as(network):
+            return Network(self.learner.with_own_statistics(network.vector, samples), network.local)
+
     def outputs(self, network: Network, x: Array) -> Array:
         """Return a network's raw outputs [m, k] of inputs x [m, ...]."""
         with self._as(network):

@@ -50,12 +50,19 @@ def tracks(plan: Plan, *, is_table: bool) -> dict[str, Track]:
     # A rolling model holds T rounds of learning, so its rivals get T rounds, too.
     later = 0 if plan.rolls else plan.last - plan.rounds
     found = {OWN: Track(alone, plan.rounds + plan.training.fine_tune + later)}
-    if plan.blends or is_table:
+    if plan.blends or is_table or plan.tailored:
         trial = alone.model_copy(update={"final": FinalPlan(blend=True)})
-        is_short = plan.traits.blend and not is_table
+        is_short = plan.traits.blend and not (is_table or plan.tailored)
         until = -(-min(trial.validated_until, plan.rounds) // (SHORT_TRIAL if is_short else 1))
         found[TRIAL] = Track(trial, until)
     return found
+
+
+def stopped_early(track: Track, best: int) -> Track:
+    """Return a track that learns as much as its first `best` rounds do. A cosine is run to its end
+    in nearly twice as many, since its mean rate is a half."""
+    rounds = min(2 * best - 1 if track.plan.training.cosine else best, track.until)
+    return Track(track.plan.model_copy(update={"rounds": rounds, "until": None}), rounds)
 
 
 @dataclass
@@ -64,7 +71,8 @@ class Progress:
     candidates' errors, and after the last round `blend` and `verdict`. `common` has the models from
     sums, and `checksum` is that of the rows which the peer had when it got them. Of a
     regression, `validated` has the errors [m, 1] that the summary is of; they never leave. `place`
-    is the site's among the groups, if the common models have looked for any."""
+    is the site's among the groups, if the common models have looked for any. `curve` has
+    the trial network's errors [rounds, m] on validation samples, for early stopping."""
 
     networks: dict[str, Network] = field(default_factory=dict)
     rounds: dict[str, int] = field(default_factory=dict)
@@ -75,6 +83,7 @@ class Progress:
     checksum: int = 0
     validated: dict[str, Array] = field(default_factory=dict)
     place: Place | None = None
+    curve: Array | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -96,6 +105,8 @@ class Progress:
         for name, network in self.networks.items() if with_networks else ():
             making |= under(f"{name}/", network.tensors(networks(own).learner.manifest))
             making[f"{name}.rounds"] = np.array([self.rounds[name]])
+        if making and self.curve is not None:
+            making["curve"] = self.curve
         if making and own is not None:
             making["encoding"] = as_tensor(own)
         if self.summary is not None:
@@ -131,6 +142,7 @@ class Progress:
             for name in names
         }
         self.rounds = {name: int(making[f"{name}.rounds"].item()) for name in names}
+        self.curve = making.get("curve") if names else None
         values = making.get("summary")
         named = within("summary/", making)
         self.summary = None if values is None else ErrorSummary.joined(values, named)

@@ -14,6 +14,9 @@ from peer.learning.learner import LocalState
 Store = Callable[[str, Callable[[], LocalState]], LocalState]
 """Returns the arrays under a name, or else makes them by the given function, and keeps them."""
 
+KEPT = "kept-"
+"""Is in the name of arrays that more than two learners ask for."""
+
 STORE: ContextVar[Store | None] = ContextVar("store", default=None)
 
 

@@ -21,6 +21,9 @@ BORROWED = 300
 RIDGE = 0.02
 """[choice] Pull towards the mean of the default candidates, as a share of the least error. It
 decides where the candidates hardly differ yet, because the model learns late."""
+TAILORED_SHARES = {"federated": 0.45, "tuned-lightly": 0.1, "tuned-heavily": 0.45}
+TAILORED_RIDGE = 0.1
+"""[choice] The same for a user's module. The mean of the two ends beats each of them."""
 FAR_WORSE = 1.5, 3.0
 """[choice] A factor, and a margin of a few wholly wrong rows."""
 COIN = 0.5
@@ -69,7 +72,12 @@ def is_worse(error: float, other: float) -> bool:
 
 
 def blend_weights(
-    own: ErrorSummary, pooled: ErrorSummary | None, allowed: Sequence[int], *, wary: bool = False
+    own: ErrorSummary,
+    pooled: ErrorSummary | None,
+    allowed: Sequence[int],
+    *,
+    wary: bool = False,
+    tailored: bool = False,
 ) -> Matrix:
     """Return the weights [c] that minimise a' (G + `BORROWED` G_pooled) a on the simplex of the
     candidates `allowed` (places in `own.names`), with the `RIDGE`. Each is 0 or at least
@@ -99,8 +107,12 @@ def blend_weights(
         else:
             usual = np.array([SUMS_SHARE if n == SUMS else LEAST_SUMMED for n in own.names])
             pull = SUMS_ROWS * COIN
+    ridge = RIDGE
+    if tailored and not wary:
+        usual = np.array([TAILORED_SHARES.get(name, 0.0) for name in own.names])
+        ridge = TAILORED_RIDGE
     alone, advised = (
-        _weights(q, allowed, usual, pull if wary else RIDGE * q.diagonal().min(), least)
+        _weights(q, allowed, usual, pull if wary else ridge * q.diagonal().min(), least)
         for q in (g, borrowed)
     )
     return alone if is_far_worse(*(float(a @ g @ a) for a in (advised, alone))) else advised

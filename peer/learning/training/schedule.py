@@ -6,6 +6,7 @@ numbers from here, so that the results agree.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
@@ -45,15 +46,28 @@ def with_eps(plan: Plan, calling: Calling | None) -> Plan:
 
 
 def learning_rate(plan: Plan, t: int) -> float:
-    """Return the learning rate of round t (1-based): lr * lr_decay^(t-1).
+    """Return the learning rate of round t (1-based): lr * lr_decay^(t-1), and the cosine.
 
     [choice] Later rounds of a rolling plan have the mean rate of the first T: any T rounds then
     learn as much as those did.
     """
     lr, decay = plan.training.lr, plan.training.lr_decay
+    if plan.training.cosine:
+        lr *= _cosine(plan, t)
     if plan.rolls and t > plan.rounds + plan.training.fine_tune and decay < 1:
         return lr * (1 - decay**plan.rounds) / (plan.rounds * (1 - decay))
     return lr * decay ** (t - 1)
+
+
+def _cosine(plan: Plan, t: int) -> float:
+    """Return the factor of a rate that falls along a cosine in each period (I. Loshchilov, F.
+    Hutter, "SGDR", 2017). [choice] The rounds of training.fine_tune have a tenth."""
+    periods = plan.periods
+    if t > periods.last:
+        return 0.1
+    length = periods.first if t <= periods.first else periods.every
+    left = periods.end_of(t) - t + 1
+    return (1 - math.cos(math.pi * left / (length + 1))) / 2
 
 
 def damping(plan: Plan, x: npt.NDArray[Any]) -> float:

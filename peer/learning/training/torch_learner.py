@@ -34,6 +34,7 @@ from peer.learning.modules.calling import Given, InParts, first_tensor
 from peer.learning.modules.flat import FlatModule, to_device
 from peer.learning.modules.frozen import FrozenTensors
 from peer.learning.modules.layer_groups import layer_groups
+from peer.learning.modules.statistics import learning_norms, measuring
 from peer.learning.modules.untouched import traceless, untouched
 from peer.learning.task_check import check_metric
 from peer.learning.training.budget import Budget
@@ -61,6 +62,7 @@ from peer.learning.training.schedule import (
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
 from peer.learning.training.streamed import Inputs, on_device
+from peer.learning.training.tailoring import Sizes, needs_prior, tailored
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.plan import Plan
@@ -100,7 +102,6 @@ class TorchLearner:
         self.was_double = any(own.dtype == torch.float64 for own in module.parameters())
         self._module = to_device(module, self._device)
         self._calling = data.calling
-        self._plan = with_eps(plan, data.calling)
         self._index = index
         self._ties = data.ties
         self._damping = damping_of(plan, data)
@@ -120,7 +121,8 @@ class TorchLearner:
         self._prior: torch.Tensor | None = None
         # A method's own prior acts inside our loss, and so only where that is what trains.
         has_own_loss = has_step or (calling.returns_loss and not plan.training.prior)
-        if plan.prior and not (has_own_loss or calling.is_tallied):
+        may_shift = not (has_own_loss or calling.is_tallied)
+        if may_shift and needs_prior(plan, data.train_y, data.classes):
             shift = log_prior(data.train_y, data.classes, weights)
             self._prior = torch.from_numpy(shift).to(self._device)
         self._train = self._tensors(data.train_x, data.train_y)
@@ -136,7 +138,10 @@ class TorchLearner:
             )
         self._test = self._tensors(data.test_x, data.test_y)
         self._fewest = fewest_in_batch(self._module)
-        check_batch(plan, self.samples, self._fewest)
+        trained = sum(own.numel() for own in self._module.parameters() if own.requires_grad)
+        self._sizes = Sizes(trained, self.samples, data.batch_size, has_step)
+        self._plan = self.plan_in_use(plan)
+        check_batch(self._plan, self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._bind(FrozenTensors(self._module, self._blank, self.caller))
@@ -225,10 +230,14 @@ class TorchLearner:
         """
         return self._fit(model, t, None)
 
+    def plan_in_use(self, plan: Plan) -> Plan:
+        """Return a plan with the training that it means for this module and these data."""
+        return tailored(with_eps(plan, self._calling), self._sizes)
+
     def following(self, plan: Plan) -> Self:
         """Return a learner of the same module and data that trains by another plan's schedule."""
         other = copy.copy(self)
-        other._plan = with_eps(plan, self._calling)
+        other._plan = self.plan_in_use(plan)
         other._began = None
         return other
 
@@ -329,11 +338,31 @@ class TorchLearner:
         return self._losses(models, held)
 
     def _losses(self, models: list[Vector], samples: npt.NDArray[np.int64]) -> list[float]:
-        chosen = torch.from_numpy(samples).to(self._device)
-        x, y = self._train[0], self._train[1][chosen]
-        x = x[chosen] if isinstance(x, torch.Tensor) else x.subset(chosen)
-        losses = [self._mean_loss(model, x, y) for model in models]
+        x, y = self._samples(samples)
+        losses = []
+        for model in models:
+            with measuring(self._norms(model) if self._plan.groups_by_gain else ()):
+                losses.append(self._mean_loss(model, x, y))
         return [loss if math.isfinite(loss) else math.inf for loss in losses]
+
+    def with_own_statistics(self, model: Vector, samples: npt.NDArray[np.int64]) -> Vector:
+        """Return `model` [e] with BatchNorm's statistics of some training samples [m], if that
+        lowers their loss. No label is fitted, so the same samples can judge."""
+        if not (norms := self._norms(model)):
+            return model
+        x, y = self._samples(samples)
+        with measuring(norms):
+            self._mean_loss(model, x, y)
+        own = self._flat.vector()
+        return own if self._mean_loss(own, x, y) < self._mean_loss(model, x, y) else model
+
+    def _norms(self, model: Vector) -> list[Any]:
+        return learning_norms(self._module, self.manifest, self._initial, model)
+
+    def _samples(self, samples: npt.NDArray[np.int64]) -> tuple[Inputs, torch.Tensor]:
+        chosen = torch.from_numpy(samples).to(self._device)
+        x, y = self._train
+        return x[chosen] if isinstance(x, torch.Tensor) else x.subset(chosen), y[chosen]
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set."""

@@ -92,6 +92,7 @@ class Experiment:
         self._sources = sources
         self._device = device
         changes = {"seed": self.seeds[0], **changes}
+        self._changes = changes
         self.planned = plan_sites(
             sources, roles, sources.texts.task, methods, changes, device=device
         )
@@ -141,6 +142,7 @@ class Experiment:
         data = read_sites(self._sources, plan, *how)
         is_first = seed == self.seeds[0]
         trial = Trial(plan, data.dataset(), self.compute, out, exports=is_first, sums=self._sums)
+        trial.changes = self._changes
         if isinstance(data, TableData):
             trial.dialects = [site.table.dialect for site in data.sites]
         if isinstance(data, TableData) or trial.dataset.base is not None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import copy
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -38,6 +38,7 @@ from simulations.experiments.sites import baselines, pooling
 from simulations.experiments.sites.baselines import BEST as BEST  # noqa: PLC0414
 from simulations.experiments.sites.baselines import Scored
 from simulations.experiments.sites.local_runs import LocalRun, run_site, write_run
+from simulations.experiments.sites.own_training import with_training
 from simulations.experiments.sites.planning import with_sums
 from simulations.experiments.sites.store import stored_in
 from simulations.experiments.sites.workers import MOST_WORKERS, Workers
@@ -72,13 +73,22 @@ class Trial:
     chosen: list[str] = field(default_factory=list)
     pooled: str = ""
     """The name in `scores` of the best model of all sites' rows; empty if there is none."""
+    changes: Mapping[str, Any] = field(default_factory=dict)
+    """The user's dotted keys of the plan."""
 
     def plan_of(self, method: str) -> Plan:
         """Return the plan of a method. `local` is the plain network, whatever the others blend; the
         baselines are trained once, not for every method's verdict."""
         plan = changed(self.plan, {"method": method, "final.verdict": False})
         plan = simulated(with_sums(plan, self.sums))
-        return plan_alone(plan) if method == ALONE and plan.blends else plan
+        if method != ALONE:
+            is_module = plan.tailored and method != self.plan.method and not self.dataset.features
+            return with_training(plan, self.dataset, self.changes) if is_module else plan
+        calling = self.dataset.calling
+        has_own_loss = calling is not None and (calling.has_step or calling.returns_loss)
+        if self.plan.tailors_blend and not (has_own_loss or self.compute.step):
+            plan = changed(plan, {"training.prior": self.plan.prior})
+        return plan_alone(plan) if plan.blends else plan
 
     def card(self, method: str) -> ModelCard:
         """Return the card of a method's models, after a trial step. Raises UserError."""
@@ -266,7 +276,7 @@ def _local_is_alone(trial: Trial) -> bool:
     has_own_encoding = bool(trial.dataset.features) and plan.task.kind != CUSTOM
     changes_network = plan.outer_momentum or plan.quantisation or plan.has_personal_model
     differs = has_own_encoding or changes_network or plan.has_noise or plan.rolls
-    return trial.plan.prior == plan.prior and not differs
+    return (trial.plan.tailors_blend or trial.plan.prior == plan.prior) and not differs
 
 
 def _method(

@@ -1,4 +1,7 @@
-"""How a user's module is trained: the loaders, and the sites' sizes and classes decide."""
+"""How each method trains a user's module.
+
+With a blend, it has the settings of a fleet. Without one, the sites' loaders and sizes decide.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +15,12 @@ from scipy.stats import contingency
 from peer.base.logs import warn_once
 from peer.base.names import printable
 from peer.data.dataset.dataset import Dataset
-from peer.plan import Plan
+from peer.plan import MatchingPlan, Plan, TrainingPlan
+from peer.plan.methods import TABLE_TRAINING
+from peer.plan.module_settings import BATCH, CAUTIOUS, STEPS, module_training, module_weighting
+from simulations.running.run import changed
 
-BATCH: Final = 32
-STEPS: Final = range(12, 101)
-"""[choice] Every site takes as many steps in a round as the median site needs for an epoch."""
+TRAINING: Final = TABLE_TRAINING | {"batch": BATCH}
 _UNEQUAL: Final = 4
 """[choice] A site is far larger than the others from so many times the median, if an epoch of it
 also takes so many rounds."""
@@ -29,10 +33,38 @@ def usual_steps(sizes: Mapping[str, int], batch: int = BATCH) -> int:
     return min(max(round(median(sizes.values()) / batch), STEPS[0]), STEPS[-1])
 
 
+def usual_k(sites: int) -> int:
+    """Return k: at most half of the others, so that there is something to choose."""
+    return min(MatchingPlan().k, max(1, (sites - 1) // 2))
+
+
+def with_training(plan: Plan, dataset: Dataset, changes: Mapping[str, Any]) -> Plan:
+    """Return the plan with the settings that its method has for a network on loaders or arrays.
+    The user's `changes` of dotted keys come last. Raises UserError."""
+    counts = np.bincount(np.asarray(dataset.train_group), minlength=plan.n)
+    sizes = {plan.name_of(index): int(counts[index]) for index in range(plan.n)}
+    keys: dict[str, Any] = {
+        "matching.k": MatchingPlan().k if plan.groups_by_gain else usual_k(plan.n),
+        "matching.weighting": "uniform",
+    }
+    if plan.tailors_blend:
+        training = module_training(changes)
+        keys["matching.weighting"] = module_weighting(changes, by_sums=plan.by_sums)
+    else:
+        training = TRAINING | CAUTIOUS
+        if "training.epochs" not in changes:
+            keys["training.steps"] = usual_steps(sizes)
+        if dataset.calling is not None:
+            keys |= training_keys(dataset, sizes, plan, changes)
+    plan = plan.model_copy(update={"training": TrainingPlan.model_validate(training)})
+    own = {key: changes[key] for key in changes if key.startswith(("training.", "matching."))}
+    return changed(changed(plan, keys), own)
+
+
 def training_keys(
     dataset: Dataset, sizes: Mapping[str, int], plan: Plan, changes: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the dotted keys for a user's module. The user's own `changes` come after them."""
+    """Return the dotted keys for a user's module under a plan that tailors nothing."""
     assert dataset.calling is not None
     # 1 is DataLoader's default, which says nothing of what its user wants.
     batch = dataset.batch_size if dataset.batch_size > 1 else BATCH
@@ -52,10 +84,8 @@ def training_keys(
         return keys | {"training.steps": steps}
     epochs = 1 if dataset.calling.has_step else round(STEPS[0] * batch / fmean(sizes.values()))
     keys |= {"training.steps": None, "training.epochs": max(1, epochs)}
-    is_decided = any(
-        key.startswith(("defence.", "privacy.", "matching.weighting")) for key in changes
-    )
-    if is_unequal and not (is_decided or plan.by_sums):
+    may_weigh = module_weighting(changes, by_sums=plan.by_sums) == "samples"
+    if is_unequal and may_weigh and "matching.weighting" not in changes:
         keys["matching.weighting"] = "samples"
         warn_once(
             f"{printable(largest)} has {sizes[largest]:,} training samples, and the median of the "

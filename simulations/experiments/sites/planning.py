@@ -25,21 +25,18 @@ from peer.errors import UserError
 from peer.learning.task_check import task_kind
 from peer.learning.training.tasks import task_for
 from peer.plan import Plan
-from peer.plan.catalog import OWN
-from peer.plan.methods import ALONE, TABLE_TRAINING, traits_of
+from peer.plan.catalog import CUSTOM, OWN
+from peer.plan.methods import ALONE, traits_of
+from peer.plan.module_settings import ROUNDS
 from peer.plan.plan import OPEN_PLACES
 from peer.plan.tables.data import Encoding, TablePlan
 from peer.wording import flag
-from simulations.experiments.sites.own_training import BATCH, training_keys, usual_steps
+from simulations.experiments.sites.own_training import TRAINING, usual_k, usual_steps, with_training
 from simulations.experiments.sites.samples import SampleData
 from simulations.running.run import SITES, changed
 
 REPORT, SCORES = "report.html", "scores.csv"
 
-ROUNDS = 30
-TRAINING = TABLE_TRAINING | {"batch": BATCH}
-SAMPLE_TRAINING = {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01}
-"""[choice] A user's network may be deep, so it gets smaller steps than that of a table."""
 MOST_CLASSES = 1000
 _EARLY = (
     "seed", "class_names", "table.", "model", "pretrained.", "lora.", "share", "epsilon", "adaptive"
@@ -150,8 +147,7 @@ def plan_sites(
         "n": len(peers),
         "final.groups": True,
         "partition.names": [site.name for site in peers],
-        # At most half of the others, so that there is something to choose.
-        "matching.k": min(plan.matching.k, max(1, (len(peers) - 1) // 2)),
+        "matching.k": usual_k(len(peers)),
     }
     if "training.epochs" not in changes:
         keys["training.steps"] = usual_steps(sizes)
@@ -159,11 +155,11 @@ def plan_sites(
         keys["central.clusters"] = 2
     if isinstance(data, SampleData):
         keys |= _sample_keys(data.dataset(), plan)
-        if data.dataset().calling is not None:
-            keys |= training_keys(data.dataset(), sizes, plan, changes)
     elif data.targets == "classes":
         keys |= _class_keys(data.sites, plan)
     plan = changed(changed(plan, keys), changes)
+    if isinstance(data, SampleData) and data.dataset().base is None:
+        plan = with_training(plan, data.dataset(), changes)
     return Planned(with_sums(plan, changes.get("final.sums")), task, reason)
 
 
@@ -194,9 +190,7 @@ def _fair_metric(counts: Array, classes: int) -> str | None:
 
 def _sample_keys(dataset: Dataset, plan: Plan) -> dict[str, Any]:
     """Return what differs for the samples of loaders or arrays."""
-    keys: dict[str, Any] = {}
-    if dataset.base is None:
-        keys |= {f"training.{key}": value for key, value in SAMPLE_TRAINING.items()}
+    keys: dict[str, Any] = {"tailored": plan.model == CUSTOM and dataset.base is None}
     if dataset.calling is not None and dataset.calling.label_kind == "loss":
         keys["task.metric"] = "loss"
     elif plan.task.kind == "classification" and not dataset.is_tallied:

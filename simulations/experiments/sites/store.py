@@ -10,6 +10,7 @@ from pathlib import Path
 import numpy as np
 import safetensors.numpy
 
+from peer.learning.blend.reuse import KEPT
 from peer.learning.learner import LocalState
 
 
@@ -19,7 +20,8 @@ def stored_in(folder: Path, name: str, make: Callable[[], LocalState]) -> LocalS
     path = folder / name
     with suppress(FileNotFoundError):
         content = path.read_bytes()
-        path.unlink()  # each result has two users, and forests are large
+        if KEPT not in name:
+            path.unlink()  # it has two users, and forests are large
         return safetensors.numpy.load(content)
     made = make()
     content = safetensors.numpy.save({key: np.asarray(made[key], order="C") for key in made})

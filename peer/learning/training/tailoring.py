@@ -1,0 +1,57 @@
+"""What a peer makes of the keys in `training.tailor`, by its own module, loader and samples."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from peer.data.dataset.dataset import Array
+from peer.plan import Plan
+from peer.plan.module_settings import STEPS
+
+FULL_RATE_UP_TO: Final = 10_000
+"""[choice] Beyond so many trained weights, the learning rate falls with the root of their number.
+AdamW moves each weight by about that rate, so the length of a step then stays the same."""
+_CHANCE: Final = 0.01
+"""[choice] The level of the test of whether a peer's classes are spread evenly."""
+
+
+class Sizes(NamedTuple):
+    """A peer's trained `weights` and training `samples`, its loader's `batch`, and whether it
+    `has_step` of the user's."""
+
+    weights: int
+    samples: int
+    batch: int
+    has_step: bool
+
+
+def tailored(plan: Plan, sizes: Sizes) -> Plan:
+    """Return the plan by which a peer trains. It has nothing left to tailor."""
+    training = plan.training
+    if not training.tailor:
+        return plan
+    update: dict[str, Any] = {"tailor": (), "batch": training.batch}
+    # 1 is DataLoader's default, which says nothing of what its user wants.
+    if "batch" in training.tailor and sizes.batch > 1:
+        update["batch"] = sizes.batch
+    if "lr" in training.tailor and sizes.weights > FULL_RATE_UP_TO:
+        update["lr"] = training.lr * math.sqrt(FULL_RATE_UP_TO / sizes.weights)
+    if "steps" in training.tailor and training.steps is not None:
+        epoch = round(sizes.samples / update["batch"])
+        update["steps"] = max(training.steps, min(epoch, STEPS[-1]))
+        if sizes.has_step:  # it gets what its loader would give it
+            update |= {"steps": None, "epochs": 1}
+    return plan.model_copy(update={"training": training.model_copy(update=update)})
+
+
+def needs_prior(plan: Plan, labels: Array, classes: int) -> bool:
+    """Tell whether a peer with these training labels [m] has the plan's prior."""
+    if not plan.prior or "prior" not in plan.training.tailor:
+        return plan.prior
+    from scipy.special import chdtrc
+
+    counts = np.bincount(labels, minlength=classes)
+    return bool(chdtrc(classes - 1, classes * counts.var() / counts.mean()) < _CHANCE)

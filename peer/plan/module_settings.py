@@ -1,0 +1,44 @@
+"""The settings of new plans for a user's module, for a trial and for a fleet alike.
+
+They depend on neither the module nor the data, which a bootstrap node never sees. Each peer fits
+the keys of `training.tailor` to its own; see `peer.learning.training.tailoring`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+ROUNDS: Final = 30
+BATCH: Final = 32
+STEPS: Final = range(12, 101)
+"""[choice] A round is an epoch, within these numbers of steps."""
+CAUTIOUS: Final = {"lr": 0.003, "lr_decay": 0.97, "weight_decay": 0.01}
+"""[choice] The training of a network of unknown size, which the methods without a blend have."""
+_TAILORED: Final = {"lr": 0.01, "lr_decay": 1.0, "weight_decay": 0.2}
+"""[choice] For AdamW only: under SGD, so much weight decay would stop the learning."""
+
+
+def module_training(given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the [training] of a method with a blend. What the user has `given`, by dotted keys,
+    will replace these values, and no peer is to change it."""
+    named = {key.removeprefix("training.") for key, value in given.items() if value is not None}
+    training: dict[str, Any] = {"optimiser": "adamw", "steps": STEPS[0], "batch": BATCH}
+    if "epochs" in named:
+        named.add("steps")
+        del training["steps"]
+    if given.get("training.optimiser") == "sgd":
+        named |= {"lr", "lr_decay"}
+        training |= CAUTIOUS
+    else:
+        training |= _TAILORED
+    training["cosine"] = "lr_decay" not in named
+    training["tailor"] = [key for key in ("lr", "steps", "batch", "prior") if key not in named]
+    return training
+
+
+def module_weighting(given: Mapping[str, Any], *, by_sums: bool) -> str:
+    """Return matching.weighting. A defence counts all models equally, and in a weighted sum a large
+    site's network would hardly be hidden."""
+    is_protected = by_sums or any(key.startswith(("defence.", "privacy.")) for key in given)
+    return "uniform" if is_protected else "samples"
