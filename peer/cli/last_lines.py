@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from peer.base.logs import LogFormat
 from peer.metrics import verdict_text
 from peer.metrics.headline import headline_of
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import PeerVerdict, partners_in, verdict_in, with_partners
 from peer.plan import Plan
@@ -46,6 +47,8 @@ class Renewals(Throttle):
     def _log(self, plan: Plan, t: int, told: PeerVerdict) -> None:
         facts = _facts(plan, told) | {"t": t} if self._form == "json" else {}
         log.info("round %d, verdict of %s", t, verdict_text.gain_line(plan, told), extra=facts)
+        for line in remedy_lines(plan, [told]):
+            log.info(line)
 
 
 def _facts(plan: Plan, told: PeerVerdict) -> dict[str, object]:
@@ -63,7 +66,9 @@ def tell_verdicts(results: Sequence[Result], form: LogFormat) -> None:
     for result, verdict in sorted(judged, key=lambda pair: pair[0].index):
         last = final_rows(read_topology(result.state))
         partners = partners_in(plan, last[0]) if last else tuple(sorted(result.bag))
-        verdicts.append(PeerVerdict(result.index, with_partners(verdict, partners), partners))
+        shares_body = plan.groups_by_gain and last and last[0].neighbours
+        marked = verdict if shares_body else with_partners(verdict, partners)
+        verdicts.append(PeerVerdict(result.index, marked, partners))
     lines = verdict_text.lines(plan, verdicts)
     rows = final_rows(read_metrics(judged[0][0].state)) if plan.by_sums else []
     if len(verdicts) == 1 and rows and rows[0].overall is not None:

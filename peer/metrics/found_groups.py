@@ -74,3 +74,8 @@ def has_planted_groups(plan: Plan) -> bool:
     matcher keeps the partner that chance gave it, because averaging makes their models similar.
     """
     return plan.knows_clusters and plan.partition.clusters > 1
+
+
+def partners_may_be_chance(plan: Plan) -> bool:
+    """Tell whether nothing vouches for the bags: neither true clusters nor a test of their gain."""
+    return not (has_planted_groups(plan) or plan.groups_by_gain)

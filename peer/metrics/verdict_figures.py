@@ -60,7 +60,9 @@ def with_partners(verdict: Verdict, partners: tuple[int, ...] | None) -> Verdict
 def partners_in(plan: Plan, choice: TopologyRow) -> tuple[int, ...]:
     """Return whom a peer learned with, by its last row of topology."""
     # With a coordinator an empty bag says that nobody shares the peer's model.
-    named = choice.bag if plan.traits.is_central else choice.bag or choice.neighbours
+    # Where bags go by gain, it says that the peer is in no group.
+    is_bag_all = plan.traits.is_central or plan.groups_by_gain
+    named = choice.bag if is_bag_all else choice.bag or choice.neighbours
     return tuple(sorted({j for j in named if 0 <= j < plan.places and j != choice.index}))
 
 
@@ -70,7 +72,9 @@ def verdict_in(plan: Plan, row: MetricRow, choice: TopologyRow | None) -> PeerVe
         return None
     unnamed = choice is None or (row.bag_size and not choice.bag)
     partners = None if choice is None or unnamed else partners_in(plan, choice)
-    return PeerVerdict(row.index, with_partners(row.verdict, partners), partners, row.bag_size)
+    shares_body = plan.groups_by_gain and choice is not None and choice.neighbours
+    verdict = row.verdict if shares_body else with_partners(row.verdict, partners)
+    return PeerVerdict(row.index, verdict, partners, row.bag_size)
 
 
 def counted_errors(verdict: Verdict) -> Errors | None:

@@ -14,6 +14,7 @@ from peer.metrics import difference_text
 from peer.metrics.difference import Overall, of_site
 from peer.metrics.formatting import peer_names, peer_title, site_name
 from peer.metrics.headline import Headline, headline_named, headline_of
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict import MOST_NEEDED, Outcome, Verdict
 from peer.metrics.verdict_figures import PeerVerdict, count_verdicts
 from peer.plan import Plan
@@ -141,18 +142,20 @@ def details(plan: Plan, told: PeerVerdict) -> list[tuple[str, str]]:
 
 def lines(plan: Plan, verdicts: Sequence[PeerVerdict]) -> list[str]:
     """Return a terminal's lines: all of a single verdict; of several, the federation's, one each,
-    and their counts."""
+    and their counts. Any remedy comes last."""
     if len(verdicts) == 1:
         (_, outcome), *rest = details(plan, verdicts[0])
         width = max(len(name) for name, _ in rest)
         first = f"Verdict of {peer_title(plan, verdicts[0].index)}: {outcome}"
-        return [first, *(f"  {name:<{width}}  {text}" for name, text in rest)]
+        aligned = [f"  {name:<{width}}  {text}" for name, text in rest]
+        return [first, *aligned, *remedy_lines(plan, verdicts)]
     if not verdicts:
         return []
     counts = count_verdicts(told.verdict for told in verdicts)["verdicts"]
     headline = headline_of(plan).for_class(verdicts[0].verdict.positive)
     *federation, total = summary_lines(headline, counts)
-    return [*federation, *(line(plan, told) for told in verdicts), total]
+    each = [line(plan, told) for told in verdicts]
+    return [*federation, *each, total, *remedy_lines(plan, verdicts)]
 
 
 def line(plan: Plan, told: PeerVerdict) -> str:
@@ -308,6 +311,8 @@ def _partners(plan: Plan, told: PeerVerdict) -> str:
         return (
             f"{count:,} peer{'s' * (count > 1)}" if count > 0 else "peers that are not known here"
         )
+    if plan.groups_by_gain and not (told.partners or verdict.isolated):
+        return "others, but only the body of the network"
     return peer_names(plan, told.partners, NAMED) or "nobody"
 
 

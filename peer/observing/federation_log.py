@@ -10,6 +10,7 @@ from statistics import fmean
 from typing import Any, NamedTuple
 
 from peer.base.condition import Cause
+from peer.metrics.bag_groups import BagGroups, LastBag, groups_of_bags, shows_bag_groups
 from peer.metrics.difference import Overall
 from peer.metrics.formatting import peer_names
 from peer.metrics.found_groups import FoundGroups
@@ -206,8 +207,10 @@ class FederationLog:
         self._see_overall(report.verdict_round, report.overall)
         if report.verdict is not None and report.verdict_round > seen.verdict_round:
             partners = tuple(j for j in report.partners if j < self.plan.places)
-            told = PeerVerdict(index, with_partners(report.verdict, partners), partners)
-            self._see_verdict(report.verdict_round, told)
+            verdict = report.verdict
+            if not self.plan.groups_by_gain:  # there, only the device knows if it is isolated
+                verdict = with_partners(verdict, partners)
+            self._see_verdict(report.verdict_round, PeerVerdict(index, verdict, partners))
 
     def see_condition(
         self, index: int, condition: ToldCondition | None, texts: Mapping[str, str] | None = None
@@ -271,6 +274,20 @@ class FederationLog:
         if positive := next((told.verdict.positive for told in self.verdicts()), None):
             classes[1] = positive
         return FoundGroups(newest.grouping, places, newest.differing or (), classes)
+
+    def bag_groups(self) -> BagGroups | None:
+        """Return which members learn together, where sums do not tell; None if it is not known."""
+        if not shows_bag_groups(self.plan) or self.groups() is not None:
+            return None
+        bags = []
+        for index in self.members:
+            seen = self.sighting(index)
+            # The bag of a verdict is the one that the bootstrap node stores.
+            if seen.verdict is not None and seen.verdict.partners is not None:
+                bags.append(LastBag(index, seen.verdict_round, seen.verdict.partners))
+            elif (partners := self.partners_of(index)) is not None:
+                bags.append(LastBag(index, seen.round, partners))
+        return groups_of_bags(self.plan, bags)
 
     def _see_overall(self, t: int, overall: Overall | None) -> None:
         if overall is None:
@@ -422,6 +439,7 @@ class FederationLog:
                 for fit, peers in self.fits().items()
             ],
             **({"grouping": groups.to_json()} if (groups := self.groups()) else {}),
+            **({"learn_together": formed.to_json()} if (formed := self.bag_groups()) else {}),
             "n": plan.n or len(members),
             "rounds": plan.rounds if plan.until == "open" else plan.last,
             "open_rounds": plan.until == "open",

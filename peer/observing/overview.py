@@ -18,7 +18,7 @@ from peer.metrics.formatting import (
     round_of,
     site_name,
 )
-from peer.metrics.found_groups import has_planted_groups
+from peer.metrics.found_groups import partners_may_be_chance
 from peer.metrics.headline import positive_of, row_cells
 from peer.observing.federation_log import Event, FederationLog
 from peer.observing.findings import PAUSED
@@ -215,7 +215,10 @@ def former_lines(log: FederationLog) -> list[str]:
 
 
 def group_lines(log: FederationLog) -> list[str]:
-    """Return the groups of the newest fit. A device's own record also says whom it is like."""
+    """Return the groups of the bags, or of the newest fit. Of a fit, a device's own record also
+    says whom it is like."""
+    if (formed := log.bag_groups()) is not None:
+        return formed.lines(log.plan)
     if (found := log.groups()) is None:
         return []
     if not log.partial or len(log.peers) != 1:
@@ -227,7 +230,7 @@ def group_lines(log: FederationLog) -> list[str]:
 def chance_lines(log: FederationLog) -> list[str]:
     """Return the caution that must stand beside partners, if any peer has chosen among others."""
     plan = log.plan
-    if plan.by_sums or has_planted_groups(plan):
+    if plan.by_sums or not partners_may_be_chance(plan):
         return []
     everybody = (plan.n or len(plan.devices) or plan.places) if log.partial else len(log.members)
     counts = (len(log.partners_of(index) or ()) for index in log.members)
@@ -238,7 +241,8 @@ def partner_lines(log: FederationLog) -> list[str]:
     """Return who learns with whom. Peers that all learn with each other share a line."""
     if log.plan.epsilon:  # the rounds have no partners then
         return [f"The plan allows one fit from sums, with epsilon {log.plan.epsilon:g}"]
-    if _rests(log):
+    # Single bags are noisy, and would seem to contradict the groups that are made of them.
+    if _rests(log) or (log.plan.groups_by_gain and log.bag_groups()):
         return []
     groups: dict[frozenset[int], list[int]] = {}
 
@@ -258,6 +262,8 @@ def partner_lines(log: FederationLog) -> list[str]:
     without_partners = (
         "from the others by the common models, not by their networks" if log.fits() else "alone"
     )
+    if plan.groups_by_gain and not log.fits():
+        without_partners = "in no group"
     together = "average their networks" if found and found.grouping.groups else "learn together"
     for circle, members in groups.items():
         if len(members) == len(circle) > 1:

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
+from random import Random
 from typing import Any, TypeVar
 
 import zmq.asyncio
@@ -447,7 +448,10 @@ class Peer:
             recorder.rename(names)
         plan = recorder.plan
         if recorder.last and (found := verdict_in(plan, *recorder.last)) is not None:
-            partners = (found.partners or ())[:MAX_UPDATES]
+            partners = found.partners or ()
+            if len(partners) > MAX_UPDATES:
+                # If all named the first ones, nobody would seem to keep the last ones.
+                partners = tuple(sorted(Random(row.index).sample(partners, MAX_UPDATES)))
             if not plan.hides_scores:
                 told = Conclusion(round=row.t, verdict=found.verdict, partners=partners)
                 self._conclusions.add(told)

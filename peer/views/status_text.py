@@ -15,6 +15,7 @@ from peer.base.names import printable
 from peer.metrics import group_text, verdict_text
 from peer.metrics.formatting import columns_of, human_bytes, rounds_of, site_name
 from peer.metrics.headline import headline_named, headline_of
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict import ONE_CLASS
 from peer.metrics.verdict_figures import PeerVerdict, count_verdicts
 from peer.observing import overview
@@ -116,6 +117,7 @@ def _gain(log: FederationLog) -> list[RenderableType]:
     titles, rounds = overview.titles(log), {}
     if log.plan.until is not None:
         rounds = {told.index: log.sighting(told.index).verdict_round for told in verdicts}
+    overall += remedy_lines(log.plan, verdicts)
     return [Text(), *map(Text, overall), *verdict_parts(log.plan, verdicts, titles, rounds)]
 
 

@@ -6,10 +6,12 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from peer.metrics.bag_groups import BagGroups, LastBag, groups_of_bags
 from peer.metrics.found_groups import FoundGroups
+from peer.metrics.verdict_figures import partners_in
 from peer.observing.run_groups import groups_of_run
 from peer.plan import Plan
-from peer.storage.run_directory import HEALTH, read_plan
+from peer.storage.run_directory import HEALTH, final_rows, read_metrics, read_plan, read_topology
 from peer.views.web import groups
 
 
@@ -31,8 +33,27 @@ def groups_among(runs: Iterable[Path]) -> FoundGroups | None:
     return observer.log.groups()
 
 
-def groups_section(plan: Plan, found: FoundGroups | None) -> str:
+def bag_groups_of(run: Path) -> BagGroups | None:
+    """Return which sites of a run directory learn together. As in status, a site's bag is that of
+    its newest verdict, or else its last."""
+    plan = read_plan(run)
+    rows = read_metrics(run)
+    last = {row.index: row for row in final_rows(rows)}
+    last |= {row.index: row for row in final_rows(row for row in rows if row.verdict)}
+    choices = {(choice.index, choice.t): choice for choice in read_topology(run)}
+    bags = []
+    for index, row in last.items():
+        choice = choices.get((index, row.t))
+        # Large central runs only count the members of a bag.
+        if choice is not None and (choice.bag or not row.bag_size):
+            bags.append(LastBag(index, row.t, partners_in(plan, choice)))
+    return groups_of_bags(plan, bags)
+
+
+def groups_section(plan: Plan, found: FoundGroups | BagGroups | None) -> str:
     """Return the HTML about the groups; nothing where the peers are no sites and seek none."""
+    if isinstance(found, BagGroups):
+        return groups.STYLE + groups.bag_section(plan, found)
     if found is None and not plan.finds_groups and plan.partition.kind != "sites":
         return ""
     return groups.STYLE + groups.section(plan, found)

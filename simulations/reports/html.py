@@ -70,6 +70,8 @@ class Page:
     """Sentences under the verdicts."""
     groups: str = ""
     """The HTML of `groups_section`."""
+    has_bag_groups: bool = False
+    """Whether these groups come from bags, and not from sums."""
     groups_answer: str = ""
     """What the top of the page says of them: many sites' verdicts push that section far down."""
     by_size: str = ""

@@ -16,9 +16,11 @@ from typing import Any
 from peer.base.files.atomic import write_atomically
 from peer.errors import UserError
 from peer.metrics import group_text
+from peer.metrics.bag_groups import shows_bag_groups
 from peer.metrics.formatting import human_bytes, ratio
 from peer.metrics.found_groups import has_planted_groups
 from peer.metrics.headline import Headline, headline_in, headline_of, scores_in
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
 from peer.observing.run_groups import summary_entry
 from peer.plan import Plan
@@ -42,7 +44,7 @@ from simulations.reports.devices import as_run, is_open, notes_of
 from simulations.reports.figures.bags import animate_bags
 from simulations.reports.figures.style import describe_partition, save
 from simulations.reports.gallery import Drawn, pictures_of_collection, pictures_of_run, shown
-from simulations.reports.groups import groups_among, groups_section
+from simulations.reports.groups import bag_groups_of, groups_among, groups_section
 from simulations.reports.html import PLOTS, SITES_PAGE, Page, Picture, write_page
 from simulations.reports.latex import Sheet, latex, run_sheet, study_sheet
 from simulations.reports.partners import has_partners, partner_table
@@ -128,14 +130,18 @@ def _report_run(run: Path, animate: bool) -> list[Path]:
         names = ", ".join(map(str, attackers))
         notes.append(f"Peers {names} attack ({summary.get('attack', '')}); figures are of others.")
     found = groups_among([run])
+    formed = bag_groups_of(run) if found is None and shows_bag_groups(stated) else None
+    verdicts = verdict_table(stated, rows, topology)
     page = Page(
         title=f"{plan.name}: {plan.method}",
         lead=_lead(plan),
         notes=notes,
         facts=_facts(stated, summary),
-        verdicts=verdict_table(stated, rows, topology),
+        verdicts=verdicts,
+        advice=remedy_lines(stated, verdicts.verdicts) if verdicts else (),
         sheet=sheet,
-        groups=groups_section(plan, found),
+        groups=groups_section(plan, formed or found),
+        has_bag_groups=formed is not None,
         pictures=_without_chance([stated], pictures),
         partners=[partner_table(run, plan.method, found)] if has_partners(plan) else [],
         files=[(name, (run / name).read_text("utf-8")) for name in (PLAN, SCENARIO, SUMMARY)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from peer.metrics import group_text, verdict_text
-from peer.metrics.found_groups import has_planted_groups
+from peer.metrics.found_groups import partners_may_be_chance
 from peer.metrics.rows import MetricRow, TopologyRow
 from peer.metrics.verdict_figures import PeerVerdict, verdict_in
 from peer.plan import Plan
@@ -61,7 +61,7 @@ def verdict_table(
         caption.append("Each peer has its newest verdict here.")
     if "partners" in headings:
         caption.append("The partners are those of the verdict's round.")
-        caption += [] if has_planted_groups(plan) else [group_text.MAY_BE_CHANCE]
+        caption += [group_text.MAY_BE_CHANCE] if partners_may_be_chance(plan) else []
     return VerdictTable(
         verdicts,
         verdict_text.overall_lines(verdicts),

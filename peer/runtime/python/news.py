@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from peer.base.progress import LINE_EVERY
 from peer.metrics.headline import headline_of
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import verdict_in
 from peer.metrics.verdict_text import gain_line
@@ -27,6 +28,8 @@ def device_news() -> Iterator[Callable[[Plan, MetricRow], None]]:
         nonlocal due
         if (told := verdict_in(plan, row, None)) is not None:
             log.info("round %d, %s", row.t, gain_line(plan, told))
+            for line in remedy_lines(plan, [told]):
+                log.info(line)
         elif time.monotonic() >= due:
             due = time.monotonic() + LINE_EVERY
             headline = headline_of(plan)

@@ -11,6 +11,7 @@ from html import escape
 
 from peer.base.names import printable
 from peer.metrics import group_text
+from peer.metrics.bag_groups import BagGroups
 from peer.metrics.formatting import CLUSTER_COLOURS, site_name
 from peer.metrics.found_groups import FoundGroups
 from peer.metrics.groups import ColumnEffects, Place
@@ -66,6 +67,11 @@ def section(plan: Plan, found: FoundGroups | None, site: int | None = None) -> s
         content += f'<div class="cards">{cards}</div><small>{_ERRORS}</small>'
         content += _paragraphs(group_text.column_lines(found)) + _effects(found)
     return f'<div class="kin">{content}</div>'
+
+
+def bag_section(plan: Plan, formed: BagGroups) -> str:
+    """Return which sites learn together, with all their names. The page must have `STYLE`."""
+    return f'<div class="kin">{_paragraphs(formed.lines(plan, plan.places))}</div>'
 
 
 def _paragraphs(lines: Iterable[str]) -> str:

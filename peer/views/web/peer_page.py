@@ -8,6 +8,7 @@ from nicegui import ui
 
 from peer.metrics import verdict_text
 from peer.metrics.formatting import round_of, site_name
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.rows import MetricRow
 from peer.metrics.verdict_figures import PeerVerdict
 from peer.observing import overview
@@ -63,7 +64,9 @@ class PeerPage:
             facts.append(f"cluster {cluster}")
         self._facts.text = ", ".join(facts)
         self._verdict.draw()
-        self._caution.show(overview.chance_lines(log))
+        told = log.verdict_of(index)
+        remedy = remedy_lines(log.plan, [told]) if told else []
+        self._caution.show([*remedy, *overview.chance_lines(log)])
         self._groups.draw()
         curves = charts.peer_options(log, index)
         self._curves.visible = bool(curves["series"][0]["data"])

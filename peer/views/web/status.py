@@ -6,6 +6,7 @@ from nicegui import ui
 
 from peer.metrics import verdict_text
 from peer.metrics.formatting import columns_of
+from peer.metrics.remedy import remedy_lines
 from peer.observing import overview
 from peer.observing.federation_log import FederationLog
 from peer.observing.fit_text import fit_lines
@@ -87,7 +88,7 @@ def _numbers(log: FederationLog, index: int) -> dict[str, float | None]:
 
 
 class Groups:
-    """Which sites are alike, where the plan asks that; on a `site`'s page, whom it is like."""
+    """Which sites are alike, or learn together; on a `site`'s page, whom it is like."""
 
     def __init__(self, log: FederationLog, site: int | None = None) -> None:
         self._log = log
@@ -95,11 +96,17 @@ class Groups:
         with ui.element("div").classes("w-full min-w-0 col-span-full") as self._box:
             heading("Which sites are alike?")
             self._drawing = ui.html(sanitize=False)  # `groups` escapes all text
+        with ui.element("div").classes("w-full min-w-0 col-span-full") as self._bag_box:
+            heading("Which sites learn together?")
+            self._bag_drawing = ui.html(sanitize=False)
 
     def draw(self) -> None:
         """Show what the log has now."""
         log = self._log
-        self._box.visible = log.plan.finds_groups
+        formed = log.bag_groups()
+        self._bag_box.visible = formed is not None
+        self._bag_drawing.content = groups.bag_section(log.plan, formed) if formed else ""
+        self._box.visible = log.plan.finds_groups and formed is None
         self._drawing.content = groups.section(log.plan, log.groups(), self._site)
 
 
@@ -119,7 +126,9 @@ class Verdicts:
         """Show what the log has now."""
         log = self._log
         overall = overview.gain_lines(log)
-        self._overall.show([f"{line}." for line in overall])
+        self._overall.show(
+            [f"{line}." for line in overall] + remedy_lines(log.plan, log.verdicts())
+        )
         self._box.visible = bool(overall)
         self._drawing.content = intervals.comparison(
             log.plan, log.verdicts(), overall=log.overall, link=self._link

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from peer.metrics.bag_groups import forms_groups, shows_bag_groups
+from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict_figures import count_verdicts
 from peer.plan.methods import AUTO
 from peer.wording import either, flag
-from simulations.experiments.sites.alike import groups_by_networks, groups_sentence
 from simulations.experiments.sites.results import Results, verdicts_of
-from simulations.reports.groups import groups_among, named_groups
+from simulations.reports.groups import bag_groups_of, groups_among, named_groups
 
 
 class Findings:
@@ -21,6 +22,7 @@ class Findings:
         figures: the same for programs, as verdicts.json has them.
         best: the recommended method, if any has won.
         groups: the answer of the test for groups, which all methods with sums share.
+        bag_groups: without that test, the groups of `auto`, or of the first method that forms any.
     """
 
     def __init__(self, results: Results) -> None:
@@ -33,20 +35,22 @@ class Findings:
         self.figures = {method: self._figures_of(method) for method in self.tables}
         self.best = recommended({method: own["verdicts"] for method, own in self.figures.items()})
         self.groups = groups_among(map(results.first.folder, results.methods))
-        self._by_networks = None
-        if self.groups is None and self.tables and not results.first.pooled:
-            self._by_networks = groups_by_networks(results.first)
+        trial = results.first
+        goes_by_bags = self.groups is None and (shows_bag_groups(self.plan) or not trial.pooled)
+        forming = [method for method in results.methods if forms_groups(trial.plan_of(method))]
+        self._nobody_looked = goes_by_bags and not forming
+        self.bag_groups = None
+        if goes_by_bags and forming:
+            self.bag_groups = bag_groups_of(trial.folder(AUTO if AUTO in forming else forming[0]))
 
     @property
     def named_groups(self) -> dict[str, Any]:
         """The groups by the names of their sites, as groups.json has them."""
         found = named_groups(self.plan, self.groups)
-        return found | {"groups": self._by_networks or found["groups"]}
-
-    @property
-    def groups_lines(self) -> list[str]:
-        """What the sites' networks tell of groups, where the data have no columns."""
-        return [groups_sentence(self._by_networks)] if self._by_networks else []
+        if self.bag_groups is None:
+            return found
+        names = [[*map(self.plan.name_of, group)] for group in self.bag_groups.groups]
+        return found | self.bag_groups.to_json() | {"groups": names}
 
     def _figures_of(self, method: str) -> dict[str, Any]:
         verdicts = self.tables[method].verdicts
@@ -58,7 +62,17 @@ class Findings:
 
     @property
     def advice(self) -> list[str]:
-        """Sentences that say which method to take to devices."""
+        """Sentences that say which method to take to devices, and what else to try."""
+        advice = self._recommendation()
+        for method, table in self.tables.items():
+            plan = self.results.first.plan_of(method)
+            advice += remedy_lines(plan, table.verdicts, is_trial=True)
+        if self._nobody_looked:
+            other = "" if self.plan.by_sums else " " + flag("methods", AUTO) + " does."
+            advice.append("None of these methods looks for groups." + other)
+        return advice
+
+    def _recommendation(self) -> list[str]:
         if not self.tables:
             return []
         best = self.best

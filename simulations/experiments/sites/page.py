@@ -109,7 +109,9 @@ def write_report(
         "inputs": math.prod(data.shape), "rounds": plan.rounds, "seeds": len(results.chosen),
     }  # fmt: skip
     doubted = doubts(notes)
-    can_have_groups = groups is not None or not _has_bare_inputs(data)
+    formed = findings.bag_groups
+    can_have_groups = formed or groups or not _has_bare_inputs(data)
+    answer = group_text.headline(planned.plan, groups) if groups else ""
     page = Page(
         title=_title(plan, data),
         lead=reword(introduction(planned, trial)[0]),
@@ -123,9 +125,10 @@ def write_report(
             if has_partners(trial.plan_of(name))
         ],
         verdicts=verdicts,
-        advice=[above, *map(reword, findings.advice), *findings.groups_lines],
-        groups=groups_section(planned.plan, groups) if can_have_groups else "",
-        groups_answer=group_text.headline(planned.plan, groups) if groups else "",
+        advice=[above, *map(reword, findings.advice)],
+        groups=groups_section(planned.plan, formed or groups) if can_have_groups else "",
+        has_bag_groups=formed is not None,
+        groups_answer=formed.answer if formed else answer,
         by_size=scores_by_size(plan, results.headline, results.sizes[0], scores),
         by_size_caption=size_caption(results.headline, results.sizes[0], scores),
         data_notes=[note for note in notes if not any(note in doubt for doubt in doubted)],

@@ -33,8 +33,8 @@ def print_findings(
     if findings.groups is not None:
         lines = group_text.lines(findings.plan, findings.groups, _PRINTED_MEMBERS)
         console.out("", *lines, sep="\n")
-    for line in findings.groups_lines:
-        console.out(f"\n{line}")
+    if findings.bag_groups is not None:
+        console.out("", *findings.bag_groups.lines(findings.plan, _PRINTED_SITES), sep="\n")
     if findings.advice:
         console.out("", *map(reword, findings.advice), sep="\n")
     for doubt in doubts(notes):

@@ -44,14 +44,16 @@ def test_a_peer_ends_with_its_verdict_on_a_terminal(
     tell_verdicts([result(tmp_path, 1)], "text")
     said = capsys.readouterr().out
     assert said.startswith("Verdict of peer 1 (<b>R&D</b> {a}): loss\n")
-    assert said.endswith("learned with         北京 [2J\n")
+    *_, partners, remedy = said.splitlines()
+    assert partners == "  learned with         北京 [2J"
+    assert "final.blend = true" in remedy
 
 
 def test_replicas_log_a_line_each(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     results = [result(tmp_path, 1), result(tmp_path, 0)]
     tell_verdicts(results, "text")
-    assert [line[:7] for line in caplog.messages] == ["peer 0 ", "peer 1 ", "Verdict"]
+    assert [line[:7] for line in caplog.messages] == ["peer 0 ", "peer 1 ", "Verdict", "panm-gr"]
     caplog.clear()
     tell_verdicts(results, "json")
     first, second = (vars(record) for record in caplog.records)

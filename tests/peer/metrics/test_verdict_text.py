@@ -61,7 +61,8 @@ def test_a_smaller_error_is_better() -> None:
 
 
 def test_several_verdicts_have_a_line_each_and_one_of_counts() -> None:
-    told = lines(site_plan(), [PeerVerdict(i, own, ()) for i, own in enumerate(VERDICTS)])
+    *told, remedy = lines(site_plan(), [PeerVerdict(i, own, ()) for i, own in enumerate(VERDICTS)])
+    assert "worse than training alone at 1 of 5 sites" in remedy
     assert "loss; RMSE 29,000 with the federation, 27,000 (trees) alone: 2,000 worse" in told[1]
     assert [OWN_ONLY in line for line in told] == [False, False, True, False, False, True]
     assert told[5].startswith(

@@ -7,7 +7,10 @@ import pytest
 
 from bootstrap.in_process import coordinating
 from panmesh import PanmeshWarning, Plan, UserError, load_model, run, simulate_sites
+from peer.observing.directories import Directories
 from peer.runtime.python.hosted import hosted_for
+from simulations.reports.groups import bag_groups_of
+from simulations.reports.report import locate
 from tests.simulations.python.samples import NAMES, Net, arrays, houses, loaders, sites
 
 pytestmark = pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
@@ -24,6 +27,21 @@ def test_real_peers_learn_what_the_simulation_has(method):
     for result in results:
         expected = simulated.models[result.site].scores(x)
         assert np.array_equal(load_model(result.state).scores(x), expected)
+
+
+@pytest.mark.parametrize("method", ["auto", "panm-grad"])
+def test_real_peers_name_the_groups_of_the_simulation(tmp_path, method):
+    simulated = simulate_sites(
+        sites(), model=Net, methods=method, rounds=12, plan={"training.lr": 0.02}
+    )
+    assert simulated.groups == [NAMES[::2], NAMES[1::2]]
+    results = run(simulated.plan, data=sites(), model=Net, state=tmp_path / "states")
+    states = [result.state for result in results]
+    observer = Directories(states)
+    observer.look()
+    assert observer.log.summary()["learn_together"]["groups"] == [[0, 2], [1, 3]]
+    locate(states, tmp_path / "run")
+    assert bag_groups_of(tmp_path / "run") == observer.log.bag_groups()
 
 
 async def test_each_device_brings_its_own_loaders(tmp_path, caplog):

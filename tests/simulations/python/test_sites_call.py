@@ -1,5 +1,6 @@
 """`panmesh.simulate_sites` takes a program's objects, and answers in Python's terms."""
 
+import html
 import pickle
 import re
 import subprocess
@@ -18,7 +19,6 @@ from typer.testing import CliRunner
 from panmesh import PanmeshWarning, UserError, load_model, simulate_sites
 from simulations.cli.main import app
 from simulations.engine.children import environment
-from simulations.experiments.sites.alike import grouped
 from tests.simulations.python.samples import NAMES, Net, arrays, houses, loaders, sites
 
 pytestmark = pytest.mark.filterwarnings("ignore::peer.errors.PanmeshWarning")
@@ -84,6 +84,19 @@ def test_an_own_module_learns_with_the_sites_that_are_alike(learned):
         assert hits.mean() == pytest.approx(accuracy["fedavg", name])
     with pytest.raises(KeyError, match="there are north"):
         result.models["south"]
+
+
+def test_each_bare_method_that_loses_gets_the_remedy(learned):
+    result, _ = learned
+    for text in (repr(result), html.unescape(result.report)):
+        assert "fedavg did worse than training alone on average. With plan={'final.blend'" in text
+        assert "panm-grad did worse" not in text
+
+
+def test_with_fedavg_nobody_looks_for_groups():
+    result = quickly(sites(), model=Net)
+    assert result.groups == [NAMES]
+    assert "None of these methods looks for groups" in repr(result)
 
 
 def test_a_result_shows_itself_and_can_be_kept(learned, tmp_path):
@@ -221,16 +234,6 @@ def test_a_column_that_looks_like_a_flag_keeps_its_name():
     with pytest.raises(UserError, match=r"^omit: data has no column '--task X'") as caught:
         quickly(**TABLE, omit=["kind", "--task X"])
     assert (caught.value.option, caught.value.value) == ("omit", "--task X")
-
-
-def test_networks_of_unequal_quality_make_no_groups():
-    draw = np.random.default_rng(0)
-    false = 0
-    for _ in range(200):
-        quality = draw.uniform(0.05, 0.5, (4, 1))
-        errors = [draw.beta(quality, 1, (4, draw.integers(10, 200))) for _ in quality]
-        false += len(grouped(errors)) > 1
-    assert false <= 5
 
 
 SCRIPT = """

@@ -65,7 +65,8 @@ class SitesResult:
         predictions: a dict for each method, seed and test row.
         verdicts: each site's verdict against training alone, by name.
         verdict: that of the whole federation; None where it has none.
-        groups: lists of site names; one list if no groups were found or looked for.
+        groups: the names of the sites that learn together, by `auto` if it ran; one list if no
+            groups were found or looked for.
         report: the page as HTML, which `report.save(path)` writes.
         plan: the plan, for real devices.
 

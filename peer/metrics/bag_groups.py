@@ -1,0 +1,102 @@
+"""Which sites learn together, for data that have no groups from sums.
+
+Status, reports and `simulate_sites` all ask `groups_of_bags`. Names are users' text, so callers
+escape markup. Imports neither torch nor numpy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import lru_cache
+from statistics import median_low
+from typing import Any, NamedTuple
+
+from peer.metrics.bag_division import divide
+from peer.metrics.formatting import peer_names
+from peer.metrics.groups import MOST_SITES
+from peer.plan import Plan
+
+_LAG = 2
+"""[choice] The rounds by which a running device may be behind the others."""
+_BLIND = frozenset({"fedavg", "ditto", "dpsgd", "epidemic"})
+"""Beside the baselines, these methods choose partners without looking at them."""
+
+
+class LastBag(NamedTuple):
+    """The `members` of a `site`'s bag after round `t`."""
+
+    site: int
+    t: int
+    members: tuple[int, ...]
+
+
+@dataclass(frozen=True)
+class BagGroups:
+    """The `groups` of sites that a `method` has formed, `by_gain` if it has tested that they pay.
+    A site that stands by itself is a group of one."""
+
+    method: str
+    by_gain: bool
+    groups: tuple[tuple[int, ...], ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return `learn_together` of `status --json`. Sites are indices."""
+        return {"method": self.method, "by_gain": self.by_gain, "groups": [*map(list, self.groups)]}
+
+    @property
+    def answer(self) -> str:
+        """What was found, and how far it can be trusted."""
+        if len(self.groups) == 1 and self.by_gain:
+            return f"The {len(self.groups[0])} sites are one group: no division was found to pay."
+        if len(self.groups) == 1:
+            return f"{self.method} formed no clear groups. It does not test whether any would pay."
+        alone = sum(len(group) == 1 for group in self.groups)
+        count = len(self.groups) - alone
+        division = "1 group" if count == 1 else f"{count or 'no'} groups"
+        if alone:
+            division += ", with "
+            division += "1 site by itself" if alone == 1 else f"{alone} sites by themselves"
+        if self.by_gain:
+            return f"By the sites' own samples, it pays to form {division}."
+        return f"{self.method} formed {division}. It does not test whether that pays."
+
+    def lines(self, plan: Plan, most: int = MOST_SITES) -> list[str]:
+        """Return the `answer` and the groups, with at `most` so many names for each."""
+        said = [self.answer]
+        if len(self.groups) == 1:
+            return said
+        together = [group for group in self.groups if len(group) > 1]
+        for number, group in enumerate(together, start=1):
+            said.append(f"Group {number}: {peer_names(plan, group, most)}.")
+        if alone := [group[0] for group in self.groups if len(group) == 1]:
+            said.append(f"In no group: {peer_names(plan, alone, most)}.")
+        return said
+
+
+def forms_groups(plan: Plan) -> bool:
+    """Tell whether the plan's method matches or clusters the sites."""
+    return not (plan.by_sums or plan.traits.matcher == "baselines" or plan.method in _BLIND)
+
+
+def shows_bag_groups(plan: Plan) -> bool:
+    """Tell whether a run is of a user's module on other data than tables, whose test is by sums."""
+    return (plan.tailored or plan.model == "custom") and not plan.table.labels
+
+
+def groups_of_bags(plan: Plan, bags: Iterable[LastBag]) -> BagGroups | None:
+    """Return the groups; None if the method forms none, or until two sites have a usable model."""
+    settled = sorted(bag for bag in bags if bag.t >= plan.rounds)
+    if not settled or not forms_groups(plan):
+        return None
+    # Nobody keeps a device that has been away, and that says nothing of its data.
+    oldest = median_low(bag.t for bag in settled) - _LAG
+    groups = _divided(tuple(bag for bag in settled if bag.t >= oldest))
+    if sum(map(len, groups)) < 2:
+        return None
+    return BagGroups(plan.method, plan.groups_by_gain, groups)
+
+
+@lru_cache(maxsize=4)  # a page asks at every redraw
+def _divided(bags: tuple[LastBag, ...]) -> tuple[tuple[int, ...], ...]:
+    return tuple(map(tuple, divide({bag.site: bag.members for bag in bags})))
