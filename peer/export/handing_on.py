@@ -163,8 +163,8 @@ def _private(plan: Plan) -> str:
     return f"it is differentially private (epsilon {plan.budget:g}, delta {plan.privacy.delta:g})"
 
 
-def risk_of(learned: LearnedModel, state: Path) -> str:
-    """Return a sentence on what a site's whole model can reveal."""
+def risk_of(learned: LearnedModel, state: Path, *, only_network: bool = False) -> str:
+    """Return a sentence on what a site's whole model can reveal, or only its network."""
     state = _directory_of(learned, state)
     plan = Plan.load(state / PLAN) if (state / PLAN).is_file() else None
     shares = shares_of(learned.checkpoint.local)
@@ -173,7 +173,7 @@ def risk_of(learned: LearnedModel, state: Path) -> str:
         "leaves that were fitted to a few of its rows" * ("personal-trees" in shares),
         "this site's own categories and scales" * (learned.card.own is not None),
     ]
-    if any(parts):
+    if any(parts) and not only_network:
         held = "; ".join(filter(None, parts))
         return f"warning: this file can reveal training rows. It holds {held}.\nhint: {_COMMON}"
     if plan and plan.privacy.enabled and not (plan.blends or learned.is_made_alone):

@@ -38,12 +38,13 @@ from peer.export.columns import cell_columns, named_rows, warn_of_order
 from peer.export.intervals import LEVEL, bounds
 from peer.export.own_code import remember_code, with_code
 from peer.export.prediction import Given, model_inputs, read_cells, read_inputs, without_tensors
-from peer.export.printing import beside_network, described, digits_for, prediction_cells
+from peer.export.printing import described, digits_for, network_warning, prediction_cells
 from peer.export.programs import first_line
 from peer.export.python_terms import in_python_terms
 from peer.export.threshold import checked_threshold
-from peer.learning.blend.blend import own_encoding_in
+from peer.learning.blend.blend import SINGLE, own_encoding_in, single_in
 from peer.learning.blend.finishing import Finishing
+from peer.learning.blend.network_cost import NetworkCost
 from peer.learning.learner import (
     Learner,
     LocalState,
@@ -74,6 +75,9 @@ if TYPE_CHECKING:
 
 FORMATS = {".safetensors": "safetensors", ".pt2": "torch", ".onnx": "onnx"}
 _OPENERS = {".pt2": "torch.export.load", ".onnx": "an ONNX runtime"}
+_SINGLE_MARK = "network"
+"""An export has the record of the single network in its metadata, since `load_state_dict` would
+refuse a further tensor."""
 _BASES = threading.RLock()
 """The lock of all models with a pretrained base, since they share its tokeniser and weights."""
 
@@ -98,6 +102,7 @@ class LearnedModel:
         self.checkpoint = checkpoint
         self.device = device
         self._learner = learner
+        self._single = single_in(checkpoint.local)
         # A learner loads each network's weights into one module, so it serves one call at a time.
         self._lock = threading.RLock() if card.base is None else _BASES
 
@@ -142,6 +147,7 @@ class LearnedModel:
     def arrays(self) -> LocalState:
         """The model's tensors by name: its weights, and integers if it has any."""
         named = self._learner.manifest.named(self.checkpoint.exported, self.checkpoint.local)
+        named.pop(SINGLE, None)
         return named | frozen_tensors(self._learner)
 
     def predict(self, inputs: Any) -> npt.NDArray[Any]:
@@ -209,23 +215,28 @@ class LearnedModel:
         in evaluation mode. It takes your batches, and answers in the label's unit. That of a table
         takes encoded inputs, and gives a standardised number.
 
-        Of a blend it is the network with the largest weight. Where `predict` uses more than this
-        network, a PanmeshWarning says what. Raises UserError as `module` does.
+        Under a `tailored` plan it is the best network on the validation samples, with the class
+        prior in its last bias if that gives the same probabilities. Of any other blend it is the
+        network with the largest weight. A PanmeshWarning says what else `predict` uses, and tells
+        the `network_cost`. Raises UserError as `module` does.
         """
         from peer.export.modules import bare_network
 
         with self._lock, plain_torch(), in_python_terms():
             self._check_no_adapter()
             learner, model = self._torch_model()
-            network = bare_network(learner, model)
-        if others := beside_network(self.card, self.checkpoint.local):
-            warnings.warn(
-                f"the network alone answers otherwise than predict, which also uses {others}; "
-                "module() returns the whole model",
-                PanmeshWarning,
-                stacklevel=2,
-            )
+            prior_bias = None if self._single is None else self._single.prior_bias
+            network = bare_network(learner, model, prior_bias)
+        if warning := network_warning(self.card, self.checkpoint.local):
+            warnings.warn(warning, PanmeshWarning, stacklevel=2)
         return network
+
+    @property
+    def network_cost(self) -> NetworkCost | None:
+        """The scores of `network()` and of the blend, as the fields `network` and `blend`, beside
+        `metric`, `samples` and `measured_on` ("test", or "validation" without test samples). It is
+        None unless a `tailored` plan has blended your own module."""
+        return None if self._single is None else self._single.cost
 
     def inputs(self, inputs: Any) -> npt.NDArray[Any]:
         """Return what `predict` takes as the model takes it, [m, *shape]: of a frozen base, the
@@ -383,6 +394,8 @@ class LearnedModel:
 
     def _write_safetensors(self, out: Path) -> None:
         metadata = export_marks(self.card, self.checkpoint.plan, self.checkpoint.t)
+        if self._single is not None:
+            metadata[_SINGLE_MARK] = self._single.model_dump_json()
         arrays = self.arrays
         tied = {name: arrays[first] for name, first in self._tied().items() if first in arrays}
         write_output(out, save(arrays | tied, metadata=metadata), mode=OWNER_ONLY)
@@ -595,6 +608,8 @@ def _load_export(
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
             arrays = {name: file.get_tensor(name) for name in file.keys()}  # noqa: SIM118
+        if _SINGLE_MARK in metadata:
+            arrays[SINGLE] = np.frombuffer(metadata[_SINGLE_MARK].encode(), np.uint8)
         card = _with_task(read_card(metadata["card"], path), task)
         # An export may come from anybody, so it must not choose what is imported.
         lacks_factory = card.factory is not None and not _names_factory(model)
@@ -632,7 +647,7 @@ def _own_model_of_tensors(
     with suppress(ValueError):
         learned = model_of_tensors(card, tensors, plan, t, device=device)
         frozen = frozen_tensors(learned._learner)
-        if learned.arrays.keys() == tensors.keys() - learned._tied().keys() and all(
+        if learned.arrays.keys() == tensors.keys() - {SINGLE, *learned._tied()} and all(
             np.array_equal(weights, tensors[name]) for name, weights in frozen.items()
         ):
             return learned

@@ -12,6 +12,7 @@ import torch
 from torch import Tensor, nn
 
 from peer.base.user_code import user_code_errors
+from peer.data.dataset.calling import Calling
 from peer.data.encoding.inputs import Layout
 from peer.data.encoding.own import OwnEncoding
 from peer.data.sources.own_module.batches import logits_of, mapped
@@ -21,6 +22,7 @@ from peer.learning.blend.estimators import Estimator
 from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.logarithm import LINK, Exponential
 from peer.learning.blend.networks import Network
+from peer.learning.blend.single import with_prior
 from peer.learning.learner import Vector, local_state, restore
 from peer.learning.modules.calling import Logits
 from peer.learning.training.prior import PRIOR
@@ -47,7 +49,7 @@ def final_module(
         module = module if is_plain else Logits(module, own.caller).eval()
         return module if prior is None else _Shifted(module, prior).eval()
 
-    if not isinstance(learner, Finishing) or (blend := learner.progress.blend) is None:
+    if not isinstance(learner, Finishing) or (blend := learner.blend) is None:
         return network(whole, None)
     parts: list[nn.Module] = []
     for name, part in blend.parts.items():
@@ -70,23 +72,32 @@ def copied(module: nn.Module) -> nn.Module:
         return copy.deepcopy(module, {id(own): own.detach().clone() for own in computed})
 
 
-def bare_network(learner: TorchLearner | Finishing, model: Vector) -> nn.Module:
+def bare_network(
+    learner: TorchLearner | Finishing, model: Vector, prior_bias: str | None
+) -> nn.Module:
     """Return a copy of the network with the weights of `model` [e], which takes and gives what its
-    own class does. Raises UserError."""
+    own class does. The tensor `prior_bias` takes in the learner's prior. Raises UserError."""
     whole = cast(TorchLearner, learner.whole if isinstance(learner, Finishing) else learner)
+    if prior_bias is not None:
+        model = with_prior(model, whole.manifest, prior_bias, local_state(whole)[PRIOR])
     network = copied(whole.module(model)).cpu()
     calling = whole.caller.calling
     if whole.was_double and "float32" in calling.conversions:
         network.double()
     if (target := whole.caller.target) is None or not calling.inputs or calling.unit == "label":
         return network
-    if calling.last_layers:
+    if (scale := scale_of_hook(calling, target)) is None:
         take_in_scale(network, calling.last_layers, target)
     else:
-        network.register_forward_hook(
-            partial(_in_unit, scale_of(calling.unit, target), calling.output)
-        )
+        network.register_forward_hook(partial(_in_unit, scale, calling.output))
     return network
+
+
+def scale_of_hook(calling: Calling, target: Scale | None) -> Scale | None:
+    """Return the scale that a `bare_network` has in a hook, since no weights can take it in."""
+    if target is None or not calling.inputs or calling.unit == "label" or calling.last_layers:
+        return None
+    return scale_of(calling.unit, target)
 
 
 def _in_unit(

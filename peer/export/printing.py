@@ -10,7 +10,7 @@ from peer.base.user_code import HELD
 from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.export.columns import table_columns
-from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of
+from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
 from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate
 from peer.learning.learner import LocalState
 from peer.learning.training.prior import PRIOR
@@ -54,15 +54,35 @@ def beside_network(card: ModelCard, tensors: LocalState) -> str:
     shares = shares_of(tensors)
     is_blend = len(shares) > 1 or own_encoding_in(tensors) is not None
     is_blend |= any(not isinstance(CANDIDATES[name], NetworkCandidate) for name in shares)
+    prior = "the site's shares of the classes"
+    lacks_prior = PRIOR in tensors
+    if (single := single_in(tensors)) is not None:
+        is_blend |= any(name != single.candidate for name in shares)
+        lacks_prior &= single.prior_bias is None
+        prior += " (no bias of the last layer can take them in)"
     is_in_unit = card.calling is not None and bool(card.calling.inputs)
     uses = {
         "the other models of a blend": is_blend,
-        "the site's shares of the classes": PRIOR in tensors,
+        prior: lacks_prior,
         "an encoding of the inputs": bool(card.columns or card.statistics or card.base),
         "the scale of the label": card.target is not None and not is_in_unit,
         "the bounds of the label": is_in_unit and (LEAST in tensors or MOST in tensors),
     }
     return " and ".join(name for name, is_used in uses.items() if is_used)
+
+
+def network_warning(card: ModelCard, tensors: LocalState) -> str:
+    """Say what a site gives up by using only the network of a model; "" if nothing."""
+    clauses = []
+    if others := beside_network(card, tensors):
+        clauses.append(
+            f"the network alone answers otherwise than predict, which also uses {others}"
+        )
+        clauses.append("module() returns the whole model")
+    single = single_in(tensors)
+    if single is not None and (others or not single.is_whole_blend):
+        clauses.append(str(single.cost))
+    return "; ".join(clauses)
 
 
 def digits_for(target: Scale | None, least: int) -> int:

@@ -46,6 +46,9 @@ def export(
     common: Annotated[
         bool, typer.Option("--common", help="Write the federation's common model alone.")
     ] = False,
+    network: Annotated[
+        bool, typer.Option("--network", help="Write one network, for your class's load_state_dict.")
+    ] = False,
     threshold: Threshold = None,
     task: OwnTask = None,
     device: OnDevice = "cpu",
@@ -62,7 +65,19 @@ def export(
     path = settings_of(context, state=state).state
     if out.suffix:  # a mistake here is told before a large model is loaded
         format_of(out, form)
+    if network and (common or threshold is not None or format_of(out, form) != "safetensors"):
+        raise UserError(
+            "--network writes only the weights of this site's network",
+            "name a .safetensors file, and give neither --common nor --threshold",
+        )
     learned = read_model(path, task=task, model=model, device=device)
+    if network:
+        from peer.export.network_file import write_network
+
+        lines = write_network(learned, user_path(out))
+        risk = risk_of(learned, path, only_network=True)
+        print(f"wrote {out} (safetensors)", *lines, risk, sep="\n")
+        return
     learned, risk = common_model(learned, path) if common else (learned, risk_of(learned, path))
     learned = learned.with_threshold(threshold)
     learned.export(out, kind := format_of(out, form, adapter=learned.has_adapter))
@@ -77,6 +92,8 @@ def export(
             print(
                 "the file has this threshold in its metadata: apply it to the softmax of its logits"
             )
+    if learned.network_cost is not None:
+        print(f"{learned.network_cost}; --network writes that network alone")
     print(risk)
 
 

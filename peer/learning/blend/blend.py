@@ -17,6 +17,7 @@ from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.estimators import Bent, Estimator, Linear, scores_of
 from peer.learning.blend.logarithm import LINK, Exponential
 from peer.learning.blend.margins import Margins
+from peer.learning.blend.network_cost import SingleNetwork
 from peer.learning.blend.networks import Network, Networks
 from peer.learning.learner import FINAL, LocalState
 from peer.learning.training.tasks import CLASSIFICATION
@@ -28,6 +29,7 @@ _OWN = f"{PREFIX}own.encoding"
 _GROUPING = f"{PREFIX}groups.grouping"
 _PLACE = f"{PREFIX}groups.place"
 _COMMON = f"{PREFIX}common."
+SINGLE = f"{PREFIX}single.network"
 LEAST = f"{PREFIX}least.score"
 MOST = f"{PREFIX}most.score"
 INTERVAL = f"{PREFIX}interval."
@@ -61,7 +63,8 @@ class Blend:
     `own` is the site's encoding, if a part takes its inputs. No score of a regression is below
     `least` or above `most`, and its `margins` are in the scale of its scores. `groups` is what the
     common models had found when it was made, and `common_linear` is their linear one. That is kept
-    for its coefficients, and has no part in the scores.
+    for its coefficients, and has no part in the scores. `single` describes the exported network,
+    where that is the best single one. It need not be among the parts.
     """
 
     weights: Mapping[str, float]
@@ -72,6 +75,13 @@ class Blend:
     margins: Margins | None = None
     groups: tuple[Grouping, Place] | None = None
     common_linear: Linear | None = None
+    single: SingleNetwork | None = None
+
+    @property
+    def is_bare(self) -> bool:
+        """Whether it adds nothing to the exported network."""
+        additions = (self.least, self.most, self.margins, self.groups)
+        return [*self.parts.values()] == [None] and all(added is None for added in additions)
 
     def scores(
         self, x: Inputs, networks: NetworksOf, exported: Network, *, classifies: bool
@@ -95,6 +105,10 @@ class Blend:
         """Return all tensors by name: final/blend/PART.share and final/blend/PART/TENSOR, and
         `own` as the bytes of its JSON."""
         found = {} if self.own is None else {_OWN: as_tensor(self.own)}
+        if self.single is not None:
+            found[SINGLE] = as_tensor(self.single)
+            if self.is_bare:
+                return found
         for name, bound in ((LEAST, self.least), (MOST, self.most)):
             if bound is not None:
                 found[name] = np.array([bound])
@@ -123,6 +137,9 @@ class Blend:
         stored = within(PREFIX, tensors)
         if not stored:
             return None
+        single = single_in(tensors)
+        if single is not None and len(stored) == 1:
+            return cls({single.candidate: 1.0}, {single.candidate: None}, single=single)
         weights = shares_of(tensors)
         own = own_encoding_in(tensors)
         if min(weights.values(), default=0) <= 0 or not np.isclose(sum(weights.values()), 1):
@@ -144,7 +161,15 @@ class Blend:
             estimator.check(shape[0] if apart is None else apart.width, k)
         margins = Margins.of(within(INTERVAL, tensors), shape)
         linear = common_linear_in(tensors, shape[0], k)
-        return cls(weights, parts, own, *bounds_in(tensors), margins, groups_in(tensors), linear)
+        groups = groups_in(tensors)
+        return cls(weights, parts, own, *bounds_in(tensors), margins, groups, linear, single)
+
+
+def single_in(tensors: LocalState) -> SingleNetwork | None:
+    """Return the record of the best single network among a model's tensors. Raises ValueError."""
+    if SINGLE not in tensors:
+        return None
+    return SingleNetwork.model_validate_json(tensors[SINGLE].tobytes())
 
 
 def estimator_in(name: str, tensors: LocalState) -> Estimator:

@@ -43,6 +43,7 @@ from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.place import is_like_nobody
 from peer.learning.blend.progress import OWN, TRIAL, Progress, plan_alone
 from peer.learning.blend.short_series import towards_plain_mean
+from peer.learning.blend.single import NetworkChoice, for_others
 from peer.learning.blend.summary import LEAST_SHARED, ON_FOLDS, UNNAMED, ErrorSummary, summarise
 from peer.learning.blend.summed import SummedModels, linear_of, private_site_of, site_of
 from peer.learning.blend.tuning import tuned, tuned_heavily
@@ -56,6 +57,7 @@ from peer.learning.training.tasks import CLASSIFICATION, REGRESSION, Task, outpu
 from peer.metrics.groups import Grouping, Place
 from peer.metrics.verdict import Verdict
 from peer.plan import Plan
+from peer.plan.catalog import CUSTOM
 
 if TYPE_CHECKING:
     from peer.learning.training.sklearn_learner import EstimatorLearner
@@ -72,6 +74,14 @@ def is_table(shape: tuple[int, ...], task: Task, *, text: bool) -> bool:
     return (
         len(shape) == 1 and shape[0] <= WIDEST and not text and task in (CLASSIFICATION, REGRESSION)
     )
+
+
+def _heaviest_network(blend: Blend) -> tuple[str, Network] | None:
+    """Return the heaviest network on the federation's inputs, with its name; None without any."""
+    for name in sorted(blend.parts, key=blend.weights.__getitem__, reverse=True):
+        if isinstance(part := blend.parts[name], Network) and not encoding_of(name, blend.own):
+            return name, part
+    return None
 
 
 class Finishing(Wrapper):
@@ -114,6 +124,11 @@ class Finishing(Wrapper):
             plan, index, data, self._networks, make=make, progress=self.progress,
             is_table=self._is_table, classifies=self._classifies, scorer=self._scorer,
         )  # fmt: skip
+        self._choice: NetworkChoice | None = None
+        if plan.tailors_blend and plan.model == CUSTOM and task in (CLASSIFICATION, REGRESSION):
+            self._choice = NetworkChoice(self._scorer, data, self.alone, self.progress)
+        # To tell what its single network costs, a site makes even a blend that it will not keep.
+        self._skips_blend = plan.final.single_network and self._choice is None
         self._candidates = [
             n for n in summarised(plan, is_table=self._is_table) if n not in FROM_SUMS
         ]
@@ -147,11 +162,16 @@ class Finishing(Wrapper):
         summed = self._summed
         names = [*self._candidates, *(ON_FOLDS[:2] if summed else ())]
         errors = dict.fromkeys(sorted(names, key=[*CANDIDATES].index), np.empty((0, 1)))
+        for_choice: dict[str, Array] = {}
         for name in errors if len(rows) else ():
-            errors[name] = self.alone.errors(self._candidate(name, federated, TRIAL), rows)
+            candidate = self._candidate(name, federated, TRIAL)
+            errors[name] = self.alone.errors(candidate, rows)
+            if self._choice is not None:
+                for_choice |= self._choice.errors(name, candidate)
         units = self.alone.units(rows)
         if summed is not None:
             errors |= {name: own / units for name, own in summed.errors(rows).items()}
+        errors |= for_choice
         self.progress.summary = replace(summarise(errors), folds=self._folds())
         if self._scorer.task is REGRESSION:
             self.progress.validated = {name: own * units for name, own in errors.items()}
@@ -227,7 +247,9 @@ class Finishing(Wrapper):
         """Return the summary that other peers may have; None before `weigh`, of few rows, and
         where all that leaves must have noise."""
         own = self.progress.summary
-        return own if own and own.rows >= LEAST_SHARED and not self._plan.has_noise else None
+        if own is None or own.rows < LEAST_SHARED or self._plan.has_noise:
+            return None
+        return for_others(own)
 
     def conclude(self, model: Vector, advice: weights.Advice, t: int | None = None) -> Vector:
         """Make the blend and the verdict, as far as the plan asks for them, of the federated
@@ -248,14 +270,26 @@ class Finishing(Wrapper):
             shares = self._shares_of_one_class(advice) or self._shares(made, advice)
             if self._forecasts and progress.summary and progress.summary.folds:
                 shares = towards_plain_mean(shares, progress.summary.folds)
-            if NETWORK in shares and (plan.final.single_network or NETWORK in self.alone.shares):
+            if NETWORK in shares and (self._skips_blend or NETWORK in self.alone.shares):
                 self.alone.train(t + plan.training.fine_tune)
             blend = self._blend(made, shares)
             blend = replace(blend, margins=self._margins(blend, shares), groups=self._groups())
             if progress.common is not None:
                 k = output_count(self._scorer.task, self._data.classes)
                 blend = replace(blend, common_linear=linear_of(progress.common, k))
-            model = self._keep(blend, federated)
+            if self._choice is None:
+                name, network = _heaviest_network(blend) or (None, federated)
+            else:
+                assert progress.summary is not None
+                allowed = self._allowed(made, advice, progress.summary)
+                name = self._choice.best(allowed, advice.pooled)
+                network = self._network(name, made, t)
+                single = self._choice.record(name, network, blend, shares)
+                if plan.final.single_network:
+                    blend = Blend({name: 1.0}, {name: network})
+                blend = replace(blend, single=single)
+            self._keep(blend, name, network)
+            model = network.vector
             shares = {**blend.weights}
         if plan.has_verdict:
             progress.verdict = comparison.with_parts(self._verdict(model), shares)
@@ -271,7 +305,7 @@ class Finishing(Wrapper):
     def _forecasts(self) -> bool:
         """Whether the rule of `peer.learning.blend.short_series` is for this site."""
         plan = self._plan
-        is_allowed = plan.adaptive and not plan.epsilon and not plan.final.single_network
+        is_allowed = plan.adaptive and not plan.epsilon and not self._skips_blend
         return is_allowed and self._data.in_time and self._scorer.task is REGRESSION
 
     def _shares_of_one_class(self, advice: weights.Advice) -> dict[str, float]:
@@ -282,7 +316,7 @@ class Finishing(Wrapper):
         if self._summed is not None:
             ranking = "common-linear" if self._summed.common.trees is None else "common-trees"
             return {MEAN: 1 - _RANKING_SHARE, ranking: _RANKING_SHARE}
-        if not self._plan.adaptive or advice.own_only or self._plan.final.single_network:
+        if not self._plan.adaptive or advice.own_only or self._skips_blend:
             return {}
         return {MEAN: 1 - _RANKING_SHARE, FEDERATED: _RANKING_SHARE}
 
@@ -314,13 +348,8 @@ class Finishing(Wrapper):
             pooled = pooled.only([name for name in names if name in pooled.names])
         own = own.only(names)
         alone = names.index(NETWORK)
-        allowed = [*range(len(names))]
-        if advice.own_only or self._is_spoiled(made(FEDERATED), own):
-            allowed = [at for at in allowed if names[at] in (NETWORK, weights.SUMS)]
-        elif own.rows < LEAST_SHARED:
-            # The others' own models have had more rows: their errors tell nothing of this peer's.
-            allowed.remove(alone)
-        if self._plan.final.single_network:
+        allowed = [names.index(name) for name in self._allowed(made, advice, own)]
+        if self._skips_blend:
             networks = [at for at in allowed if isinstance(CANDIDATES[names[at]], NetworkCandidate)]
             return {names[weights.best_of(own, pooled, networks)]: 1.0}
         while True:
@@ -337,6 +366,17 @@ class Finishing(Wrapper):
             if not unfit:
                 return shares | {name: summed * share for name, share in mean.items() if summed}
             allowed = [at for at in allowed if names[at] not in unfit]
+
+    def _allowed(
+        self, made: Callable[[str], Blend], advice: weights.Advice, own: ErrorSummary
+    ) -> list[str]:
+        """Return the candidates of the site's `own` summary that may get weight."""
+        if advice.own_only or self._is_spoiled(made(FEDERATED), own):
+            return [name for name in own.names if name in (NETWORK, weights.SUMS)]
+        if own.rows < LEAST_SHARED:
+            # The others' own models have had more rows: their errors tell nothing of this peer's.
+            return [name for name in own.names if name != NETWORK]
+        return [*own.names]
 
     def _is_spoiled(self, federated: Blend, summary: ErrorSummary) -> bool:
         """Tell whether the federated model has become far worse on the validation rows, although it
@@ -369,12 +409,12 @@ class Finishing(Wrapper):
             {name: weighed[name] for name in names},
             {name: parts[name] for name in names},
             next((own.own for own in found.values() if own.own is not None), None),
-            *(Bounds() if self._plan.final.single_network else self.alone.bounds),
+            *(Bounds() if self._skips_blend else self.alone.bounds),
         )
 
     def _margins(self, blend: Blend, shares: Mapping[str, float]) -> margins.Margins | None:
         """Return the margins of a regression's blend, whose candidates have these `shares`."""
-        if self._scorer.task is not REGRESSION or self._plan.final.single_network:
+        if self._scorer.task is not REGRESSION or self._skips_blend:
             return None
         alone = self.alone
         validated = self.progress.validated
@@ -392,30 +432,36 @@ class Finishing(Wrapper):
         predicted = (labels + errors).clip(*alone.bounds.ends)
         return margins.Margins.fitted(predicted - labels, predicted, self._data.train_x[rows])
 
-    def _keep(self, blend: Blend, federated: Network) -> Vector:
-        """Make a blend the final model, and return the vector [e] of its heaviest network on the
-        federation's inputs."""
+    def _network(self, name: str, made: Callable[[str], Blend], t: int) -> Network:
+        """Return the network of a candidate of round t, without the site's other own models."""
+        if name == NETWORK:
+            self.alone.train(t + self._plan.training.fine_tune)
+            return self.alone.network(OWN)
+        network = made(name).parts[name]
+        assert isinstance(network, Network)
+        return network
+
+    def _keep(self, blend: Blend, exported: str | None, network: Network) -> None:
+        """Make a blend the final model. The peer exports the vector of `network`, which is that of
+        the candidate `exported`, if of any."""
         parts: dict[str, Part] = {
             name: part.finished() if isinstance(part, Network) else part
             for name, part in blend.parts.items()
         }
-        for name in sorted(parts, key=blend.weights.__getitem__, reverse=True):
-            if isinstance(part := parts[name], Network) and not encoding_of(name, blend.own):
-                federated = part
-                parts[name] = None
-                restore(self.whole, local_state(self.whole) | part.local)
-                break
-        is_bare = (blend.least, blend.most, blend.margins, blend.groups) == (None,) * 4
-        if [*parts.values()] != [None] or not is_bare:
-            self.progress.blend = replace(blend, parts=parts)
-        return federated.vector
+        if exported is not None:
+            restore(self.whole, local_state(self.whole) | network.finished().local)
+            if exported in parts:
+                parts[exported] = None
+        blend = replace(blend, parts=parts)
+        if blend.single is not None or not blend.is_bare:
+            self.progress.blend = blend
 
     def _candidate(self, name: str, federated: Network, track: str) -> Blend:
         """Return a candidate of the summary that has learned from the samples of the `track`."""
         entry = CANDIDATES[name]
         plan = self.alone.tracks[track].plan
         if name == NETWORK:
-            single = self._plan.final.single_network
+            single = self._skips_blend
             return self.alone.blend({NETWORK: 1.0} if single else self.alone.shares, track)
         if isinstance(entry, EstimatorCandidate):
             return self.alone.blend({name: 1.0}, track)
@@ -451,13 +497,20 @@ class Finishing(Wrapper):
 
     # The final model
 
+    @property
+    def blend(self) -> Blend | None:
+        """The blend that answers; None where the exported network does so by itself."""
+        blend = self.progress.blend
+        is_only_record = blend is not None and blend.single is not None and blend.is_bare
+        return None if is_only_record else blend
+
     def outputs(self, model: Vector, inputs: Array) -> Array:
         """Return the raw outputs [m, k] of inputs [m, *shape]. Raises ValueError for others.
 
         A blend with an own encoding takes those inputs, too, after the federation's in each row.
         Without them it makes do with what the federation's tell.
         """
-        if (blend := self.progress.blend) is None:
+        if (blend := self.blend) is None:
             return self.whole.outputs(model, inputs)
         shape = self._data.shape
         own = blend.own
@@ -473,19 +526,19 @@ class Finishing(Wrapper):
 
     def _tested(self, model: Vector) -> Array:
         """Return the outputs [m, k] of the test rows."""
-        if (blend := self.progress.blend) is None:
+        if (blend := self.blend) is None:
             return self.whole.outputs(model, self._data.test_x)
         return self._outputs(blend, model, self.alone.tests(blend.own))
 
     def predict(self, model: Vector, inputs: Array) -> Array:
         """Return the prediction [m] of each input [m, *shape]."""
-        if self.progress.blend is None:
+        if self.blend is None:
             return self.whole.predict(model, inputs)
         return self._scorer.predict(self.outputs(model, inputs))
 
     def evaluate(self, model: Vector) -> Scores:
         """Return the scores of `model` [e] on the peer's own test set, and the verdict if any."""
-        if self.progress.blend is None:
+        if self.blend is None:
             scores = self.whole.evaluate(model)
         else:
             scores = comparison.evaluate(self._scorer, self._tested(model), self._data.test_y)

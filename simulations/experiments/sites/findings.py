@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from typing import Any
 
+from peer.learning.blend.blend import single_in
 from peer.metrics.bag_groups import forms_groups, shows_bag_groups
 from peer.metrics.remedy import remedy_lines
 from peer.metrics.verdict_figures import count_verdicts
@@ -70,7 +72,28 @@ class Findings:
         if self._nobody_looked:
             other = "" if self.plan.by_sums else " " + flag("methods", AUTO) + " does."
             advice.append("None of these methods looks for groups." + other)
-        return advice
+        return advice + self._network_costs
+
+    @cached_property
+    def _network_costs(self) -> list[str]:
+        """For each method that blends a user's module, a sentence on what one network costs."""
+        trial = self.results.first
+        headline = self.results.headline
+        lines = []
+        for method in self.results.methods:
+            if not trial.plan_of(method).tailors_blend:
+                continue
+            records = (single_in(trial.tensors(method, site)) for site in range(self.plan.n))
+            costs = [own.cost for own in records if own and own.cost.measured_on == "test"]
+            costs = [cost for cost in costs if None not in (cost.network, cost.blend)]
+            if costs:
+                network = headline.text(headline.mean(cost.network for cost in costs))
+                blend = headline.format(headline.mean(cost.blend for cost in costs))
+                lines.append(
+                    f"Under {method}, a site's best single network has {network} and its blend "
+                    f"{blend}, in the mean over the sites with seed {self.plan.seed}."
+                )
+        return lines
 
     def _recommendation(self) -> list[str]:
         if not self.tables:

@@ -1,0 +1,44 @@
+"""Writes a model's single network as a file that `load_state_dict` of its own class takes."""
+
+from __future__ import annotations
+
+import warnings
+from pathlib import Path
+
+import torch
+from safetensors.torch import save
+
+from peer.base.files.atomic import OWNER_ONLY
+from peer.base.files.user_files import write_output
+from peer.errors import PanmeshWarning, UserError
+from peer.export.model import LearnedModel
+from peer.export.modules import scale_of_hook
+from peer.export.printing import beside_network
+
+
+def write_network(learned: LearnedModel, out: Path) -> list[str]:
+    """Write the `state_dict` of `learned.network()` as safetensors, and return the lines that its
+    user must know. Raises UserError."""
+    card = learned.card
+    if card.factory is None:
+        raise UserError("this model has no network of your own", "leave out --network")
+    with warnings.catch_warnings(action="ignore", category=PanmeshWarning):
+        state = learned.network().state_dict()
+    if not all(isinstance(value, torch.Tensor) for value in state.values()):
+        raise UserError(
+            "the network's state_dict has more than tensors, which safetensors cannot hold",
+            "give panmesh.load_model(STATE).network().state_dict() to torch.save",
+        )
+    # Copies, because safetensors refuses tensors that share their memory.
+    tensors = {name: tensor.contiguous().clone() for name, tensor in state.items()}
+    write_output(out, save(tensors), mode=OWNER_ONLY)
+    lines = ["it is one network: give safetensors.torch.load_file(FILE) to its load_state_dict"]
+    if others := beside_network(card, learned.checkpoint.local):
+        lines.append(f"it answers otherwise than peer predict, which also uses {others}")
+    if card.calling is not None and (scale := scale_of_hook(card.calling, card.target)):
+        lines.append(
+            f"for the label's unit, multiply its outputs by {scale.scale} and add {scale.centre}"
+        )
+    if learned.network_cost is not None:
+        lines.append(str(learned.network_cost))
+    return lines

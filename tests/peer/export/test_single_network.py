@@ -1,0 +1,206 @@
+"""A site gets its best single network, and the score that it is told is that network's."""
+
+import pickle
+import warnings
+from dataclasses import replace
+from functools import partial
+
+import numpy as np
+import pytest
+import torch
+from safetensors import safe_open
+from safetensors.torch import load_file
+from torch import nn
+from torch.utils.data import DataLoader, TensorDataset
+
+import panmesh
+from peer.errors import UserError
+from peer.learning.blend import finishing, weights
+from peer.learning.blend.blend import shares_of
+from peer.learning.blend.single import NetworkChoice
+from peer.learning.training.prior import PRIOR
+from simulations.experiments.sites import workers
+from tests.own_code.made_up import network
+from tests.peer.export.asking import peer
+
+pytestmark = pytest.mark.filterwarnings("ignore::panmesh.PanmeshWarning")
+NORMALISED = f"{__name__}:normalised"
+
+
+@pytest.fixture(autouse=True)
+def in_this_process(monkeypatch):
+    monkeypatch.setattr(workers, "cores", lambda: 1)
+
+
+def normalised(outputs=3, *, bias=True):
+    layers = nn.Linear(6, 8), nn.BatchNorm1d(8), nn.ReLU(), nn.Linear(8, outputs, bias=bias)
+    return nn.Sequential(nn.Flatten(), *layers)
+
+
+def step(module, batches, _round):
+    optimiser = torch.optim.Adam(module.parameters(), 0.02)
+    for x, y in batches:
+        optimiser.zero_grad()
+        nn.functional.cross_entropy(module(x), y).backward()
+        optimiser.step()
+
+
+def sites_of(classes=3, shape=(2, 3), names=("north", "south")):
+    """Return sites with shifted inputs and uneven classes; with no classes, of a number."""
+    generator = torch.Generator().manual_seed(0)
+
+    def loader(count, site):
+        x = torch.randn(count, 6, generator=generator)
+        noisy = x + 0.5 * torch.randn(count, 6, generator=generator)
+        noisy[:, site] += 1.2
+        y = noisy[:, :classes].argmax(1) if classes else 500 + 40 * noisy[:, 0]
+        return DataLoader(TensorDataset(x.reshape(-1, *shape) + site, y), 20)
+
+    return {name: (loader(100, site), loader(60, site)) for site, name in enumerate(names)}
+
+
+def simulated(sites, model, plan=None, **more):
+    plan = {"training.steps": 4} | (plan or {})
+    return panmesh.simulate_sites(sites, model=model, methods="auto", rounds=3, plan=plan, **more)
+
+
+@torch.no_grad()
+def score(module, loader):
+    """Return the RMSE, or the cross-entropy, which shows a prior more surely than accuracy."""
+    x, y = loader.dataset.tensors
+    outputs = module.eval()(x).squeeze(1)
+    if y.is_floating_point():
+        return float((outputs - y).square().mean().sqrt())
+    if outputs.ndim == 2:
+        return float(nn.functional.cross_entropy(outputs, y))
+    probabilities = outputs if isinstance(module[-1], nn.Sigmoid) else outputs.sigmoid()
+    return float(nn.functional.binary_cross_entropy(probabilities, y.float()))
+
+
+MODULES = {
+    "BatchNorm": (normalised, 3, "folded"),
+    "no bias": (partial(normalised, bias=False), 3, "lacking"),
+    "log_softmax": (partial(network, 6, 3, nn.LogSoftmax(1)), 3, "folded"),
+    "squashed logits": (partial(network, 6, 3, nn.Tanh()), 3, "lacking"),
+    "one logit": (partial(network, 6, 1), 2, "folded"),
+    "sigmoid": (partial(network, 6, 1, nn.Sigmoid()), 2, "folded"),
+    "regression": (partial(normalised, 1), 0, None),
+    "own step": (normalised, 3, None),
+}
+
+
+@pytest.mark.parametrize("kind", MODULES)
+def test_the_told_score_is_that_of_the_network(kind):
+    make, classes, prior = MODULES[kind]
+    sites = sites_of(classes)
+    metric = "loss" if classes else "rmse"
+    train = step if kind == "own step" else None
+    result = simulated(sites, make, {"task.metric": metric}, train=train)
+    reported = {row["site"]: row[metric] for row in result.scores if row["method"] == "auto"}
+    for site, model in result.models.items():
+        cost = model.network_cost
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            assert score(model.network(), sites[site][1]) == pytest.approx(cost.network, rel=1e-4)
+        assert cost.blend == pytest.approx(reported[site], rel=1e-4)
+        said = "".join(str(warning.message) for warning in caught)
+        assert (PRIOR in model.arrays) == (prior is not None)
+        assert ("no bias of the last layer" in said) == (prior == "lacking")
+        assert str(cost) in said or cost.network == pytest.approx(cost.blend, rel=1e-4)
+
+
+@pytest.mark.parametrize("shape", [(2, 3), (6,)])
+def test_the_plan_key_gives_the_same_network(shape, tmp_path):
+    sites = sites_of(shape=shape, names=("north", "south", "west"))
+    blended = simulated(sites, normalised, out=tmp_path / "out")
+    single = simulated(sites, normalised, {"final.single_network": True})
+    for site, model in single.models.items():
+        other = blended.models[site]
+        torch.testing.assert_close(model.network().state_dict(), other.network().state_dict())
+        x = sites[site][1].dataset.tensors[0]
+        np.testing.assert_allclose(model.network()(x).softmax(1).detach(), model.scores(x), 1e-4)
+        if len(shape) > 1:  # vectors also have sums, unless the key is set
+            assert model.network_cost == other.network_cost
+    mean = np.mean([model.network_cost.network for model in blended.models.values()])
+    for text in (str(blended), str(single), (tmp_path / "out" / "report.html").read_text()):
+        assert f"best single network has accuracy {100 * mean:.1f} %" in text
+
+
+def test_the_best_network_need_not_be_in_the_blend(monkeypatch):
+    monkeypatch.setattr(weights, "blend_weights", lambda own, *_, **__: np.eye(len(own.names))[0])
+    monkeypatch.setattr(NetworkChoice, "best", lambda *_: "network")
+    sites = sites_of()
+    result = simulated(sites, normalised, {"task.metric": "loss"})
+    model = result.models["north"]
+    assert shares_of(model.arrays) == {"federated": 1.0}
+    with pytest.warns(panmesh.PanmeshWarning, match="other models of a blend"):
+        found = score(model.network(), sites["north"][1])
+    losses = {row["method"]: row["loss"] for row in result.scores if row["site"] == "north"}
+    assert found == pytest.approx(losses["local"], rel=1e-4)
+    assert score(model.module(), sites["north"][1]) == pytest.approx(model.network_cost.blend, 1e-4)
+
+
+def test_the_figures_are_no_tensor_of_an_export(tmp_path):
+    keys = {"final.single_network": True, "training.prior": False}
+    model = simulated(sites_of(), normalised, keys).models["north"]
+    model.export(file := tmp_path / "model.safetensors")
+    normalised().load_state_dict(load_file(file))
+    assert model.network_cost is not None
+    for again in (panmesh.load_model(file, model=normalised), pickle.loads(pickle.dumps(model))):
+        assert again.network_cost == model.network_cost
+
+
+def test_a_plan_that_is_not_tailored_has_no_figures():
+    result = simulated(sites_of(), normalised, {"tailored": False})
+    assert result.models["north"].network_cost is None
+    assert "single network" not in str(result)
+
+
+def live(sites, model, folder, **keys):
+    plan = {"rounds": 3, "method": "auto", "tailored": True, "final": {"blend": True}}
+    plan["training"] = {"steps": 4, "lr": 0.02, "optimiser": "adamw"}
+    return panmesh.run(plan | keys, data=sites, model=model, state=folder)
+
+
+@pytest.mark.parametrize("kind", ["BatchNorm", "no bias", "regression"])
+def test_a_site_without_test_samples_is_told_validation_errors(kind, monkeypatch):
+    def untested(scorer, data, *others):
+        return NetworkChoice(scorer, replace(data, test_x=None, test_y=data.test_y[:0]), *others)
+
+    monkeypatch.setattr(finishing, "NetworkChoice", untested)
+    make, classes, _ = MODULES[kind]
+    cost = simulated(sites_of(classes), make).models["north"].network_cost
+    assert cost.measured_on == "validation"
+    assert "there are no test samples" in str(cost)
+    least, most = (0.05, 1) if classes else (10, 80)
+    assert least < cost.network < most
+    assert least < cost.blend < most
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("method", ["auto", "fedavg"])
+def test_a_device_exports_its_network_and_a_common_one(method, tmp_path):
+    sites = sites_of()
+    file = tmp_path / "model.safetensors"
+    common = []
+    for result in live(sites, NORMALISED, tmp_path / "run", method=method, task={"metric": "loss"}):
+        export = f"export --state {result.state} --out {file}"
+        cost = panmesh.load_model(result.state).network_cost
+        assert str(cost) in peer(export)
+        assert str(cost) in peer(f"{export} --network")
+        module = normalised()
+        module.load_state_dict(load_file(file))
+        assert score(module, sites[result.site][1]) == pytest.approx(cost.network, rel=1e-4)
+        assert "single network" not in peer(f"{export} --common")
+        with safe_open(file, framework="numpy") as opened:
+            assert opened.metadata().keys() == {"card", "plan", "round"}
+        common.append(load_file(file))
+        assert common[-1].keys() == module.state_dict().keys()
+    torch.testing.assert_close(*common, rtol=0, atol=2e-3)
+
+
+@pytest.mark.parametrize(
+    "flags", ["a.onnx", "a.safetensors --common", "a.safetensors --threshold 0.2"]
+)
+def test_a_file_of_weights_holds_nothing_else(flags, tmp_path):
+    with pytest.raises(UserError, match="only the weights"):
+        peer(f"export --state {tmp_path} --network --out {tmp_path}/{flags}")
