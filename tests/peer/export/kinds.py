@@ -77,5 +77,5 @@ def learn(kind, folder, source):
         return federate(Plan.model_validate(plan), folder, str(folder / "{}.csv"))[0].state
 
 
-def _equal_weights(own, pooled, allowed, *, wary):
+def _equal_weights(own, pooled, allowed, *, wary, tailored):
     return np.isin(np.arange(len(own.names)), allowed) / len(allowed)

@@ -32,7 +32,7 @@ OWN_SHARES = {"network": 0.125, "linear": 0.25, "trees": 0.5, "mean": 0.125}
 
 
 def weigh(patch, shares, own_shares):
-    patch.setattr(weights, "blend_weights", lambda *_, wary: np.array(shares))
+    patch.setattr(weights, "blend_weights", lambda *_, **__: np.array(shares))
     patch.setattr(OwnModels, "shares", own_shares)
 
 
