@@ -54,7 +54,8 @@ class MatcherSettings:
         periods: where rounds go on after T, those that end with a usable model.
         by_sums: whether only masked sums leave a peer, so that it can choose nobody.
         guards_naem: whether NAEM has the guards that the paper lacks (`peer.matching.mixture`).
-        by_gain: whether `auto` is `peer.matching.by_gain`. classifies: whether losses are in nats.
+        by_gain: whether `auto` is `peer.matching.by_gain`.
+        classifies: whether losses are in nats.
     """
 
     index: int

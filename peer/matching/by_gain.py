@@ -1,8 +1,9 @@
 """`auto` for a user's module: learn with everybody, unless a group clearly pays.
 
 Real devices all differ, and most of them gain from one another all the same. So a peer does not
-ask who is like it. It asks whether the mean of its nearest peers' networks beats the mean of all
-by more than the lost samples are worth. Those peers are then its bag. The others may still share
+ask who is like it. It divides the networks that it hears into two sides, and leaves the other side
+only if that side's mean does clearly worse on its samples than the mean of its own side. What
+remains is its bag. The others may still share
 the body of the network, while the head, its last layer, is averaged within the bag.
 """
 
@@ -14,24 +15,35 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from peer.aggregation.mean import Vector, average
 from peer.matching.base import Choice, MatcherSettings, PulledModels
+from peer.matching.bisection import Bisection
 from peer.matching.common import BaseMatcher, Round
 from peer.matching.indices import Without, among
 from peer.matching.selection import check_keys, draw, read_peers
+from peer.matching.similarity import Vector
 
-FIRST_SEARCH = 3
-"""[choice] Before this round, networks are too young to tell who conflicts with whom."""
-WORTH_OF_SAMPLES = 0.2
-"""[choice] The loss, in nats, that a classifier is expected to pay for e times fewer peers. Other
-tasks have smaller losses, and get half of it."""
-CHANCE = 0.25
-"""[choice] The gain that the nearest peers show by chance, as a share of that worth."""
+EARLY = 0.6
+LEAST_EARLY = 4
+"""[choice] The share of stage 1, and the least number of rounds, in which every round searches.
+Conflicts show best before a network has learned its samples by heart."""
+LEAST_HARM = 0.15
+HARM_BY_CHANCE = 0.9
+WORTH_OF_PEERS = 0.2
+"""[choice] In nats, how much worse a side's mean must be: the first number, plus the second over
+the size of that side, plus the third for each factor of e by which the bag shrinks."""
+STAYS_APART = 0.5
+"""[choice] The share of that margin which keeps out a side that was left before."""
+OTHER_LOSSES = 0.4
+"""[choice] What stands for a nat in a task other than classification."""
+ALARM = 0.3
+"""[choice] The rise of the mean's loss, in nats, that starts a search in any round."""
+COMMON_BODY = 0.6
+"""[choice] The share of the rounds in which bodies are shared beyond the bag. The rest is left for
+what only the group's inputs have."""
+HARMFUL_BODY = 0.8
+"""[choice] In nats. A common body costs a little at first and pays later, so the limit is wide."""
 DONORS = 2
 """[choice] The least number of peers outside the bag whose bodies a round takes, if they help."""
-CONFLICT = 2.0, 2.5
-"""[choice] A peer conflicts with all if the best other network has so many times its own
-validation loss, plus so many times the worth of samples."""
 
 Mixer = Callable[[Sequence[int], Collection[int]], Vector]
 """Returns the mean [e] of some pulled networks, whose head is the mean of those in a bag."""
@@ -49,11 +61,13 @@ class ByGain(BaseMatcher):
     def __init__(self, settings: MatcherSettings) -> None:
         super().__init__(settings)
         self.mixer: Mixer | None = None
-        self._worth = WORTH_OF_SAMPLES * (1.0 if settings.classifies else 0.5)
+        self.trainable: int | None = None
+        self._nat = 1.0 if settings.classifies else OTHER_LOSSES
         self._bag: set[int] = set()
         self._apart: set[int] = set()  # those that a search has left out of the bag
         self._donors: set[int] = set()  # those of them whose bodies help
-        self._loss: float | None = None  # of the last round's mean; None asks for a search
+        self._loss: float | None = None  # of the last round's mean
+        self._is_unsettled = False  # whether an early search has changed the bag
         self._t = 0
         self._searches = False
 
@@ -62,11 +76,16 @@ class ByGain(BaseMatcher):
         s = self._settings
         self._t = now.t
         untried = Without(now.known, self._bag | self._apart)
-        is_due = now.t % s.tau == 0 or (now.t <= s.t1 and now.t % 2 == 1)
-        is_unsettled = self._loss is None or bool(self._apart and untried)
-        self._searches = now.t >= min(FIRST_SEARCH, s.rounds) and (is_due or is_unsettled)
+        is_early = now.t <= max(LEAST_EARLY, EARLY * s.t1)
+        is_unsettled = self._is_unsettled or bool(self._apart and untried)
+        is_due = now.t % s.tau == 0 and now.t != s.rounds
+        self._searches = now.t > 1 and (is_early or is_unsettled or is_due)
+        if not self._shares_bodies:
+            self._donors = set()
         members = among(self._bag, now.known)
-        if s.merge is not None and s.merges(now.t) and members:
+        # The rate is so low by then that the networks stay together after one merging.
+        merges = s.merge is not None and s.merges(now.t) and not s.merges(now.t - 1)
+        if merges and members:
             pulled = members
         else:
             pulled = draw(members if self._apart else now.known, s.k, now.rng)
@@ -89,64 +108,77 @@ class ByGain(BaseMatcher):
 
     def _has_worsened(self, pulled: PulledModels) -> bool:
         """Tell whether the mean is far worse than the last one, as when a member has gone wrong."""
-        members = [j for j in pulled.accepted if j not in self._apart]
         before = self._loss
-        if before is None:
-            before = pulled.train_losses([pulled.model(self._settings.index)])[0] + 5 * self._worth
-        self._loss = self._loss_of(pulled, pulled.accepted, members)
-        return self._loss > before + self._worth
+        members = [j for j in pulled.accepted if j not in self._apart]
+        (loss,) = pulled.train_losses([self._mean(pulled, pulled.accepted, members)])
+        self._loss = loss if math.isfinite(loss) else None
+        return before is not None and not loss <= before + ALARM * self._nat
 
     def _search(self, pulled: PulledModels) -> None:
         """Sort the peers that were heard into the bag, the donors of a body, and the rest."""
+        me = self._settings.index
         heard = pulled.accepted
-        losses = dict(zip(heard, pulled.train_losses([*map(pulled.model, heard)]), strict=True))
-        ranked = sorted((j for j in heard if math.isfinite(losses[j])), key=losses.__getitem__)
-        was_apart = self._apart.copy()
-        if not ranked or self._conflicts(pulled, ranked[0], losses[ranked[0]]):
+        bisection = Bisection({j: pulled.model(j) for j in (me, *heard)}, me, self.trainable)
+        bag = heard
+        while bag:
+            peers = sorted([me, *bag])
+            sides = (bisection.halves(peers), self._apart, {bisection.outlier(peers)})
+            proposed = (tuple(j for j in bag if (j in side) != (me in side)) for side in sides)
+            for far in filter(None, dict.fromkeys(proposed)):
+                near = [j for j in bag if j not in far]
+                if self._harms(pulled, far, near):
+                    bag = near
+                    break
+            else:
+                break
+        before = self._apart
+        self._sort(heard, bag=bag, donors=self._donors_among(pulled, bag))
+        self._is_unsettled = self._apart != before and self._t <= self._settings.t1
+        if not bag:
             self._notes["alone"] = True
-            self._sort(heard, bag=[], donors=[])
-            self._loss = 0.0
-            return
-        sizes = _cuts([losses[j] for j in ranked])
-        of_nearest = {m: self._loss_of(pulled, ranked[:m], ranked[:m]) for m in sizes}
 
-        def cost(size: int) -> float:
-            lost = math.log((1 + len(ranked)) / (1 + size))
-            expels = not was_apart.issuperset(ranked[size:])
-            return of_nearest[size] + self._worth * (lost + CHANCE * expels)
+    def _harms(self, pulled: PulledModels, far: Sequence[int], near: Sequence[int]) -> bool:
+        """Tell whether it pays to leave the peers `far`, and to keep those that are `near`."""
+        were_apart = 2 * len(self._apart.intersection(far)) > len(far)
+        if not (near or were_apart or self._t <= self._settings.validated_until):
+            return False  # one's own network has been trained on the validation samples by now
+        lost = math.log((1 + len(pulled.accepted)) / (1 + len(near)))
+        margin = self._nat * (LEAST_HARM + HARM_BY_CHANCE / len(far) + WORTH_OF_PEERS * lost)
+        excess = self._excess(pulled, self._mean(pulled, far, far), near)
+        return excess > margin * (STAYS_APART if were_apart else 1)
 
-        size = min(sizes, key=cost)
-        loss = of_nearest[size]
-        donors: list[int] = []
-        if size < len(ranked) and self.mixer is not None:
-            with_all_bodies = self._loss_of(pulled, ranked, ranked[:size])
-            if with_all_bodies < cost(size):
-                donors = ranked[size:]
-                loss = with_all_bodies
-        self._sort(heard, bag=ranked[:size], donors=donors)
-        has_changed = self._apart != was_apart and self._t <= self._settings.t1
-        self._loss = None if has_changed else loss
+    def _donors_among(self, pulled: PulledModels, bag: Sequence[int]) -> list[int]:
+        """Return the peers outside the bag whose bodies are averaged. A body that was refused has
+        gone its own way since, and stays out."""
+        refused = self._apart - self._donors
+        others = [j for j in pulled.accepted if j not in bag and j not in refused]
+        if self.mixer is None or not (others and self._shares_bodies):
+            return []
+        excess = self._excess(pulled, self.mixer([*bag, *others], bag), bag)
+        return others if excess < HARMFUL_BODY * self._nat else []
 
-    def _conflicts(self, pulled: PulledModels, best: int, its_loss: float) -> bool:
-        """Tell whether even the best peer's network is far worse than one's own."""
-        s = self._settings
-        # Once it has trained on its validation samples, a peer's own model seems better than it is.
-        is_flattered = self._t > s.validated_until and best not in self._apart
-        if is_flattered or pulled.held_losses is pulled.train_losses:
-            return False
-        ratio, margin = CONFLICT
-        if its_loss <= margin * self._worth:
-            return False
-        own, other = pulled.held_losses([pulled.model(s.index), pulled.model(best)])
-        return min(other, its_loss) > ratio * own + margin * self._worth
+    @property
+    def _shares_bodies(self) -> bool:
+        return self._t <= COMMON_BODY * self._settings.rounds
 
-    def _loss_of(self, pulled: PulledModels, peers: Sequence[int], bag: Sequence[int]) -> float:
-        """Return the loss of these peers' mean. One's own network is left out: it has just been
-        trained on the very samples, and would favour the smallest group."""
+    def _excess(self, pulled: PulledModels, model: Vector, near: Sequence[int]) -> float:
+        """Return how far the loss of a `model` [e] is above that of the mean of the peers `near`.
+
+        One's own network is no part of that mean, since it has just been trained on these samples.
+        If nobody is near, it stands in with its loss on the validation samples.
+        """
+        if near:
+            theirs, ours = pulled.train_losses([model, self._mean(pulled, near, near)])
+            return theirs - ours
+        if pulled.held_losses is pulled.train_losses:
+            return 0.0
+        theirs, ours = pulled.held_losses([model, pulled.model(self._settings.index)])
+        return min(theirs, *pulled.train_losses([model])) - ours
+
+    def _mean(self, pulled: PulledModels, peers: Sequence[int], bag: Sequence[int]) -> Vector:
         if self.mixer is not None:
-            return pulled.train_losses([self.mixer(peers, bag)])[0]
-        first, *others = map(pulled.model, peers)
-        return pulled.train_losses([average(first, others)])[0]
+            return self.mixer(peers, bag)
+        return np.asarray(sum(map(pulled.model, peers)) / np.float32(len(peers)))
 
     def _sort(self, heard: Sequence[int], *, bag: Sequence[int], donors: Sequence[int]) -> None:
         self._bag = self._bag.difference(heard).union(bag)
@@ -161,27 +193,16 @@ class ByGain(BaseMatcher):
     def state(self) -> dict[str, Any]:
         """Return how the peers are sorted, and the loss of the last mean."""
         peers = {"bag": self._bag, "apart": self._apart, "donors": self._donors}
-        loss = None if self._loss == math.inf else self._loss
-        return {**{name: sorted(own) for name, own in peers.items()}, "loss": loss}
+        listed = {name: sorted(own) for name, own in peers.items()}
+        return {**listed, "loss": self._loss, "unsettled": self._is_unsettled}
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Take back what `state` returned. Raises ValueError when it is not of this method."""
         names = ("bag", "apart", "donors")
-        check_keys(state, *names, "loss")
+        check_keys(state, *names, "loss", "unsettled")
         if not isinstance(state["loss"], float | None):
             raise ValueError(f"{state['loss']!r} is not a loss")
         peers = [set(read_peers(state[name], self._settings)) for name in names]
         self._bag, self._apart, self._donors = peers
         self._loss = state["loss"]
-
-
-def _cuts(losses: Sequence[float]) -> list[int]:
-    """Return the sizes of the bags that are worth a trial, of the peers' rising losses: all peers,
-    the nearer of two groups by 2-means, the nearer part of that, and so on."""
-    sizes = [len(losses)]
-    while (count := sizes[-1]) > 1:
-        below = np.arange(1, count)
-        centred = np.array(losses[:count]) - np.mean(losses[:count])
-        explained = np.square(centred.cumsum()[:-1]) / (below * (count - below))
-        sizes.append(int(below[explained.argmax()]))
-    return sizes
+        self._is_unsettled = bool(state["unsettled"])

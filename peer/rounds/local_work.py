@@ -58,9 +58,10 @@ class LocalWork:
         self._outer_step: Vector | None = None
         self._models: dict[int, Vector] = {}
         self._samples: Mapping[int, int] = {}
-        # A robust rule judges whole models, so it gets no mixture of two means.
-        if isinstance(matcher, ByGain) and not plan.defence.is_robust:
-            matcher.mixer = self._mean_of
+        if isinstance(matcher, ByGain):
+            matcher.trainable = self._trainable
+            # A robust rule judges whole models, so it gets no mixture of two means.
+            matcher.mixer = None if plan.defence.is_robust else self._mean_of
 
     def saved(self) -> PeerState:
         """Return the state between two rounds, with those of matcher and learner."""

@@ -11,8 +11,8 @@ from peer.plan import Plan
 
 TUNING_RATE: Final = 0.3
 """[choice] The learning rate of a candidate's tuning, as a share of that of round 1."""
-HEAVY_RATE: Final = 0.7
-HEAVY_STEPS: Final = 72
+HEAVY_RATE: Final = 0.5
+HEAVY_STEPS: Final = 96
 HEAVY_ROUNDS: Final = range(2, 11)
 """[choice] A user's module is tuned heavily for about so many steps, in whole rounds. Its rate
 begins at this share of that of round 1, and falls evenly."""
