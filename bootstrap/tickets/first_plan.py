@@ -13,8 +13,9 @@ from peer.base.names import name_key, shown
 from peer.errors import UserError
 from peer.learning.task_check import TASK_METRICS, task_kind
 from peer.plan import Plan
-from peer.plan.catalog import OWN
+from peer.plan.catalog import CUSTOM, OWN
 from peer.plan.methods import AUTO, TABLE_TRAINING
+from peer.plan.module_settings import ROUNDS, module_training, module_weighting
 from peer.plan.periods import OPEN
 from peer.plan.safety import GROUPS_REVEAL
 from peer.plan.tables.common import LEAST_MEMBERS
@@ -37,13 +38,13 @@ _TEXT: Final = """\
 {model}
 {share}
 adaptive = true  # suit the models to a table's long tails, large offsets and idle columns
-{start}
+{tailored}{start}
 # Devices join and leave at any time. n = 4 would fix their number, and wait for all four.
 {min_peers}  # learning begins when so many are present
 
-{rounds}  # a number ends the federation there, and can be raised later
+{rounds}
 {pace}  # the time between two rounds
-# With open rounds, all devices run 40 rounds without pauses whenever a new one has joined.
+# With open rounds, all devices run {first_rounds} rounds without pauses whenever a new one has joined.
 # renew = 10  # after those, the model in use and its verdict are replaced every 10 rounds
 
 # The first devices agree on columns and classes. List the classes if those devices may lack some:
@@ -58,7 +59,7 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 
 [training]
 {training}
-[final]
+{matching}[final]
 sums = true  # from three devices on, also fit trees and a linear model from masked sums
 {groups}
 {base}[network]
@@ -67,6 +68,10 @@ probe_timeout = 2.0
 suspicion = 6.0
 request_timeout = 30.0
 {encoding}"""
+_TAILOR: Final = """\
+# Each device fits the keys under tailor to its module, loader and samples. To have a value exactly
+# as it stands here, take its name out of that list.
+"""
 _GROUPS: Final = f"groups = true  # find groups of similar sites; {GROUPS_REVEAL}\n"
 
 
@@ -100,10 +105,12 @@ def plan_text(wishes: Wishes) -> str:
         "data": OWN,
         "model": wishes.model or ("mlp" if card is None else card.model),
         "min_peers": max(wishes.min_peers, LEAST_MEMBERS if by_sums else 0),
-        "rounds": wishes.rounds,
         "pace": wishes.pace or ("10m" if wishes.rounds == OPEN else "0s"),
     }
+    is_table = "label" in roles or wishes.epsilon or wishes.example or (card and card.base)
+    is_module = keys["model"] == CUSTOM and not is_table
     return _TEXT.format(
+        **(_module_lines(wishes) if is_module else _table_lines(wishes)),
         **{key: tomli_w.dumps({key: value}).strip() for key, value in keys.items()},
         start="" if card is None else tomli_w.dumps({"seed": card.seed, "start": digest}),
         share=_share_lines(wishes),
@@ -112,8 +119,35 @@ def plan_text(wishes: Wishes) -> str:
         task=_task_lines(wishes, card),
         base=tomli_w.dumps(_tables_of_base(card)),
         roles=tomli_w.dumps(roles).strip() or '# label = "diagnosis"  # the column to predict',
-        training=tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
     )
+
+
+def _table_lines(wishes: Wishes) -> dict[str, object]:
+    rounds = tomli_w.dumps({"rounds": wishes.rounds}).strip()
+    return {
+        "tailored": "",
+        "rounds": f"{rounds}  # a number ends the federation there, and can be raised later",
+        "first_rounds": Plan.model_fields["rounds"].default,
+        "training": tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
+        "matching": "",
+    }
+
+
+def _module_lines(wishes: Wishes) -> dict[str, object]:
+    """Return the lines that give a user's module the settings of `simulate_sites`."""
+    weighting = module_weighting({}, by_sums=wishes.share == "sums")
+    lines = _table_lines(wishes) | {
+        "tailored": "tailored = true  # the rules for a module of your own\n",
+        "training": _TAILOR + tomli_w.dumps(module_training({})),
+        "matching": f'[matching]\nweighting = "{weighting}"\n\n',
+    }
+    if wishes.rounds == OPEN:
+        lines["first_rounds"] = ROUNDS
+        lines["rounds"] = (
+            f"rounds = {ROUNDS}  # until the first usable model\n"
+            f'until = "{OPEN}"  # a number ends the federation there, and can be raised later'
+        )
+    return lines
 
 
 def _share_lines(wishes: Wishes) -> str:

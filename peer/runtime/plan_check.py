@@ -101,7 +101,7 @@ def _check_final(plan: Plan) -> None:
     if plan.final.sums and not (plan.traits.is_alone or plan.by_sums):
         if not plan.has_sums:
             warn_once("final.sums does nothing with final.blend = false or final.single_network")
-        elif 0 < plan.n < LEAST_MEMBERS:
+        elif 0 < plan.n < LEAST_MEMBERS and not plan.tailored:
             warn_once(f"no models from sums: they need 3 members, and there are {plan.n}")
     if plan.prior and plan.task.kind != "classification":
         raise UserError("training.prior: only classification has class shares", "leave it out")

@@ -23,6 +23,7 @@ from peer.learning.build import card_of, load_data
 from peer.learning.learner import UNTESTED, Scores, Vector
 from peer.learning.training.budget import spent_by
 from peer.learning.training.schedule import samples_per_round, with_eps
+from peer.learning.training.tailoring import with_loaders_batch
 from peer.learning.trial import check_samples
 from peer.metrics.rows import METRICS
 from peer.plan import Plan
@@ -146,8 +147,9 @@ class Engine(Commands):
             check_samples(plan, samples)
         described = describe(plan, dataset, self.card, device, counts, mixed=mixed, sources=sources)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
-        # Gradients by sample are the device's own affair.
-        self.stacked = stack is not None and not exact and not plan.privacy.enabled
+        # Gradients by sample and tailored training are the device's own affair.
+        one_by_one = exact or plan.privacy.enabled or plan.tailored or plan.training.tailor
+        self.stacked = stack is not None and not one_by_one
         channels_last = self.stacked and stack is not None and stack.images
         n, e = len(self.peers), self.manifest.size
         fields = shares.fields(channels_last=channels_last) | self._model_fields(
@@ -170,9 +172,10 @@ class Engine(Commands):
         peers = _ranges(np.array([samples_per_round(plan, m) for m in self.samples]), count)
         self._columns = _ranges(np.ones(e), count)
         modules = tuple(dict.fromkeys(own.__module__ for own in METRICS.values()))
+        trained_by = with_loaders_batch(with_eps(plan, dataset.calling), dataset.batch_size)
         jobs = [
             Job(
-                with_eps(plan, dataset.calling), self.card, self.stacked, exact,
+                trained_by, self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
                 self.peers.start, own, part, modules, sources, dataset.target,
                 {i: dataset.own_of(i) for i in self.peers[slice(*own)]}, held,

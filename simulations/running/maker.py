@@ -152,6 +152,9 @@ class PopulationMaker:
         threat = self.compute.threat_to(plan)
         if self.compute.reference:
             return self._of_learners(plan, threat)
+        if plan.groups_by_gain:  # the engine averages whole models only
+            warn_once("a tailored plan of auto trains one peer at a time, in this process")
+            return self._of_learners(plan, threat)
         from simulations.engine.estimate import check_memory
         from simulations.populations.stacked import StackedPopulation
 
@@ -244,11 +247,12 @@ class PopulationMaker:
         gate = plan.defence.model_dump(include={"gate", "gate_samples", "gate_share"})
         # A method's own prior gives way to a user's step; one that the plan asks for is refused.
         prior = plan.training.prior if special else plan.prior
+        reads_rounds = plan.blends or plan.has_verdict or plan.training.cosine
         common = plan.model_copy(
             update={
                 # One method stands for all that train in the usual way.
                 "method": plan.method if special else "random",
-                "rounds": plan.rounds if plan.blends or plan.has_verdict else 1,
+                "rounds": plan.rounds if reads_rounds else 1,
                 "defence": DefencePlan.model_validate(gate) if holds_out else UNDEFENDED,
                 "matching": MatchingPlan.model_validate(matching),
                 "network": plan.network.model_copy(update={"quantisation": plan.quantisation}),

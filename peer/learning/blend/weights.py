@@ -23,7 +23,9 @@ RIDGE = 0.02
 decides where the candidates hardly differ yet, because the model learns late."""
 TAILORED_SHARES = {"federated": 0.45, "tuned-lightly": 0.1, "tuned-heavily": 0.45}
 TAILORED_RIDGE = 0.1
-"""[choice] The same for a user's module. The mean of the two ends beats each of them."""
+TAILORED_ROWS = 40
+"""[choice] The usual weights for a user's module, and the pull towards them: a share of the least
+error, and so many rows' errors more. The mean of the two ends tends to beat each of them."""
 FAR_WORSE = 1.5, 3.0
 """[choice] A factor, and a margin of a few wholly wrong rows."""
 COIN = 0.5
@@ -110,7 +112,8 @@ def blend_weights(
     ridge = RIDGE
     if tailored and not wary:
         usual = np.array([TAILORED_SHARES.get(name, 0.0) for name in own.names])
-        ridge = TAILORED_RIDGE
+        rows = own.rows + (0 if pooled is None else min(BORROWED, pooled.rows))
+        ridge = TAILORED_RIDGE + TAILORED_ROWS / max(rows, TAILORED_ROWS)
     alone, advised = (
         _weights(q, allowed, usual, pull if wary else ridge * q.diagonal().min(), least)
         for q in (g, borrowed)

@@ -30,21 +30,26 @@ class Sizes(NamedTuple):
 
 def tailored(plan: Plan, sizes: Sizes) -> Plan:
     """Return the plan by which a peer trains. It has nothing left to tailor."""
-    training = plan.training
+    training = with_loaders_batch(plan, sizes.batch).training
     if not training.tailor:
         return plan
-    update: dict[str, Any] = {"tailor": (), "batch": training.batch}
-    # 1 is DataLoader's default, which says nothing of what its user wants.
-    if "batch" in training.tailor and sizes.batch > 1:
-        update["batch"] = sizes.batch
+    update: dict[str, Any] = {"tailor": ()}
     if "lr" in training.tailor and sizes.weights > FULL_RATE_UP_TO:
         update["lr"] = training.lr * math.sqrt(FULL_RATE_UP_TO / sizes.weights)
     if "steps" in training.tailor and training.steps is not None:
-        epoch = round(sizes.samples / update["batch"])
+        epoch = round(sizes.samples / training.batch)
         update["steps"] = max(training.steps, min(epoch, STEPS[-1]))
         if sizes.has_step:  # it gets what its loader would give it
             update |= {"steps": None, "epochs": 1}
     return plan.model_copy(update={"training": training.model_copy(update=update)})
+
+
+def with_loaders_batch(plan: Plan, batch: int) -> Plan:
+    """Return the plan with the `batch` size of the user's DataLoader, if it asks for that."""
+    # 1 is DataLoader's default, which says nothing of what its user wants.
+    if "batch" not in plan.training.tailor or batch == 1:
+        return plan
+    return plan.model_copy(update={"training": plan.training.model_copy(update={"batch": batch})})
 
 
 def needs_prior(plan: Plan, labels: Array, classes: int) -> bool:

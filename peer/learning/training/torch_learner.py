@@ -138,13 +138,12 @@ class TorchLearner:
             )
         self._test = self._tensors(data.test_x, data.test_y)
         self._fewest = fewest_in_batch(self._module)
-        trained = sum(own.numel() for own in self._module.parameters() if own.requires_grad)
-        self._sizes = Sizes(trained, self.samples, data.batch_size, has_step)
-        self._plan = self.plan_in_use(plan)
-        check_batch(self._plan, self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._bind(FrozenTensors(self._module, self._blank, self.caller))
+        self._sizes = Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step)
+        self._plan = self.plan_in_use(plan)
+        check_batch(self._plan, self.samples, self._fewest)
         self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, calling) if has_step else None
         # The round of the last `fit`, and the local state that it began with.
