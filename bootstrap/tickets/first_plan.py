@@ -44,7 +44,7 @@ adaptive = true  # suit the models to a table's long tails, large offsets and id
 
 {rounds}
 {pace}  # the time between two rounds
-# With open rounds, all devices run {first_rounds} rounds without pauses whenever a new one has joined.
+# With open rounds, all devices run {first} rounds without pauses whenever a new one has joined.
 # renew = 10  # after those, the model in use and its verdict are replaced every 10 rounds
 
 # The first devices agree on columns and classes. List the classes if those devices may lack some:
@@ -127,7 +127,7 @@ def _table_lines(wishes: Wishes) -> dict[str, object]:
     return {
         "tailored": "",
         "rounds": f"{rounds}  # a number ends the federation there, and can be raised later",
-        "first_rounds": Plan.model_fields["rounds"].default,
+        "first": Plan.model_fields["rounds"].default,
         "training": tomli_w.dumps(TABLE_TRAINING | {"steps": STEPS}),
         "matching": "",
     }
@@ -142,7 +142,7 @@ def _module_lines(wishes: Wishes) -> dict[str, object]:
         "matching": f'[matching]\nweighting = "{weighting}"\n\n',
     }
     if wishes.rounds == OPEN:
-        lines["first_rounds"] = ROUNDS
+        lines["first"] = ROUNDS
         lines["rounds"] = (
             f"rounds = {ROUNDS}  # until the first usable model\n"
             f'until = "{OPEN}"  # a number ends the federation there, and can be raised later'

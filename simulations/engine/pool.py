@@ -147,9 +147,7 @@ class Engine(Commands):
             check_samples(plan, samples)
         described = describe(plan, dataset, self.card, device, counts, mixed=mixed, sources=sources)
         self.manifest, initial, stack = described.manifest, described.initial, described.stack
-        # Gradients by sample and tailored training are the device's own affair.
-        one_by_one = exact or plan.privacy.enabled or plan.tailored or plan.training.tailor
-        self.stacked = stack is not None and not one_by_one
+        self.stacked = stack is not None and not exact and _can_stack(plan)
         channels_last = self.stacked and stack is not None and stack.images
         n, e = len(self.peers), self.manifest.size
         fields = shares.fields(channels_last=channels_last) | self._model_fields(
@@ -172,10 +170,10 @@ class Engine(Commands):
         peers = _ranges(np.array([samples_per_round(plan, m) for m in self.samples]), count)
         self._columns = _ranges(np.ones(e), count)
         modules = tuple(dict.fromkeys(own.__module__ for own in METRICS.values()))
-        trained_by = with_loaders_batch(with_eps(plan, dataset.calling), dataset.batch_size)
         jobs = [
             Job(
-                trained_by, self.card, self.stacked, exact,
+                with_loaders_batch(with_eps(plan, dataset.calling), dataset.batch_size),
+                self.card, self.stacked, exact,
                 mixed, self.manifest, described.digest, device, self._arena.layout,
                 self.peers.start, own, part, modules, sources, dataset.target,
                 {i: dataset.own_of(i) for i in self.peers[slice(*own)]}, held,
@@ -474,6 +472,11 @@ def mixture_of(
         starts.append(len(columns))
     rows, members, places = (np.array(part, dtype=np.int64) for part in (starts, columns, own))
     return Mixture(rows, members, np.array(values), places)
+
+
+def _can_stack(plan: Plan) -> bool:
+    """Gradients by sample and tailored training are the device's own affair."""
+    return not (plan.privacy.enabled or plan.tailored or plan.training.tailor)
 
 
 def _ranges(loads: npt.NDArray[Any], count: int) -> list[tuple[int, int]]:
