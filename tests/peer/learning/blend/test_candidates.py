@@ -68,9 +68,9 @@ def test_a_further_one_is_pooled_resumed_named_and_exported(
     )  # fmt: skip
     pooled, blend_weights = [], weights.blend_weights
 
-    def noting(own, others, allowed, wary):
+    def noting(own, others, allowed, **rules):
         pooled.append((own.names, others.names, others.rows / own.rows))
-        return blend_weights(own, others, allowed, wary=wary)
+        return blend_weights(own, others, allowed, **rules)
 
     monkeypatch.setattr(weights, "blend_weights", noting)
     with power_cut(3, tmp_path / "resumed"):
