@@ -62,7 +62,7 @@ from peer.learning.training.schedule import (
 from peer.learning.training.scoring import Scorer, class_weights
 from peer.learning.training.small_mlp import SmallMlp
 from peer.learning.training.streamed import Inputs, on_device
-from peer.learning.training.tailoring import Sizes, needs_prior, tailored
+from peer.learning.training.tailoring import Sizes, needs_prior, tailored, with_loaders_batch
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, loss_units, output_count, task_for
 from peer.plan import Plan
@@ -138,12 +138,12 @@ class TorchLearner:
             )
         self._test = self._tensors(data.test_x, data.test_y)
         self._fewest = fewest_in_batch(self._module)
+        check_batch(with_loaders_batch(plan, data.batch_size), self.samples, self._fewest)
         self._draws = True  # whether training draws from torch's generator; known after a round
         self._written_out = MlpGradient.applies(self._module, self._loss, plan)
         self._bind(FrozenTensors(self._module, self._blank, self.caller))
         self._sizes = Sizes(self.manifest.trainable, self.samples, data.batch_size, has_step)
         self._plan = self.plan_in_use(plan)
-        check_batch(self._plan, self.samples, self._fewest)
         self._feed = Feed(self._train, data, index, fewest=self._fewest, at_once=self._at_once)
         self._step = own_step_for(plan, self._module, step, calling) if has_step else None
         # The round of the last `fit`, and the local state that it began with.
