@@ -63,20 +63,31 @@ def test_local_is_the_users_loop_over_the_loader():
     assert_same(result.models["north"].network(), module)
 
 
-def test_the_step_is_called_once_a_round_and_never_sees_a_held_out_sample():
+@pytest.mark.parametrize("tailored", [False, True])
+def test_the_step_is_called_once_a_round_and_never_sees_a_held_out_sample(tailored):
     def recording(module, batches, t):
         epochs = [torch.cat([x for x, _ in batches]) for _ in range(2)]
-        assert len(batches.dataset) == len(epochs[0]) and not torch.equal(*epochs)
+        samples = {tuple(x.flatten().tolist()) for x in epochs[0]}
+        assert len(batches.dataset) == len(samples) and not torch.equal(*epochs)
         assert len(batches) == len([*batches])
-        rounds.append((t, len(epochs[0].unique(dim=0))))
+        if len(samples) == len(epochs[0]):
+            rounds.append((t, len(samples)))
+        else:  # the network for early stopping repeats batches in place of its validation samples
+            trial_rounds.append(t)
+        seen.update(samples)
         step(module, batches, t)
 
     rounds = []
+    trial_rounds = []
+    seen = set()
     sites = {name: train for name, (train, _) in loaders(clouds).items()}
-    result = federated(sites, network(6, 3), "local", rounds=2, train=recording)
+    plan = {"tailored": tailored}
+    result = federated(sites, network(6, 3), "local", rounds=2, plan=plan, train=recording)
     sizes = [row["train"] for row in result.scores if row["method"] == "local"]
     assert max(sizes) < 110
     assert sorted(rounds) == sorted((t, size) for t in (1, 2) for size in sizes)
+    assert trial_rounds == ([1] * len(sites) if tailored else [])
+    assert len(seen) == sum(sizes)
 
 
 @pytest.mark.parametrize("stop", [1, 2, 3])
