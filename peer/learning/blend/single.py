@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from peer.data.dataset.calling import Calling
 from peer.data.dataset.dataset import Array
 from peer.data.dataset.partition import PeerData
 from peer.learning.blend import comparison, margins, weights
@@ -18,7 +19,7 @@ from peer.learning.blend.alone import OwnModels, residuals
 from peer.learning.blend.blend import LEAST_PROBABLE, Blend
 from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.blend.network_cost import BRIER, NetworkCost, SingleNetwork
-from peer.learning.blend.networks import Network
+from peer.learning.blend.networks import Network, Networks
 from peer.learning.blend.progress import TRIAL, Progress
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Manifest, Vector, columns_of, local_state
@@ -57,6 +58,41 @@ def with_prior(model: Vector, manifest: Manifest, bias: str, prior: Vector) -> V
     else:
         values += prior.reshape(values.shape)
     return folded
+
+
+def checked_samples(count: int) -> Array:
+    """Return the places of those among so many samples on which `fold_prior` is to be checked."""
+    return np.arange(0, count, math.ceil(count / _CHECKED_SAMPLES))
+
+
+def fold_prior(
+    networks: Networks, network: Network, x: Array, calling: Calling | None
+) -> tuple[str | None, Network]:
+    """Return the tensor of the head that can take in the learner's prior, and the network with it
+    there. Without one, return None and the network as it is.
+
+    A module may do anything after its last layer, so only its outputs of inputs x can tell.
+    """
+    learner = networks.learner
+    prior = local_state(learner)[PRIOR]
+    head = learner.groups().get(HEAD, ())
+    sizes = (1, 2) if len(prior) == 2 else (len(prior),)
+    wanted = _log_probabilities(networks.outputs(network, x), calling)
+    for entry in reversed(learner.manifest.entries):
+        if entry.name not in head or not entry.trainable or entry.size not in sizes:
+            continue
+        vector = with_prior(network.vector, learner.manifest, entry.name, prior)
+        folded = Network(vector, network.local)
+        found = _log_probabilities(networks.outputs(folded, x) - prior, calling)
+        if np.allclose(found, wanted, rtol=0, atol=_TOLERANCE):
+            return entry.name, folded
+    return None, network
+
+
+def _log_probabilities(logits: Array, calling: Calling | None) -> Array:
+    has_sigmoid = calling is not None and calling.gives_probabilities
+    least = _LEAST_AFTER_SIGMOID if has_sigmoid else LEAST_PROBABLE
+    return np.asarray(np.log(CLASSIFICATION.scores(logits).clip(least)))
 
 
 class NetworkChoice:
@@ -140,34 +176,10 @@ class NetworkChoice:
         return outputs if prior is None else outputs - prior
 
     def _folded(self, network: Network) -> tuple[str | None, Network]:
-        """Return the tensor of the head that can take in the prior, and the network with it there.
-        Without one, return None and the network as it is.
-
-        A module may do anything after its last layer, so only its outputs can tell.
-        """
-        if (prior := self._prior) is None:
+        if self._prior is None:
             return None, network
-        learner = self._networks.learner
-        head = learner.groups().get(HEAD, ())
-        sizes = (1, 2) if len(prior) == 2 else (len(prior),)
-        stride = math.ceil(learner.samples / _CHECKED_SAMPLES)
-        x = self._data.train_x[np.arange(0, learner.samples, stride)]
-        wanted = self._log_probabilities(self._networks.outputs(network, x))
-        for entry in reversed(learner.manifest.entries):
-            if entry.name not in head or not entry.trainable or entry.size not in sizes:
-                continue
-            vector = with_prior(network.vector, learner.manifest, entry.name, prior)
-            folded = Network(vector, network.local)
-            found = self._log_probabilities(self._without_prior(folded, x))
-            if np.allclose(found, wanted, rtol=0, atol=_TOLERANCE):
-                return entry.name, folded
-        return None, network
-
-    def _log_probabilities(self, logits: Array) -> Array:
-        calling = self._data.calling
-        has_sigmoid = calling is not None and calling.gives_probabilities
-        least = _LEAST_AFTER_SIGMOID if has_sigmoid else LEAST_PROBABLE
-        return np.asarray(np.log(CLASSIFICATION.scores(logits).clip(least)))
+        x = self._data.train_x[checked_samples(self._networks.learner.samples)]
+        return fold_prior(self._networks, network, x, self._data.calling)
 
     def _on_tests(self, network: Network, blend: Blend) -> NetworkCost:
         blended = self._alone.scores(blend, self._alone.tests(blend.own))

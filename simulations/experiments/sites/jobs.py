@@ -23,10 +23,13 @@ from peer.data.tables.table import Dialect
 from peer.export.model import LearnedModel, model_of_tensors
 from peer.learning.blend.access import finishing_in
 from peer.learning.blend.alone import OwnModels
+from peer.learning.blend.finishing import Finishing
 from peer.learning.blend.progress import OWN, TRIAL, plan_alone
 from peer.learning.blend.reuse import Store, reusing
-from peer.learning.build import prepare
-from peer.learning.learner import Learner, LocalState
+from peer.learning.blend.single import checked_samples, fold_prior
+from peer.learning.build import prepare, rebuild
+from peer.learning.learner import Learner, LocalState, take_tensors
+from peer.learning.training.prior import PRIOR
 from peer.learning.training.scoring import Scorer
 from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, task_for
@@ -86,7 +89,8 @@ class Trial:
             return with_training(plan, self.dataset, self.changes) if is_module else plan
         calling = self.dataset.calling
         has_own_loss = calling is not None and (calling.has_step or calling.returns_loss)
-        if self.plan.tailors_blend and not (has_own_loss or self.compute.step):
+        takes_prior = not (has_own_loss or self.compute.step or self.dataset.is_tallied)
+        if self.plan.tailors_blend and takes_prior:
             plan = changed(plan, {"training.prior": self.plan.prior})
         return plan_alone(plan) if plan.blends else plan
 
@@ -329,7 +333,28 @@ def _site_model(
 ) -> LearnedModel:
     dialect = trial.dialects[index] if trial.dialects else None
     card = replace(card, dialect=dialect, site=trial.dataset.site_table_of(index))
+    if plan.method == ALONE and trial.plan.tailors_blend and PRIOR in tensors:
+        tensors = _with_prior_in_bias(trial, index, card, tensors)
     return model_of_tensors(card, tensors, plan.digest, plan.rounds, device=trial.compute.device)
+
+
+def _with_prior_in_bias(
+    trial: Trial, index: int, card: ModelCard, tensors: LocalState
+) -> LocalState:
+    """Return the tensors of a site's network without that of the prior, if a bias can take it in.
+    Programs give the files of `local` to `load_state_dict`, which refuses a further tensor."""
+    learner = rebuild(card, tensors, trial.compute.device)
+    vector = take_tensors(learner, tensors)
+    assert isinstance(learner, Finishing)
+    networks = learner.alone.networks(None)
+    dataset = trial.dataset
+    rows = np.flatnonzero(np.asarray(dataset.train_group) == index)
+    x = to_inputs(dataset.train_x[rows[checked_samples(len(rows))]], dataset.scale)
+    bias, folded = fold_prior(networks, networks.current(vector), x, card.calling)
+    if bias is None:
+        return tensors
+    others = {name: tensor for name, tensor in tensors.items() if name != PRIOR}
+    return others | {bias: folded.tensors(learner.manifest)[bias]}
 
 
 def _file_names(plan: Plan) -> list[str]:

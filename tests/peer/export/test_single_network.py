@@ -149,6 +149,16 @@ def test_the_figures_are_no_tensor_of_an_export(tmp_path):
         assert again.network_cost == model.network_cost
 
 
+def test_the_files_of_local_have_the_prior_in_their_bias(tmp_path):
+    sites = sites_of()
+    result = simulated(sites, normalised, {"task.metric": "loss"}, out=tmp_path / "out")
+    assert PRIOR in result.models["north"].arrays
+    module = normalised()
+    module.load_state_dict(load_file(tmp_path / "out/models/local/north.safetensors"))
+    losses = {row["method"]: row["loss"] for row in result.scores if row["site"] == "north"}
+    assert score(module, sites["north"][1]) == pytest.approx(losses["local"], rel=1e-4)
+
+
 def test_a_plan_that_is_not_tailored_has_no_figures():
     result = simulated(sites_of(), normalised, {"tailored": False})
     assert result.models["north"].network_cost is None
