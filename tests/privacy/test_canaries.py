@@ -70,6 +70,9 @@ async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
     def have_finished():
         return all(made.stops[name].done() for name in "abc")
 
+    def has_decided_task():
+        return plans[-1].task.infer and not made.directory.plan().task.infer
+
     def is_settled():
         plan = plans[-1]
         if plan.until != "open":
@@ -88,7 +91,10 @@ async def test_no_forbidden_canary_leaves(seed, tmp_path, monkeypatch):
             story.append(keys)
             print(keys)
             plans.append(await serve_next(made, with_start(plan)))
-            await made.until(is_settled)
+            await made.until(lambda: is_settled() or has_decided_task())
+            if has_decided_task():  # unlike the command, this node does not watch the plan's file
+                plans.append(await serve_next(made, made.directory.plan()))
+                await made.until(is_settled)
             print("refused" if plans[-1].digest in refused else "learned")
             sent = sent_by(tap, "abc")
             assert {own for own in forbidden(plans, floors) if own.encode() in sent} == set(), story
