@@ -25,6 +25,9 @@ Indices = npt.NDArray[np.int64]
 
 _FIRST_ROWS = 200
 """Rows that stand for inputs which are read batch by batch."""
+_RUN = 32
+"""[choice] A module's regression is validated on runs of so many neighbouring samples. Windows of a
+series overlap, so a single one among its trained neighbours rewards learning by heart."""
 ADAM_BETA2 = 0.999
 ADAM_EPS = 1e-3
 """[choice] Far above torch's 1e-8. An optimiser that is fresh every round would otherwise move
@@ -167,6 +170,9 @@ def validation(plan: Plan, index: int, samples: int, ties: Ties = UNTIED) -> Ind
     if ties.in_time or plan.table.split_by_time:
         return np.arange(samples - count, samples)
     rng = generator(plan.seed, Purpose.VALIDATION, index=index)
+    if plan.tailored and plan.task.kind == "regression":
+        of_runs = rng.random(samples // _RUN + 1)
+        return np.argsort(of_runs.repeat(_RUN)[:samples], kind="stable")[:count]
     if plan.rolls:  # new samples come last, and leave the draw of the others as it is
         return np.argsort(rng.random(samples))[:count]
     return rng.choice(samples, count, replace=False)

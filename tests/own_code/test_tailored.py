@@ -1,0 +1,216 @@
+"""The rules of a tailored plan: groups that pay, the fair model alone, and one set of settings."""
+
+import numpy as np
+import pytest
+import torch
+from torch import nn
+
+import panmesh
+from bootstrap.tickets.first_plan import Wishes, plan_text
+from peer.learning.blend.access import finishing_in
+from peer.learning.blend.early_stopping import best_round
+from peer.learning.blend.progress import OWN
+from peer.learning.build import prepare
+from peer.learning.training.schedule import learning_rate
+from peer.learning.training.tailoring import Sizes, needs_prior, tailored
+from peer.plan import Plan
+from peer.plan.module_settings import module_training
+from peer.plan.tables.data import TablePlan
+from peer.runtime.python.objects import sources_of
+from simulations.populations.attacks import Threat
+from simulations.populations.reference import ReferencePopulation
+from simulations.running.run import changed
+from tests.own_code.made_up import clouds, federated, loaders, network, reported
+
+
+def fleet_plan(**keys):
+    return changed(Plan.from_toml(plan_text(Wishes("fleet", model="custom", rounds=10))), keys)
+
+
+def normalised():
+    return nn.Sequential(
+        nn.Flatten(), nn.Linear(6, 12), nn.BatchNorm1d(12), nn.ReLU(), nn.Linear(12, 3)
+    )
+
+
+def plain():
+    return network(6, 3)
+
+
+def site(turn=0, shift=0.0, count=100):
+    """Return a site whose classes are renamed by `turn`, and whose inputs are moved by `shift`."""
+    x, y = clouds(count)
+    return x + shift, (y + turn) % 3
+
+
+def learner_of(plan, index, data, model):
+    return prepare(plan, index, sources=sources_of(data, {}, model=model))[0]
+
+
+def population(sites, model=plain, threat=None, **keys):
+    plan = fleet_plan(n=len(sites), **keys)
+    learners = [learner_of(plan, i, data, model) for i, data in enumerate(sites)]
+    return ReferencePopulation(plan, plan.method, learners=learners, threat=threat)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_bag_has_exactly_those_whose_labels_agree(seed):
+    torch.manual_seed(seed)
+    rng = np.random.default_rng(seed)
+    turns = rng.integers(1 + seed % 3, size=6).tolist()
+    peers = population([site(turn, rng.normal(0, 0.1)) for turn in turns], seed=seed)
+    for _ in range(7):
+        peers.step(evaluate=False)
+    for i, matcher in enumerate(peers.matchers):
+        assert matcher.bag == {j for j, turn in enumerate(turns) if turn == turns[i] and j != i}
+
+
+def test_groups_share_the_body_and_keep_their_heads():
+    torch.manual_seed(0)
+    peers = population([site(i % 2) for i in range(6)], **{"matching.outer_momentum": 0})
+    for _ in range(4):
+        peers.step(evaluate=False)
+    first, stranger, member = map(peers.manifest.unflatten, peers.models[:3])
+    assert np.allclose(first["1.weight"], stranger["1.weight"], atol=1e-6)
+    assert np.allclose(first["3.weight"], member["3.weight"], atol=1e-6)
+    assert not np.allclose(first["3.weight"], stranger["3.weight"], atol=0.05)
+
+
+@pytest.mark.parametrize("attack", ["sign-flip", "gaussian"])
+def test_an_attacker_does_not_spoil_the_federated_network(attack):
+    torch.manual_seed(0)
+    threat = Threat(attack, 0.2)
+    peers = population([site() for _ in range(6)], threat=threat)
+    for _ in range(9):
+        peers.step(evaluate=False)
+    for i in {*range(6)} - {*threat.attackers(peers.plan)}:
+        assert peers.learners[i].evaluate(peers.models[i]).accuracy >= 0.9
+
+
+def test_a_restart_in_any_round_changes_no_bit():
+    torch.manual_seed(0)
+    sites = [site(i % 2) for i in range(4)]
+    steady, restarted = (population(sites, normalised, rounds=6) for _ in range(2))
+    for _ in range(6):
+        steady.step()
+        fresh = population(sites, normalised, rounds=6)
+        fresh.t = restarted.t
+        for new, old in zip(fresh.peers, restarted.peers, strict=True):
+            new.restore(old.saved())
+        restarted = fresh
+        restarted.step()
+    for ours, theirs in zip(steady.peers, restarted.peers, strict=True):
+        np.testing.assert_equal(ours.saved().local, theirs.saved().local)
+        assert np.array_equal(ours.state.exported, theirs.state.exported)
+
+
+def test_a_site_takes_its_own_statistics_unless_they_are_frozen():
+    torch.manual_seed(0)
+    plan = fleet_plan(n=2)
+    home, away = (learner_of(plan, 0, site(shift=by), normalised).whole for by in (0, 5))
+    model = home.initial()
+    for t in range(1, 5):
+        model = home.fit(model, t)
+    rows = np.arange(away.samples)
+    adapted = away.with_own_statistics(model, rows)
+    assert away.evaluate(model).accuracy < 0.7
+    assert away.evaluate(adapted).accuracy >= 0.9
+    weights = away.manifest.trainable
+    assert np.array_equal(adapted[:weights], model[:weights])
+    frozen = np.concatenate([model[:weights], away.initial()[weights:]])
+    assert away.with_own_statistics(frozen, rows) is frozen
+
+
+@pytest.mark.parametrize("method", ["auto", "cfl"])
+def test_the_model_alone_stops_early_only_if_it_overfits(method):
+    torch.manual_seed(0)
+    noise = torch.randn(250, 5, 8), torch.randint(3, (250,))
+
+    def alone(data, inputs, **keys):
+        plan = fleet_plan(n=2, rounds=16, method=method, **{"final.verdict": True}, **keys)
+        learner = learner_of(plan, 0, data, lambda: network(inputs, 3))
+        own = finishing_in(learner).alone
+        own.train(plan.rounds)
+        return learner.progress.rounds[OWN], learner.whole.evaluate(own.network(OWN).vector).loss
+
+    rounds, loss = alone(noise, 40)
+    assert rounds < 6
+    assert loss < 0.8 * alone(noise, 40, tailored=False)[1]
+    assert alone(site(), 6)[0] == 16
+
+
+def test_chance_seldom_stops_a_training():
+    rng = np.random.default_rng(0)
+    curves = rng.normal(size=(200, 15, 30)) * 0.1 + np.linspace(1, 0.9, 15)[:, None]
+    stopped = [any(best_round(curve[:t]) for t in range(1, 16)) for curve in curves]
+    assert np.mean(stopped) < 0.05
+
+
+def step(module, batches, t):
+    optimiser = torch.optim.Adam(module.parameters(), 0.03)
+    for x, y in batches:
+        optimiser.zero_grad()
+        nn.functional.cross_entropy(module(x), y).backward()
+        optimiser.step()
+
+
+@pytest.mark.parametrize(
+    ("method", "train"), [("panm-grad", None), ("panm-loss", None), ("cfl", None), ("auto", step)]
+)
+def test_with_a_blend_sites_in_conflict_lose_nothing(method, train):
+    torch.manual_seed(0)
+    sites = {str(i): site(i, shift=i, count=200) for i in range(3)}
+    result = federated(sites, normalised, method, 6, {"final.blend": True}, train=train)
+    assert reported(result) >= reported(result, method="best-alone") - 0.02 > 0.9
+
+
+def test_a_fleet_gets_the_very_models_of_its_trial(tmp_path):
+    torch.manual_seed(0)
+    sites = {str(i): site(i % 2, count=100 + 150 * i) for i in range(4)}
+    trial = panmesh.simulate_sites(sites, model=normalised, methods="auto", rounds=6)
+    fleet = fleet_plan(n=4, rounds=6)
+    assert (fleet.training, fleet.matching) == (trial.plan.training, trial.plan.matching)
+    x = clouds(20)[0]
+    for peer in panmesh.run(trial.plan, data=sites, model=normalised, state=tmp_path):
+        model = panmesh.load_model(peer.state, model=normalised)
+        assert np.array_equal(model.scores(x), trial.models[peer.site].scores(x))
+
+
+def test_a_bare_method_has_its_former_results_in_any_company():
+    torch.manual_seed(0)
+    sites = loaders(clouds)
+    x = clouds(20)[0]
+
+    def scores(methods, **plan):
+        result = panmesh.simulate_sites(sites, model=plain, methods=methods, rounds=2, plan=plan)
+        return {name: own["north"].scores(x) for name, own in result.models_by_method.items()}
+
+    first, last = scores("cfl,auto"), scores("auto,cfl")
+    assert np.array_equal(first["cfl"], scores("cfl", tailored=False)["cfl"])
+    assert all(np.array_equal(first[name], last[name]) for name in ("cfl", "auto"))
+
+
+def test_a_table_keeps_its_settings_under_a_custom_model():
+    plan = Plan.from_toml(plan_text(Wishes("fleet", TablePlan(label="y"), model="custom")))
+    assert (plan.tailored, plan.training.lr_decay, plan.rounds) == (False, 0.9, 40)
+
+
+def test_a_peer_tailors_only_what_the_user_has_left_open():
+    sizes = Sizes(weights=1_000_000, samples=800, batch=16, has_step=False)
+    training = tailored(fleet_plan(), sizes).training
+    assert (training.lr, training.steps, training.batch) == (pytest.approx(0.001), 50, 16)
+    given = {"training.lr": 0.5, "training.steps": 3, "training.batch": 7}
+    plan = changed(Plan(n=2, training=module_training(given)), given)
+    training = tailored(plan, sizes).training
+    assert (training.lr, training.steps, training.batch) == (0.5, 3, 7)
+    assert module_training({"training.optimiser": "sgd"})["weight_decay"] == 0.01
+    assert needs_prior(fleet_plan(), np.repeat([0, 1], [80, 20]), 2)
+    assert not needs_prior(fleet_plan(), np.repeat([0, 1], [55, 45]), 2)
+
+
+def test_the_rate_falls_until_each_usable_model_of_an_open_fleet():
+    plan = Plan.from_toml(plan_text(Wishes("fleet", model="custom")))
+    for period in (range(1, 31), range(31, 41), range(991, 1001)):
+        rates = [learning_rate(plan, t) for t in period]
+        assert rates == sorted(rates, reverse=True)
+        assert np.mean(rates) == pytest.approx(plan.training.lr / 2)
