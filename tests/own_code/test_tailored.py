@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 import torch
+from safetensors.numpy import load_file
 from torch import nn
 
 import panmesh
@@ -196,7 +197,7 @@ def test_a_table_keeps_its_settings_under_a_custom_model():
 
 
 def test_a_peer_tailors_only_what_the_user_has_left_open():
-    sizes = Sizes(weights=1_000_000, samples=800, batch=16, has_step=False)
+    sizes = Sizes(weights=100_000_000, samples=800, batch=16, has_step=False)
     training = tailored(fleet_plan(), sizes).training
     assert (training.lr, training.steps, training.batch) == (pytest.approx(0.001), 50, 16)
     given = {"training.lr": 0.5, "training.steps": 3, "training.batch": 7}
@@ -214,3 +215,15 @@ def test_the_rate_falls_until_each_usable_model_of_an_open_fleet():
         rates = [learning_rate(plan, t) for t in period]
         assert rates == sorted(rates, reverse=True)
         assert np.mean(rates) == pytest.approx(plan.training.lr / 2)
+
+
+def test_the_file_of_local_fits_a_class_without_a_bias(tmp_path):
+    torch.manual_seed(0)
+
+    def model():
+        return nn.Sequential(nn.Flatten(), nn.Linear(6, 2, bias=False))
+
+    x, y = clouds(200, classes=5)
+    sites = {"north": (x[:100], y[:100] // 4), "south": (x[100:], y[100:] // 4)}
+    federated(sites, model, "auto", 2, out=tmp_path / "out")
+    assert [*load_file(tmp_path / "out/models/local/north.safetensors")] == ["1.weight"]

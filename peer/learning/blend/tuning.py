@@ -33,7 +33,8 @@ def tuned_heavily(networks: Networks, network: Network, plan: Plan) -> Network:
     samples = samples_per_round(plan, networks.learner.samples)
     steps = plan.training.steps or math.ceil(samples / plan.training.batch)
     rounds = min(max(HEAVY_STEPS // steps, HEAVY_ROUNDS[0]), HEAVY_ROUNDS[-1])
-    rounds = min(rounds, (plan.rounds + 1) // 2)  # later rounds train on the validation samples
+    # A short run stays short, and these rounds end before those that train on validation samples.
+    rounds = min(rounds, math.ceil(plan.rounds / 3))
     for done in range(rounds):
         slowed = _at_rate(plan, HEAVY_RATE * (1 - done / rounds))
         network = networks.trained(network, slowed, range(done + 1, done + 2))

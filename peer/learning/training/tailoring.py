@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from typing import Any, Final, NamedTuple
 
 import numpy as np
@@ -12,8 +11,8 @@ from peer.plan import Plan
 from peer.plan.module_settings import STEPS
 
 FULL_RATE_UP_TO: Final = 10_000
-"""[choice] Beyond so many trained weights, the learning rate falls with the root of their number.
-AdamW moves each weight by about that rate, so the length of a step then stays the same."""
+"""[choice] Beyond so many trained weights, the learning rate falls with the fourth root of their
+number. That is how the usual initial weights shrink when a network's layers are widened."""
 _CHANCE: Final = 0.01
 """[choice] The level of the test of whether a peer's classes are spread evenly."""
 
@@ -35,7 +34,7 @@ def tailored(plan: Plan, sizes: Sizes) -> Plan:
         return plan
     update: dict[str, Any] = {"tailor": ()}
     if "lr" in training.tailor and sizes.weights > FULL_RATE_UP_TO:
-        update["lr"] = training.lr * math.sqrt(FULL_RATE_UP_TO / sizes.weights)
+        update["lr"] = training.lr * (FULL_RATE_UP_TO / sizes.weights) ** 0.25
     if "steps" in training.tailor and training.steps is not None:
         epoch = round(sizes.samples / training.batch)
         update["steps"] = max(training.steps, min(epoch, STEPS[-1]))

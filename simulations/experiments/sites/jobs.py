@@ -404,6 +404,12 @@ def _local(trial: Trial, indices: Sequence[int]) -> _Found:
         learner, card = trial.prepare(plan, index)
         run = run_site(plan, index, learner, _evaluated_every(plan))
         model = _site_model(trial, plan, index, card, run.tensors)
+        if PRIOR in model.checkpoint.local and not trial.plan.training.prior:
+            # No bias takes the prior in, and the file of `local` must fit the user's class.
+            plain = changed(plan, {"training.prior": False})
+            run = run_site(plain, index, trial.prepare(plain, index)[0], _evaluated_every(plan))
+            run = run._replace(lacks_prior=True)
+            model = _site_model(trial, plan, index, card, run.tensors)
         found.local[index] = run
         found.scored[ALONE, index] = _scored(trial, ALONE, index, model)
     return found
@@ -417,7 +423,7 @@ def _local_and_alone(trial: Trial, indices: Sequence[int], store: Store | None) 
     trained = {
         f"{index}-{OWN}-{last}": run.tensors
         for index, run in found.local.items()
-        if not any(row["diverged"] for row in run.rows)
+        if not (run.lacks_prior or any(row["diverged"] for row in run.rows))
     }
 
     def with_trained(name: str, make: Callable[[], LocalState]) -> LocalState:
