@@ -3,8 +3,8 @@
 Real devices all differ, and most of them gain from one another all the same. So a peer does not
 ask who is like it. It divides the networks that it hears into two sides, and leaves the other side
 only if that side's mean does clearly worse on its samples than the mean of its own side. What
-remains is its bag. The others may still share
-the body of the network, while the head, its last layer, is averaged within the bag.
+remains is its bag. The others may still share the body of the network, while the head, its last
+layer, is averaged within the bag.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ Mixer = Callable[[Sequence[int], Collection[int]], Vector]
 class ByGain(BaseMatcher):
     """Averages with k peers a round. A search hears l more, and renews the bag.
 
-    The round sets `mixer`, by which it will average. Without one, only whole networks are shared.
+    The round sets `mixer`, by which it will average; without one, only whole networks are shared.
+    It also sets `trainable`, the number of a vector's first values that are weights.
     The notes have the `stage`, and `alone` where the peer conflicts with all that it has heard.
     """
 
