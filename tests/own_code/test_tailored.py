@@ -140,6 +140,19 @@ def test_the_model_alone_stops_early_only_if_it_overfits(method):
     assert alone(site(), 6)[0] == 16
 
 
+def test_early_stopping_is_the_same_round_by_round_and_spares_the_tuning():
+    torch.manual_seed(0)
+    noise = torch.randn(250, 5, 8), torch.randint(3, (250,))
+    plan = fleet_plan(n=2, rounds=16)
+    at_once, stepwise = (learner_of(plan, 0, noise, lambda: network(40, 3)).alone for _ in "ab")
+    at_once.train(16)
+    for t in range(1, 17):
+        stepwise.train(t)
+    assert stepwise.stopped_at is not None
+    assert np.array_equal(at_once.network(OWN).vector, stepwise.network(OWN).vector)
+    assert stepwise.tracks[OWN].plan.rounds == 16  # the tuned candidates follow this plan
+
+
 def test_chance_seldom_stops_a_training():
     rng = np.random.default_rng(0)
     curves = rng.normal(size=(200, 15, 30)) * 0.1 + np.linspace(1, 0.9, 15)[:, None]

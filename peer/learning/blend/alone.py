@@ -25,7 +25,7 @@ from peer.learning.blend.comparison import row_errors
 from peer.learning.blend.estimators import MOST_ROWS, fit_linear, scores_of
 from peer.learning.blend.logarithm import LogLabels
 from peer.learning.blend.networks import Network, Networks
-from peer.learning.blend.progress import OWN, TRIAL, Progress, stopped_early, tracks
+from peer.learning.blend.progress import OWN, TRIAL, Progress, Track, stopped_early, tracks
 from peer.learning.blend.reuse import KEPT, STORE
 from peer.learning.blend.summary import summarise
 from peer.learning.learner import MAKING, LocalState, local_state, restore
@@ -44,7 +44,8 @@ log = logging.getLogger(__name__)
 
 FOLDS = 3
 _CURVE = f"{MAKING}curve"
-LARGEST_ERROR = 1e18
+_LARGEST_ERROR = 1e12
+"""Stands for the error of a network that has diverged."""
 _ENOUGH = 500
 """[choice] Validation rows from which on they replace the folds."""
 _NETWORK_SHARE = 0.2
@@ -129,20 +130,16 @@ class OwnModels:
         names = names or tuple(self.tracks)
         if self._plan.tailored:
             self._try_out(t)
-            if OWN not in names or t < self.tracks[TRIAL].until:
-                return
-            # The own network begins when its length is known, and catches up at twice the pace.
-            names = (OWN,)
-            t = min(t, 2 * t - self._plan.rounds)
+            names = tuple(name for name in names if name != TRIAL)
         for name in names:
-            last = min(t, self.tracks[name].until)
+            last = min(t, self._track(name).until)
             if rounds := range(progress.rounds.get(name, 0) + 1, last + 1):
                 progress.networks[name] = self._trained(name, rounds)
                 progress.rounds[name] = rounds[-1]
 
     def _try_out(self, t: int) -> None:
-        """Bring the trial network up to round t. If it overfits, shorten both tracks: the trial one
-        is trained again up to its best round, and the own one gets a schedule of that length."""
+        """Bring the trial network up to round t. If it overfits, it is trained again up to its
+        best round, and the own network begins anew with a shorter schedule."""
         progress = self._progress
         rounds = range(progress.rounds.get(TRIAL, 0) + 1, min(t, self.tracks[TRIAL].until) + 1)
         if rounds and self.stopped_at is None:
@@ -150,8 +147,14 @@ class OwnModels:
             progress.networks[TRIAL] = Network.of(tensors, self._own_networks.learner.manifest)
             progress.rounds[TRIAL] = rounds[-1]
             progress.curve = tensors[_CURVE]
-        if (best := self.stopped_at) is not None:
-            self.tracks[OWN] = stopped_early(self.tracks[OWN], best)
+            if self.stopped_at is not None:
+                progress.networks.pop(OWN, None)
+                progress.rounds.pop(OWN, None)
+
+    def _track(self, name: str) -> Track:
+        """Return a track as early stopping has left it."""
+        best = self.stopped_at if name == OWN else None
+        return self.tracks[name] if best is None else stopped_early(self.tracks[name], best)
 
     def _tried(self, rounds: range) -> LocalState:
         """Return the trial network's tensors after some more rounds, and its errors so far."""
@@ -179,7 +182,7 @@ class OwnModels:
             return np.empty(0)
         outputs = self._own_networks.outputs(network, data.train_x[rows])
         errors = row_errors(self._scorer, replace(data, test_y=data.train_y[rows]), outputs)
-        return np.nan_to_num(errors, nan=LARGEST_ERROR).clip(-LARGEST_ERROR, LARGEST_ERROR)
+        return np.nan_to_num(errors, nan=_LARGEST_ERROR).clip(-_LARGEST_ERROR, _LARGEST_ERROR)
 
     @property
     def stopped_at(self) -> int | None:
@@ -195,7 +198,7 @@ class OwnModels:
     def _trained(self, track: str, rounds: range) -> Network:
         """Return the network of a track after some more rounds."""
         networks = self._own_networks
-        train = partial(networks.trained, self.network(track), self.tracks[track].plan, rounds)
+        train = partial(networks.trained, self.network(track), self._track(track).plan, rounds)
         if self._store is None:
             return train()
         manifest = networks.learner.manifest

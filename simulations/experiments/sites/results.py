@@ -38,7 +38,7 @@ _BASELINES = {
     BEST: 'is "alone": the blend of a site\'s own models, chosen on training rows',
 }
 _OF_NETWORKS = {
-    AUTO: "averages a site's network with those that fit its rows, and then adapts it to the site",
+    AUTO: "averages a site's network with those that help it, and then adapts it to the site",
     BEST: 'is "alone": the same network, trained by each site on its own rows',
 }
 """What differs where a site has no other model than its network."""
