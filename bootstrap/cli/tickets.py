@@ -173,7 +173,8 @@ def tell_of_founding(made: FederationDirectory) -> None:
     if plan.by_sums:
         print("only masked sums leave the devices; they need three")
     if plan.finds_groups:
-        print(f"six or more devices look for groups: {GROUPS_REVEAL}")
+        of_data = "with tables or vectors, " if plan.tailored else ""
+        print(f"{of_data}six or more devices look for groups: {GROUPS_REVEAL}")
     elif plan.by_sums:
         print("the devices find no clusters")
     if plan.epsilon:

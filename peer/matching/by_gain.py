@@ -33,6 +33,12 @@ WORTH_OF_PEERS = 0.2
 the size of that side, plus the third for each factor of e by which the bag shrinks."""
 STAYS_APART = 0.5
 """[choice] The share of that margin which keeps out a side that was left before."""
+SLOW = 0.85
+SLOW_HARM = 0.05
+SLOW_LEADS = 3.0
+"""[choice] A classifier that learns slowly never shows that margin, and has little noise, too. Its
+own loss is still this share of its side's. Then so many nats are enough, if they are also so many
+times the difference of those two losses."""
 OTHER_LOSSES = 0.4
 """[choice] What stands for a nat in a task other than classification."""
 ALARM = 0.3
@@ -146,7 +152,14 @@ class ByGain(BaseMatcher):
         lost = math.log((1 + len(pulled.accepted)) / (1 + len(near)))
         margin = self._nat * (LEAST_HARM + HARM_BY_CHANCE / len(far) + WORTH_OF_PEERS * lost)
         excess = self._excess(pulled, self._mean(pulled, far, far), near)
-        return excess > margin * (STAYS_APART if were_apart else 1)
+        if excess > margin * (STAYS_APART if were_apart else 1):
+            return True
+        s = self._settings
+        if not (near and s.classifies and excess > SLOW_HARM and (were_apart or self._t <= s.t1)):
+            return False
+        models = [pulled.model(s.index), self._mean(pulled, near, near)]
+        own, of_near = pulled.train_losses(models)
+        return own > SLOW * of_near and excess > SLOW_LEADS * abs(of_near - own)
 
     def _donors_among(self, pulled: PulledModels, bag: Sequence[int]) -> list[int]:
         """Return the peers outside the bag whose bodies are averaged. A body that was refused has

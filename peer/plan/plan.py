@@ -112,8 +112,8 @@ class Plan(PlanTable):
     )
     rolling: bool | None = Field(
         default=None,
-        description="whether a model slowly forgets what it learned more than `rounds` rounds ago; "
-        "on if not given and the rounds are open",
+        description="whether a model slowly forgets what it learned more than `rounds` rounds ago, "
+        "or four times as many if `tailored`; on if not given and the rounds are open",
     )
     devices: tuple[Annotated[str, Field(max_length=100)], ...] = Field(
         default=(),
@@ -291,7 +291,8 @@ class Plan(PlanTable):
         if self.defence.rule != "mean" and self.matching.weighting != "uniform":
             raise ValueError(
                 f"defence.rule = {self.defence.rule} counts all models equally: "
-                f"matching.weighting = {self.matching.weighting} goes with mean only"
+                f"matching.weighting = {self.matching.weighting} goes with mean only; "
+                'set it to "uniform"'
             )
         return self
 

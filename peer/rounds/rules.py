@@ -93,12 +93,15 @@ def faded(plan: Plan, t: int, model: Vector, initial: Vector, trainable: int) ->
     values are first moved by 1 / T of the way to w_0, `initial` [e].
 
     [choice] Thousands of rounds would learn a few hundred rows by heart, and never forget deleted
-    ones. With this decay a model holds about T rounds of learning, however long it runs.
+    ones. With this decay a model holds about T rounds of learning, however long it runs. A
+    tailored plan takes four times as long: its weight decay forgets, too, and both at full strength
+    left a small network worse than the one alone.
     """
     if not plan.rolls or t <= plan.rounds:
         return model
     model = model.copy()
-    model[:trainable] += (initial[:trainable] - model[:trainable]) / np.float32(plan.rounds)
+    memory = plan.rounds * (4 if plan.tailored else 1)
+    model[:trainable] += (initial[:trainable] - model[:trainable]) / np.float32(memory)
     return model
 
 

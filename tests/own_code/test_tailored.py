@@ -240,3 +240,25 @@ def test_the_file_of_local_fits_a_class_without_a_bias(tmp_path):
     sites = {"north": (x[:100], y[:100] // 4), "south": (x[100:], y[100:] // 4)}
     federated(sites, model, "auto", 2, out=tmp_path / "out")
     assert [*load_file(tmp_path / "out/models/local/north.safetensors")] == ["1.weight"]
+
+
+def test_a_slow_network_finds_its_group_and_keeps_its_gain_in_open_rounds():
+    torch.manual_seed(0)
+
+    def waves(turn):
+        y = torch.randint(4, (160,))
+        x = torch.sin(torch.arange(24) * 0.4 * (1 + y.view(-1, 1, 1)) + 6 * torch.rand(160, 2, 1))
+        return x + 0.7 * torch.randn_like(x), (y + turn) % 4
+
+    def narrow():
+        body = nn.Conv1d(2, 8, 7), nn.BatchNorm1d(8), nn.ReLU(), nn.AdaptiveAvgPool1d(1)
+        return nn.Sequential(*body, nn.Flatten(), nn.Linear(8, 4))
+
+    peers = population([*map(waves, (0, 2, 0, 2))], narrow, rounds=30, until="open")
+    for _ in range(50):
+        for peer in peers.peers:
+            peer.reopen()
+        peers.step(evaluate=False)
+    assert [matcher.bag for matcher in peers.matchers] == [{2}, {3}, {0}, {1}]
+    errors = [learner.progress.verdict.error for learner in peers.learners]
+    assert sum(own.federated for own in errors) < sum(own.alone for own in errors)

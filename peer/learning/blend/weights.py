@@ -114,6 +114,10 @@ def blend_weights(
         usual = np.array([TAILORED_SHARES.get(name, 0.0) for name in own.names])
         rows = own.rows + (0 if pooled is None else min(BORROWED, pooled.rows))
         ridge = TAILORED_RIDGE + TAILORED_ROWS / max(rows, TAILORED_ROWS)
+        leaning = _weights(borrowed, allowed, usual, ridge * errors.min(), least)
+        # The usual weights must not keep a site from falling back on its model alone.
+        if leaning @ borrowed @ leaning > errors[own.names.index(NETWORK)]:
+            ridge = RIDGE
     alone, advised = (
         _weights(q, allowed, usual, pull if wary else ridge * q.diagonal().min(), least)
         for q in (g, borrowed)
