@@ -147,7 +147,7 @@ class OwnModels:
             progress.networks[TRIAL] = Network.of(tensors, self._own_networks.learner.manifest)
             progress.rounds[TRIAL] = rounds[-1]
             progress.curve = tensors[_CURVE]
-            if self.stopped_at is not None:
+            if early_stopping.best_round(progress.curve):
                 progress.networks.pop(OWN, None)
                 progress.rounds.pop(OWN, None)
 
