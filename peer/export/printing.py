@@ -11,7 +11,7 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Array
 from peer.export.columns import table_columns
 from peer.learning.blend.blend import LEAST, MOST, own_encoding_in, shares_of, single_in
-from peer.learning.blend.candidates import CANDIDATES, NetworkCandidate
+from peer.learning.blend.candidates import CANDIDATES, NETWORK, NetworkCandidate
 from peer.learning.learner import LocalState
 from peer.learning.training.prior import PRIOR
 from peer.plan.tables.data import Scale
@@ -81,6 +81,8 @@ def network_warning(card: ModelCard, tensors: LocalState) -> str:
         clauses.append("module() returns the whole model")
     single = single_in(tensors)
     if single is not None and (others or not single.is_whole_blend):
+        if single.candidate == NETWORK:
+            clauses.append("the network is the one that this site trained without the federation")
         clauses.append(str(single.cost))
     return "; ".join(clauses)
 
