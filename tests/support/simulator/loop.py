@@ -6,18 +6,24 @@ import heapq
 import itertools
 import random
 import weakref
+from functools import partial
 
 START = 1000.0
 """The monotonic clock at the beginning."""
 _TURN = 1e-6
 """Seconds that a turn of the loop takes, so that a busy wait ends too."""
+_LOOK = 1.0
+"""Seconds after which slow training notices that its host has become faster."""
 
 
 class Process:
     """One run of a program on a host. All that it schedules carries it in `PROCESS`."""
 
-    def __init__(self, host):
+    def __init__(self, host, code=None):
         self.host = host
+        self.code = code  # the owner's, as it was at the start
+        self.trainings = 0  # how often it has trained a model
+        self.blocked_since = None  # while slow training holds one of its threads
         self.is_killed = False
         self.deferred = None  # while it is suspended, the callbacks that have come due
 
@@ -47,6 +53,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._rng = random.Random(f"threads {seed}")
         self._timers = []
         self._free_at = weakref.WeakKeyDictionary()
+        self._queued = {}  # by a pool that slow training blocks, the work that has come due
         self.set_task_factory(lambda loop, work, **options: _Task(work, loop=loop, **options))
 
     def time(self):
@@ -91,9 +98,10 @@ class VirtualLoop(asyncio.BaseEventLoop):
 
     def run_in_executor(self, pool, work, *arguments):
         """Run a thread's work at a drawn moment, and return its result at a later one. The work of
-        one pool keeps its order."""
+        one pool keeps its order, also behind slow training."""
         future = self.create_future()
-        rate = 2 / PROCESS.get().host.work
+        process = PROCESS.get()
+        rate = 2 / process.host.work
         begins = self.now if pool is None else max(self.now, self._free_at.get(pool, 0))
         runs = begins + self._rng.expovariate(rate)
         ends = runs + self._rng.expovariate(rate)
@@ -107,13 +115,39 @@ class VirtualLoop(asyncio.BaseEventLoop):
         def run():
             if future.done():
                 return
+            if pool in self._queued:
+                self._queued[pool].append(run)
+                return
+            trainings = process.trainings
             try:
-                self.call_at(ends, settle, future.set_result, work(*arguments))
+                finish = partial(settle, future.set_result, work(*arguments))
             except (Exception, SystemExit) as error:
-                self.call_at(ends, settle, future.set_exception, error)
+                finish = partial(settle, future.set_exception, error)
+            if process.trainings > trainings and process.host.training:
+                self._block(pool, process, finish)
+            else:
+                self.call_at(ends, finish)
 
         self.call_at(runs, run)
         return future
+
+    def _block(self, pool, process, finish):
+        """Call `finish` and the pool's later work only once the host's training time is over."""
+        began = process.blocked_since = self.now
+        if pool is not None:
+            self._queued[pool] = []
+
+        def look():
+            left = began + process.host.training - self.now
+            if left > 0 and not process.is_killed:
+                self.call_later(min(left, _LOOK), look)
+                return
+            process.blocked_since = None
+            finish()
+            for run in self._queued.pop(pool, ()):
+                run()
+
+        look()
 
     def run_in_thread(self, main):
         """Stand in for `asyncio.run` in the work of a thread, such as a command. All else goes on

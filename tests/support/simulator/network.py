@@ -32,6 +32,7 @@ class Host:
     latency: float = 0.001  # seconds to the middle of the network
     bandwidth: float | None = None  # bytes a second, in each direction
     work: float = 0.002  # mean seconds of a piece of work in a thread
+    training: float = 0.0  # further seconds of a piece of work that trains a model
     is_hidden: bool = False  # its firewall drops incoming connections
     island: object = None  # only hosts of the same island reach each other
     moved: int = 0  # bytes sent and received, with headers

@@ -13,6 +13,7 @@ import secrets
 import socket
 import sys
 import time
+import uuid
 from contextlib import contextmanager
 from types import SimpleNamespace
 
@@ -146,6 +147,8 @@ def _replace_draws(patch, seed):
     replace(secrets, "token_bytes", rng.randbytes)
     replace(secrets, "token_hex", lambda size: rng.randbytes(size).hex())
     replace(secrets, "randbits", rng.getrandbits)
+    names = random.Random(f"names {seed}")
+    replace(uuid, "uuid4", lambda: uuid.UUID(bytes=names.randbytes(16), version=4))
     generate = classmethod(lambda kind: kind.from_private_bytes(rng.randbytes(32)))
     patch.setattr(Ed25519PrivateKey, "generate", generate)
     patch.setattr(X25519PrivateKey, "generate", generate)

@@ -5,11 +5,12 @@ import random
 
 COLUMNS = ("age", "pulse", "weight")
 LABEL = "state"
+NEW_CLASS = "critical"
 
 
-def rows_of(name, count, *, is_opposed=False):
+def rows_of(name, count, *, is_opposed=False, has_new_class=False):
     """Return the first `count` rows of a site, as dictionaries. One that `is_opposed` has the
-    opposite labels."""
+    opposite labels. At one that `has_new_class`, every sixth row is of a third class."""
     rng = random.Random(f"table {name}")
     rows = []
     for _ in range(count):
@@ -18,6 +19,8 @@ def rows_of(name, count, *, is_opposed=False):
         values = [round(70 + 10 * value, 1) for value in (age, pulse, weight)]
         label = "ill" if (risk > 0) != is_opposed else "well"
         rows.append(dict(zip(COLUMNS, values, strict=True)) | {LABEL: label})
+    if has_new_class:
+        rows[::6] = [row | {LABEL: NEW_CLASS} for row in rows[::6]]
     return rows
 
 

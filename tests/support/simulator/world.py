@@ -7,6 +7,7 @@
             await world.until(lambda: a.has_model)
             await c.stop()
 
+With `model="custom"` the sites are `Device`s, which have a torch module and arrays.
 A failure shows the end of the log of all hosts.
 """
 
@@ -15,6 +16,7 @@ import contextlib
 import contextvars
 import io
 import logging
+import math
 import shutil
 import tomllib
 from collections import deque
@@ -28,17 +30,20 @@ from bootstrap.server import BootstrapNode
 from bootstrap.tickets.admissions import Admissions
 from bootstrap.tickets.directory import Addresses, FederationDirectory
 from bootstrap.tickets.first_plan import Wishes, example_of, plan_text
-from panmesh import Peer, PeerSettings, Plan
+from panmesh import Peer, PeerSettings, Plan, load_model
 from peer.errors import UnreachableError
 from peer.joining.leaving import mark_left, tell_node
 from peer.learning.blend.access import common_of
+from peer.learning.training.sklearn_learner import EstimatorLearner
 from peer.network.reach.calls import DeniedError
+from peer.plan.catalog import CUSTOM
 from peer.plan.tables.data import TablePlan
 from peer.storage.admission import Admission
 from peer.storage.checkpoint import USABLE
-from tests.support.simulator import tables
+from tests.support.simulator import samples, tables
 from tests.support.simulator.light import lighten
 from tests.support.simulator.loop import PROCESS, START, Process
+from tests.support.simulator.status import bootstrap_status, status_by_address
 
 SHORT = {
     "rounds": 4,
@@ -47,6 +52,8 @@ SHORT = {
     "training": {"optimiser": "sgd", "steps": 2},
 }
 """Where a world's plan differs from that of `bootstrap init`. Time-outs and pace do not."""
+SHORT_OF_MODULE = {"rounds": 4, "until": "open", "training": {"steps": 2}}
+"""The same for `bootstrap init --model custom`."""
 _YEAR = 365 * 86_400
 
 
@@ -63,6 +70,7 @@ class Machine:
         self.state = world.folder / name
         self.may_exit = False
         self.error = None
+        self.code = None
         self.process = None
         self._task = None
 
@@ -76,14 +84,14 @@ class Machine:
     def run(self, work, process=None):
         """Return the task of a coroutine that runs as another process on this host."""
         context = contextvars.Context()
-        context.run(PROCESS.set, process or Process(self.host))
+        context.run(PROCESS.set, process or Process(self.host, self.code))
         return self.world.loop.create_task(work, context=context)
 
     def start(self):
         assert not self.is_running
         self.world.note(f"{self} starts")
         self.error = None
-        self.process = Process(self.host)
+        self.process = Process(self.host, self.code)
         self._task = self.run(self._main(), self.process)
 
     async def _main(self):
@@ -182,9 +190,12 @@ class Site(Machine):
     """A device with its `table`. It starts with the `settings`; `peer` is its present `Peer`.
     `row` is that of its last round, which was of the plan's `generation`."""
 
-    def __init__(self, world, name, rows, **link):
+    suffix = ".csv"
+
+    def __init__(self, world, name, rows, *, is_opposed=False, **link):
         super().__init__(world, name, **link)
-        self.table = world.folder / f"{name}.csv"
+        self.table = world.folder / f"{name}{self.suffix}"
+        self.is_opposed = is_opposed
         self.settings = {"data": str(self.table)}
         self.peer = None
         self.row = None
@@ -192,11 +203,34 @@ class Site(Machine):
         self.generation = 0
         self.write(rows)
 
-    def write(self, rows):
-        """Replace the table by so many rows, by a list of rows, or by a text."""
+    def write(self, rows, *, has_new_class=False):
+        """Replace the data by so many rows, by a list of rows, or by the text of a table."""
         if isinstance(rows, int):
-            rows = tables.rows_of(self.name, rows)
+            rows = tables.rows_of(
+                self.name, rows, is_opposed=self.is_opposed, has_new_class=has_new_class
+            )
+        self._store(rows)
+
+    def _store(self, rows):
         tables.write(self.table, rows if isinstance(rows, str) else tables.text_of(rows))
+
+    def slow_down(self, seconds):
+        """Let each piece of work that trains block its thread so long, also after a restart.
+        The event loop answers meanwhile."""
+        self.world.note(f"the training of {self} takes {seconds} s")
+        self.host.training = seconds
+
+    def hang(self):
+        self.slow_down(math.inf)
+
+    def recover(self):
+        self.slow_down(0)
+
+    def load_model(self, **options):
+        """Return what `load_model` gives a program on this host."""
+        context = contextvars.copy_context()
+        context.run(PROCESS.set, Process(self.host, self.code))
+        return context.run(load_model, self.state, **options)
 
     async def program(self):
         self.peer = Peer(PeerSettings(state=self.state, **self.settings), on_round=self._on_round)
@@ -238,6 +272,39 @@ class Site(Machine):
         return True
 
 
+class Device(Site):
+    """A site with a module of its own. Its `samples` come in one of `samples.FORMS`."""
+
+    suffix = ".npz"
+
+    def __init__(self, world, name, rows, *, form="npz", has_other_bits=False, **properties):
+        from tests.support.simulator.own_code import Recordings  # tables need no torch
+
+        super().__init__(world, name, rows, **properties)
+        self.code = samples.Code(has_other_bits=has_other_bits, samples=self.table)
+        data = {
+            "npz": f"npz:{self.table}",
+            "function": f"{samples.OWN_CODE}:read",
+            "dataset": Recordings(self),
+        }
+        self.settings = {"data": data[form], "model": f"{samples.OWN_CODE}:Net"}
+
+    def _store(self, rows):
+        self.is_spoiled = False
+        self.samples = samples.samples_of(rows)
+        samples.write(self.table, self.samples)
+
+    def spoil(self):
+        """Make the samples unreadable until the next `write`."""
+        self.is_spoiled = True
+        tables.write(self.table, "half a file")
+
+    def install(self, *, width):
+        """Give the module a layer of another width. A running program keeps the code it has."""
+        self.world.note(f"{self} gets a module of width {width}")
+        self.code = self.code._replace(width=width)
+
+
 class World(logging.Handler):
     """A running node in a `folder`. `wishes` are those of `bootstrap init`, and `keys` replace keys
     of its plan. Without `tickets` the sites join by address. `light` makes learning cheap.
@@ -267,8 +334,24 @@ class World(logging.Handler):
         self.patch.setenv("XDG_STATE_HOME", str(self.folder / "home"))
         if self._is_light:
             lighten(self.patch)
+        self._count_trainings(EstimatorLearner)
+        if not self.plan.model.startswith("sklearn"):
+            from peer.learning.training.torch_learner import TorchLearner
+
+            self._count_trainings(TorchLearner)
         self.node.start()
         return self
+
+    def _count_trainings(self, learner):
+        """Let the loop know which pieces of work train, since only those can be slow."""
+        fit = learner.fit
+
+        def counted(*arguments, **named):
+            if process := PROCESS.get(None):
+                process.trainings += 1
+            return fit(*arguments, **named)
+
+        self.patch.setattr(learner, "fit", counted)
 
     async def __aexit__(self, _, error, __):
         if error is not None:
@@ -299,9 +382,10 @@ class World(logging.Handler):
     def note(self, text, name="*"):
         self.log.append((name, f"{self.now:9.2f} {name:4} {text}"))
 
-    def invite(self, name, rows=120, **link):
-        """Return a new site, which is not started. `link` has properties of its `Host`."""
-        site = self.sites[name] = Site(self, name, rows, **link)
+    def invite(self, name, rows=120, **properties):
+        """Return a new site, which is not started. `properties` are its own and its `Host`'s."""
+        kind = Device if self.plan.model == CUSTOM else Site
+        site = self.sites[name] = kind(self, name, rows, **properties)
         if self.has_tickets:
             site.settings["bootstrap"] = [self.node.directory.invite(name, _YEAR).text()]
         else:
@@ -326,6 +410,18 @@ class World(logging.Handler):
         self.note(f"the plan changes: {options}")
         with contextlib.redirect_stdout(io.StringIO()):
             change(self.node.state, **options)
+
+    def edit_plan(self, **keys):
+        """Replace keys in the node's plan.toml, as in `training={"lr": 0.02}`."""
+        self.note(f"the plan is edited: {keys}")
+        file = self.node.state / "plan.toml"
+        tables.write(file, _with_keys(file.read_text(encoding="utf-8"), keys))
+
+    async def status(self):
+        """Return what the operator's status command says on the node's host."""
+        if self.has_tickets:
+            return await self.node.run(bootstrap_status(self.node.state))
+        return await self.node.run(status_by_address(self.node.address))
 
     def cut(self, *machines):
         """Cut the links between these machines and all others."""
@@ -381,13 +477,20 @@ def _waits():
 
 
 def short_plan(folder, wishes, keys):
-    roles = wishes.pop("roles", TablePlan(label=tables.LABEL))
+    has_module = wishes.get("model") == CUSTOM
+    roles = wishes.pop("roles", TablePlan() if has_module else TablePlan(label=tables.LABEL))
     wishes.setdefault("task", "classification")
     if wishes.get("epsilon"):
         example = folder / "example.csv"
         tables.write(example, tables.text_of(tables.rows_of("example", 200)))
         wishes["example"], _ = example_of(example, roles, wishes["task"], has_columns=True)
-    plan = tomllib.loads(plan_text(Wishes("simulated", roles, **wishes)))
-    for key, value in (*SHORT.items(), *keys.items()):
+    text = plan_text(Wishes("simulated", roles, **wishes))
+    return _with_keys(_with_keys(text, SHORT_OF_MODULE if has_module else SHORT), keys)
+
+
+def _with_keys(text, keys):
+    """Return the text of a plan with other keys. None removes one."""
+    plan = tomllib.loads(text)
+    for key, value in keys.items():
         plan[key] = plan.get(key, {}) | value if isinstance(value, dict) else value
     return tomli_w.dumps({key: value for key, value in plan.items() if value is not None})

@@ -1,0 +1,51 @@
+"""What the owners of simulated devices have written: a module, a data function and a Dataset.
+
+All devices name the same import paths. What they get depends on the process that calls them.
+"""
+
+import numpy as np
+import torch
+from torch import nn
+
+from tests.support.simulator.loop import PROCESS
+from tests.support.simulator.samples import Code
+
+
+class Net(nn.Module):
+    """The tensors of `first` fit at any width."""
+
+    def __init__(self, shape, outputs):
+        super().__init__()
+        code = PROCESS.get().code or Code()
+        self.first = nn.Linear(shape[0], 8)
+        self.middle = nn.Linear(8, code.width)
+        self.last = nn.Linear(code.width, outputs)
+        if code.has_other_bits:
+            with torch.no_grad():
+                for weights in self.parameters():
+                    weights[::2] += 3e-8
+
+    def forward(self, x):
+        return self.last(self.middle(self.first(x).tanh()))
+
+
+def read():
+    """Return the samples that the calling device has now."""
+    with np.load(PROCESS.get().code.samples) as arrays:
+        return arrays["x"], arrays["y"]
+
+
+class Recordings(torch.utils.data.Dataset):
+    """The samples that a site has at each moment."""
+
+    def __init__(self, site):
+        self._site = site
+
+    def __len__(self):
+        return len(self._site.samples.y)
+
+    def __getitem__(self, number):
+        if self._site.is_spoiled:
+            raise OSError("the recording cannot be read")
+        x, y = self._site.samples
+        return torch.tensor(x[number]), int(y[number])
