@@ -26,7 +26,7 @@ from peer.learning.training.tasks import task_for
 from peer.plan import Plan
 from peer.plan.catalog import OWN
 from peer.plan.tables.data import ColumnEncoding, Encoding, Scale, TablePlan
-from peer.storage.generations import model_directory
+from peer.storage.generations import directory_in_use
 from peer.storage.state import stored_card
 from peer.views import terminal
 
@@ -79,7 +79,7 @@ def inspect(spec: str, roles: TablePlan, task: str | None, *, toml: bool, as_jso
 
 def inspect_state(state: Path, *, toml: bool) -> None:
     """Print the federation's encoding as a state's model in use has it. Raises UserError."""
-    card = stored_card(model_directory(state, says_so=True))
+    card = stored_card(directory_in_use(state, says_so=True))
     if card is None or (encoding := card.encoding) is None:
         hint = "give the --state of a device that has begun to learn, or FILE and --label"
         raise UserError(f"{state} holds no columns that a federation has agreed on", hint)

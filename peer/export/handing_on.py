@@ -23,7 +23,7 @@ from peer.learning.sums.common import Common
 from peer.learning.training.tasks import output_count, task_of
 from peer.plan import Plan
 from peer.plan.tables.data import LogScale, Scale
-from peer.storage.generations import earlier_models, stored_plan
+from peer.storage.generations import directory_in_use, earlier_models, stored_plan
 from peer.storage.run_directory import PLAN, read_metrics
 from peer.storage.sums import HELD, stored_sums
 
@@ -121,7 +121,8 @@ def _outputs(learned: LearnedModel) -> int:
 
 def _directory_of(learned: LearnedModel, state: Path) -> Path:
     """Return the directory whose plan made a model: a state may have changed its plan since."""
-    plans = {own: stored_plan(own) for own in earlier_models(state)}
+    folders = () if state.is_file() else (directory_in_use(state), *earlier_models(state))
+    plans = {own: stored_plan(own) for own in folders}
     made = (own for own, plan in plans.items() if plan and plan.digest == learned.checkpoint.plan)
     return next(made, state)
 

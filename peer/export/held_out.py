@@ -31,7 +31,7 @@ from peer.export.estimator import class_labels
 from peer.export.model import LearnedModel, load_model
 from peer.learning.training.tasks import task_of
 from peer.plan.tables.data import TablePlan
-from peer.storage.generations import model_directory
+from peer.storage.generations import directory_in_use
 from peer.storage.remembered import Remembered
 from peer.storage.run_directory import read_plan
 from peer.storage.state import SIDES, stored_sides
@@ -80,7 +80,7 @@ def held_out(
         import pandas as pd
     except ImportError:
         raise UserError("held_out returns a data frame of pandas", "pip install pandas") from None
-    folder = model_directory(user_path(state))
+    folder = directory_in_use(user_path(state))
     model = load_model(folder, device=device)
     card = model.card
     if data is None and Remembered.of(folder).data is None and stored_sides(folder) is not None:

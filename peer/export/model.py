@@ -61,7 +61,7 @@ from peer.learning.training.tallied_tasks import task_of_labels
 from peer.learning.training.tasks import Task, task_of
 from peer.plan.catalog import HUB, LANGUAGE_MODEL
 from peer.storage.checkpoint import Checkpoint, completed, follow_layout, usable_checkpoint
-from peer.storage.generations import model_directory, warn_if_unfinished
+from peer.storage.generations import directory_in_use, warn_if_unfinished
 from peer.storage.made_alone import MARK
 from peer.storage.run_directory import replica_states
 from peer.storage.state import MODEL_CARD
@@ -524,7 +524,7 @@ def read_model(
     state = user_path(state)
     if state.is_file():
         return _load_export(state, task, model, device).with_threshold(threshold)
-    state = model_directory(state, says_so=True)
+    state = directory_in_use(state, says_so=True)
     checkpoint = usable_checkpoint(state)
     if checkpoint is None:
         if replicas := replica_states(state):

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 from pydantic import BaseModel, ConfigDict
@@ -155,18 +155,45 @@ def usable_checkpoint(path: Path) -> Checkpoint | None:
     newest. Raises as `newest_checkpoint`."""
     file = path / USABLE
     usable = _read(file) if file.exists() and _claimed_round(file) > 0 else None
-    return usable or newest_checkpoint(path)
+    found = usable or newest_checkpoint(path)
+    if found is None and file.exists() and (found := _read(file)) is None:
+        raise StateError(
+            f"{file} is damaged", "restore it from a copy, or choose another by peer rollback"
+        )
+    return found
 
 
-def _claimed_round(path: Path) -> int:
-    """Return of which round the checkpoint in `path` says it is, -1 where it is damaged."""
+def usable_file(path: Path) -> Path | None:
+    """Return the file of the `usable_checkpoint`, as far as the files' headers tell."""
+    files = [path / USABLE, *sorted(path.glob(CHECKPOINTS), key=_claimed_round, reverse=True)]
+    return next(filter(header_of, files), None)
+
+
+class Header(NamedTuple):
+    """What the file of a checkpoint says of itself: its plan's digest, its round, its checksum."""
+
+    plan: str
+    t: int
+    checksum: str
+
+
+def header_of(path: Path) -> Header | None:
+    """Return the header of a checkpoint's file, without checking the tensors. None if it is absent
+    or cannot be read. Raises NewerReleaseError."""
     try:
         with safe_open(path, framework="numpy") as file:
             metadata = file.metadata() or {}
         STATE.check(metadata, path)
-        return _Meta.model_validate_json(metadata["meta"]).t
+        meta = _Meta.model_validate_json(metadata["meta"])
+        return Header(meta.plan, meta.t, metadata["sha256"])
     except (OSError, SafetensorError, KeyError, ValueError):
-        return -1
+        return None
+
+
+def _claimed_round(path: Path) -> int:
+    """Return of which round the checkpoint in `path` says it is, -1 where it is damaged."""
+    header = header_of(path)
+    return -1 if header is None else header.t
 
 
 def checksum(meta: str, tensors: LocalState) -> str:

@@ -1,9 +1,9 @@
 """The models of a device across changes of its federation.
 
-Each change starts a new generation of the plan, and a new model. The model in use is first copied
+Each change starts a new generation of the plan, and a new model. The model in use is first linked
 to `earlier/N`, which appears whole or not at all. Only then is it removed from the state, so a
-crash at any moment leaves it in one of the two places. Key, audit, floors and spent epsilon belong
-to the device, and stay where they are.
+crash at any moment leaves it in one of the two places. Key, audit, floors, spent epsilon, kept
+models and the pin belong to the device, and stay where they are.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from peer.errors import StateError, UserError
 from peer.plan import Plan
 from peer.storage import run_directory as run
 from peer.storage.checkpoint import CHECKPOINTS, USABLE, usable_checkpoint
+from peer.storage.kept_models import keep_model, kept_models, pin_notice, pinned_model
 from peer.storage.made_alone import MADE_ALONE, models_alone
 from peer.storage.originals import copy_whole
 from peer.storage.remembered import REMEMBERED
@@ -43,8 +44,20 @@ _OF_MODEL = (
 a restart to which generation the rest belongs."""
 
 
+def directory_in_use(state: Path, *, says_so: bool = False) -> Path:
+    """Return the directory with the model that a device uses for predictions, exports and reports.
+
+    That is the pinned one, and else the `model_directory`, whose arguments and errors these are.
+    """
+    if (pinned := pinned_model(state)) is None:
+        return model_directory(state, says_so=says_so)
+    if says_so:
+        warn_once(pin_notice(pinned))
+    return pinned
+
+
 def model_directory(state: Path, *, says_so: bool = False) -> Path:
-    """Return the directory with the model that a device uses for predictions and exports.
+    """Return the directory with a device's newest usable model, whatever its owner has pinned.
 
     After a change of the federation, that is the newest of `earlier/` until the new model has had
     its first T rounds. Before the federation's first usable model, it is the one that the device
@@ -122,6 +135,18 @@ def is_behind(state: Path, plan: Plan) -> bool:
     return stored is not None and stored.generation < plan.generation
 
 
+def keep_for_rollback(state: Path, *, has_finished: bool = False) -> None:
+    """Let the kept models include the state's usable one, or its final one if it `has_finished`.
+
+    A run with a single model keeps none. The caller holds the state. Raises StateError.
+    """
+    if not kept_models(state):  # up to release 0.5.0, a change kept its model only in `earlier/`
+        for folder in earlier_models(state)[-1:]:
+            keep_model(state, folder)
+    if (state / USABLE).exists() or (has_finished and kept_models(state)):
+        keep_model(state, state)
+
+
 def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
     """Move the state's model to `earlier/`, and leave room for a new one. Raises StateError.
 
@@ -138,7 +163,9 @@ def retire_model(state: StateDirectory, *, began_apart: bool = False) -> None:
             if began_apart and target.exists():
                 target = path / FORMER / f"apart-{time.time():.0f}"
             target.parent.mkdir(0o700, exist_ok=True)
-            copy_whole(path, (*_OF_MODEL, REMEMBERED), target)
+            if _has_finished_model(path):
+                keep_model(path, path)
+            copy_whole(path, (*_OF_MODEL, REMEMBERED), target, by_links=True)
             sync_directory(path)
         state.expect_no_checkpoint()
         for pattern in _OF_MODEL:

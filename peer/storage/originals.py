@@ -5,12 +5,11 @@ from __future__ import annotations
 import json
 import logging
 import shutil
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Iterable, Mapping
 from itertools import count
 from pathlib import Path
 
-from peer.base.files.atomic import sync_directory, write_atomically
+from peer.base.files.atomic import copy_atomically, link_or_copy, sync_directory
 from peer.base.files.formats import STATE
 from peer.errors import StateError
 
@@ -21,7 +20,6 @@ _FILES = (
     "*.json", "*.jsonl", "plan.toml", "*.safetensors", "models/*", "tree/*", "cluster-models/*",
 )  # fmt: skip
 """What a node may replace. Its secret key never changes, and gets no copy."""
-_BLOCK = 1 << 20
 
 
 def keep_original(first: Path) -> None:
@@ -45,27 +43,33 @@ def keep_original(first: Path) -> None:
     log.info("upgrading the state of an earlier release; the original is in %s", target)
 
 
-def copy_whole(directory: Path, patterns: Iterable[str], target: Path) -> None:
+def copy_whole(
+    directory: Path,
+    patterns: Iterable[str],
+    target: Path,
+    *,
+    by_links: bool = False,
+    renamed: Mapping[str, str] | None = None,
+) -> None:
     """Copy some files of a directory to a new `target`, which appears whole or not at all.
 
-    Raises OSError.
+    `by_links` writes no file again, so what is appended to one later shows in both places.
+    `renamed` gives some files other names. Raises OSError.
     """
+    copy = link_or_copy if by_links else copy_atomically
     unfinished = target.with_name(f".{target.name}.part")
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
         for file in sorted(file for pattern in patterns for file in directory.glob(pattern)):
             if file.is_file():
-                _copy(file, unfinished / file.relative_to(directory))
-        sync_directory(unfinished)
+                name = str(file.relative_to(directory))
+                path = unfinished / (renamed or {}).get(name, name)
+                path.parent.mkdir(parents=True, exist_ok=True)
+                copy(file, path)
+        for folder in (*filter(Path.is_dir, unfinished.rglob("*")), unfinished):
+            sync_directory(folder)
         unfinished.rename(target)
     except OSError:
         shutil.rmtree(unfinished, ignore_errors=True)
         raise
     sync_directory(target.parent)
-
-
-def _copy(source: Path, target: Path) -> None:
-    target.parent.mkdir(parents=True, exist_ok=True)
-    with source.open("rb") as file:
-        blocks = iter(partial(file.read, _BLOCK), b"")
-        write_atomically(target, blocks, mode=source.stat().st_mode & 0o777)

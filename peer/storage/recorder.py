@@ -26,6 +26,7 @@ from peer.network.wire.counters import Counters
 from peer.network.wire.messages import Status
 from peer.plan import Plan
 from peer.storage.checkpoint import Checkpoint, PeerState
+from peer.storage.generations import keep_for_rollback
 from peer.storage.journal import Journal
 from peer.storage.run_directory import KEPT_ROUNDS, SUMMARY, RunWriter, read_metrics, read_topology
 from peer.storage.state import StateDirectory
@@ -149,6 +150,8 @@ class Recorder:
         elif checkpoint.t >= self.plan.rounds and summary.exists():  # its rounds were raised since
             self._state.keep_usable(checkpoint)
             summary.unlink()
+        # A crash may have come just after a renewal, and earlier releases kept no models.
+        keep_for_rollback(self._state.path, has_finished=checkpoint.t >= self.plan.last)
         last = rows.get(checkpoint.t)
         self.precision = None if last is None else last.precision
 
@@ -175,11 +178,12 @@ class Recorder:
             schema=self._schema,
             frozen=self._manifest.frozen_digest,
         )
-        if ends and state.t < self.plan.last:
-            self._state.keep_usable(checkpoint)
-        self._state.save(checkpoint)
-        if state.t >= self.plan.last:
+        has_finished = state.t >= self.plan.last
+        self._state.save(checkpoint, is_usable=ends and not has_finished)
+        if has_finished:
             self._state.keep_usable(None)
+        if ends:
+            keep_for_rollback(self._state.path, has_finished=has_finished)
 
     def record(
         self,

@@ -25,7 +25,13 @@ from pydantic_core import from_json
 from safetensors import SafetensorError, safe_open
 
 from peer.base.condition import Condition
-from peer.base.files.atomic import Part, hold_directory, remove_unfinished, write_atomically
+from peer.base.files.atomic import (
+    Part,
+    hold_directory,
+    link_atomically,
+    remove_unfinished,
+    write_atomically,
+)
 from peer.base.files.checksummed import Checksummed
 from peer.base.files.formats import STATE
 from peer.base.files.secrets import close_to_group
@@ -182,9 +188,18 @@ class StateDirectory:
             raise StateError(f"cannot write {self.path / IDENTITY}: {error.strerror}") from None
         self._identity = identity
 
-    def save(self, checkpoint: Checkpoint) -> None:
-        """Write a checkpoint beside the one before it."""
-        self._write(checkpoint.file_name, checkpoint.encoded())
+    def save(self, checkpoint: Checkpoint, *, is_usable: bool = False) -> None:
+        """Write a checkpoint beside the one before it. If it `is_usable`, the same file also
+        becomes `USABLE`, and that first: a round with a checkpoint is never run again."""
+        if is_usable:
+            self.keep_usable(checkpoint)
+            file = self.path / checkpoint.file_name
+            try:
+                link_atomically(self.path / USABLE, file)
+            except OSError as error:
+                raise StateError(f"cannot write {file}: {error.strerror}") from None
+        else:
+            self._write(checkpoint.file_name, checkpoint.encoded())
         if self._identity is not None and not self._identity.learned:
             self.keep_identity(self._identity.model_copy(update={"learned": True}))
 

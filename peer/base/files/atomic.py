@@ -7,6 +7,7 @@ import os
 import stat
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -15,6 +16,7 @@ from peer.wording import flag
 
 Part = bytes | memoryview
 OWNER_ONLY = 0o600
+_BLOCK = 1 << 20
 _LOCK = "lock"
 _MARKS = ("bootstrap.pem", _LOCK)
 """The files by which the directory of a node or of a device is known. They are never replaced."""
@@ -116,7 +118,7 @@ def write_atomically(
     mode = mode or mode_in(path.parent)
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     try:
-        with _opened(path.parent) as directory:
+        with opened_directory(path.parent) as directory:
             # The shared lock tells `remove_unfinished` that the temporary file is not abandoned.
             with suppress(OSError):  # a file system without locks can still be written to
                 fcntl.flock(directory, fcntl.LOCK_SH)
@@ -135,9 +137,37 @@ def write_atomically(
     sync_directory(path.parent)
 
 
+def copy_atomically(source: Path, path: Path) -> None:
+    """Replace `path` by a copy of `source`, as `write_atomically` does. Raises OSError."""
+    with source.open("rb") as file:
+        blocks = iter(partial(file.read, _BLOCK), b"")
+        write_atomically(path, blocks, mode=source.stat().st_mode & 0o777)
+
+
+def link_or_copy(source: Path, path: Path) -> None:
+    """Give a file the new name `path`, too. The caller syncs the directory. Raises OSError."""
+    try:
+        os.link(source, path)
+    except OSError:  # some file systems have no hard links
+        copy_atomically(source, path)
+
+
+def link_atomically(source: Path, path: Path) -> None:
+    """Replace `path` by a link to `source`, in a directory that the caller holds.
+
+    Raises OSError.
+    """
+    # Not the temporary name of `write_atomically`, which would write through a link left behind.
+    temporary = path.with_name(f".{path.name}.link.new")
+    temporary.unlink(missing_ok=True)
+    link_or_copy(source, temporary)
+    temporary.replace(path)
+    sync_directory(path.parent)
+
+
 def sync_directory(path: Path) -> None:
     """Put the names in a directory on the disk. Raises OSError."""
-    with _opened(path) as directory:
+    with opened_directory(path) as directory:
         os.fsync(directory)
 
 
@@ -147,7 +177,7 @@ def remove_unfinished(directory: Path) -> None:
     Commands such as `bootstrap invite` write beside a running node. While any process is writing in
     the directory, nothing is removed, and a later call clears it.
     """
-    with suppress(FileNotFoundError), _opened(directory) as opened:
+    with suppress(FileNotFoundError), opened_directory(directory) as opened:
         try:
             fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -159,7 +189,8 @@ def remove_unfinished(directory: Path) -> None:
 
 
 @contextmanager
-def _opened(directory: Path) -> Iterator[int]:
+def opened_directory(directory: Path) -> Iterator[int]:
+    """Yield the descriptor of a directory, to lock or to sync it. Raises OSError."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         yield descriptor

@@ -159,7 +159,7 @@ async def test_a_crash_at_any_step_of_a_change_loses_no_model(tmp_path, monkeypa
         path = shutil.copytree(tmp_path / "a", tmp_path / f"copy-{allowed}")
         with StateDirectory(path) as state, monkeypatch.context() as patch:
             steps[0] = allowed
-            for name in ("replace", "rename", "unlink"):
+            for name in ("replace", "rename", "link", "unlink"):
                 patch.setattr(os, name, partial(dying, getattr(os, name)))
             try:
                 retire_model(state)

@@ -1,0 +1,188 @@
+"""The last usable models of a device, and the one that its owner has pinned.
+
+Each is a folder `kept/N` of hard links, which reads like a state and appears whole or not at all.
+The numbers rise, and none is used twice. The device alone adds and removes folders, and the owner's
+command alone writes the pin. A lock on `kept` lets no model be removed while it is being pinned.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import logging
+import shutil
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from peer.base.files.atomic import opened_directory, sync_directory, write_atomically
+from peer.base.files.checksummed import Checksummed
+from peer.errors import StateError, UserError
+from peer.metrics.headline import headline_of
+from peer.metrics.rows import MetricRow, TopologyRow
+from peer.storage import run_directory as run
+from peer.storage.checkpoint import USABLE, header_of, usable_checkpoint, usable_file
+from peer.storage.originals import copy_whole
+from peer.storage.remembered import REMEMBERED
+from peer.storage.state import CARD_COPY, MODEL_CARD, NOTES, SIDES
+from peer.storage.sums import HELD
+
+log = logging.getLogger(__name__)
+
+KEPT: Final = "kept"
+PIN: Final = "pin.json"
+MOST_KEPT: Final = 5
+"""So many of the newest models stay, beside the pinned one and the last one of another plan."""
+_BESIDE_WEIGHTS: Final = (
+    MODEL_CARD, CARD_COPY, SIDES, NOTES, REMEMBERED, HELD, run.PLAN, run.METRICS, run.TOPOLOGY,
+)  # fmt: skip
+_PIN_HINT: Final = "peer rollback pins another model, or lifts the pin with --lift"
+
+
+class _Pin(Checksummed):
+    number: int
+
+
+class KeptModel(NamedTuple):
+    """What an owner chooses a model by. `time` is in Unix seconds, and `score` is the plan's
+    `metric` on the test samples of that time. All but the number are None if it is damaged."""
+
+    number: int
+    generation: int | None = None
+    round: int | None = None
+    time: float | None = None
+    metric: str | None = None
+    score: float | None = None
+
+
+def kept_models(state: Path) -> list[Path]:
+    """Return the folders of the kept models, the newest last."""
+    found = (path for path in (state / KEPT).glob("*") if path.name.isdecimal())
+    return sorted(found, key=lambda path: int(path.name))
+
+
+def keep_model(state: Path, source: Path) -> None:
+    """Add the usable model of the folder `source`, unless it is kept already, and remove old ones.
+
+    The caller holds the state. Raises StateError.
+    """
+    weights = usable_file(source)
+    older = kept_models(state)
+    if weights is None or header_of(weights) in (header_of(own / USABLE) for own in older):
+        return
+    target = state / KEPT / str(int(older[-1].name) + 1 if older else 1)
+    try:
+        target.parent.mkdir(0o700, exist_ok=True)
+        files = (weights.name, *_BESIDE_WEIGHTS)
+        copy_whole(source, files, target, by_links=True, renamed={weights.name: USABLE})
+        _remove_old(state)
+    except OSError as error:
+        raise StateError(f"cannot keep the model in {target}: {error.strerror}") from None
+
+
+def _remove_old(state: Path) -> None:
+    with opened_directory(state / KEPT) as directory:
+        try:
+            _lock(directory, fcntl.LOCK_NB)
+            pinned = _pinned_folder(state)
+        except BlockingIOError:
+            return  # a model is being pinned, and the next renewal makes up for this
+        except StateError as error:
+            log.warning("%s, so no old model is removed; %s", error.message, error.hint)
+            return
+        folders = kept_models(state)
+        plans = {own: header.plan for own in folders if (header := header_of(own / USABLE))}
+        before_change = [own for own, plan in plans.items() if plan != plans.get(folders[-1])]
+        for folder in folders[:-MOST_KEPT]:
+            if folder not in (pinned, *before_change[-1:]):
+                # A half removed model must not have a number.
+                folder.rename(folder.with_name(f".{folder.name}.old"))
+    for folder in list((state / KEPT).glob(".*.old")):
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _lock(directory: int, flags: int = 0) -> None:
+    try:
+        fcntl.flock(directory, fcntl.LOCK_EX | flags)
+    except BlockingIOError:
+        raise
+    except OSError:
+        pass  # a file system that locks no directories
+
+
+def _pinned_folder(state: Path) -> Path | None:
+    try:
+        return state / KEPT / str(_Pin.load(state / PIN).number)
+    except FileNotFoundError:
+        return None
+    except StateError as error:
+        error.hint = error.hint or _PIN_HINT
+        raise
+
+
+def pinned_model(state: Path) -> Path | None:
+    """Return the folder of the pinned model, and None without a pin.
+
+    Raises StateError if the pin is damaged or its model is gone. The newest model must not answer
+    then, because the owner has turned it down.
+    """
+    folder = _pinned_folder(state) if (state / PIN).exists() else None
+    if folder is not None and not (folder / USABLE).exists():
+        raise StateError(f"the pinned model {folder} is gone", _PIN_HINT)
+    return folder
+
+
+def pin_notice(folder: Path) -> str:
+    """Return what a person must know when the model in this folder is pinned."""
+    return (
+        f"model {folder.name} is pinned, so newer ones are not used; peer rollback --lift ends that"
+    )
+
+
+def pin_model(state: Path, number: int) -> None:
+    """Make a kept model the one in use. The device may be running.
+
+    Raises UserError if there is no such model, StateError if it is damaged, and OSError.
+    """
+    folder = state / KEPT / str(number)
+    absent = UserError(f"{state} keeps no model {number}", "peer rollback lists those that it has")
+    if folder not in kept_models(state):
+        raise absent
+    with opened_directory(state / KEPT) as directory:
+        _lock(directory)
+        if (checkpoint := usable_checkpoint(folder)) is None:
+            raise absent
+        # The logs are links to the device's, and a report must not tell of later rounds.
+        for name, rows in (
+            (run.METRICS, run.RowReader(folder / run.METRICS, MetricRow).poll()),
+            (run.TOPOLOGY, run.RowReader(folder / run.TOPOLOGY, TopologyRow).poll()),
+        ):
+            lines = [f"{row.model_dump_json()}\n" for row in rows if row.t <= checkpoint.t]
+            write_atomically(folder / name, "".join(lines))
+        _Pin(number=number).write(state / PIN)
+
+
+def lift_pin(state: Path) -> bool:
+    """Let the newest model be used again, and tell whether there was a pin. Raises OSError."""
+    try:
+        (state / PIN).unlink()
+    except FileNotFoundError:
+        return False
+    sync_directory(state)
+    return True
+
+
+def describe_model(folder: Path) -> KeptModel:
+    """Return the facts of a kept model, without reading its weights."""
+    number = int(folder.name)
+    if (header := header_of(folder / USABLE)) is None:
+        return KeptModel(number)
+    try:
+        plan = run.read_plan(folder)
+        written = (folder / USABLE).stat().st_mtime
+    except (UserError, OSError):
+        return KeptModel(number)
+    headline = headline_of(plan)
+    rows = {row.t: row for row in run.RowReader(folder / run.METRICS, MetricRow).poll()}
+    if (row := rows.get(header.t)) is None:
+        return KeptModel(number, plan.generation, header.t, written, headline.name)
+    made = row.time or written
+    return KeptModel(number, plan.generation, header.t, made, headline.name, headline.of(row))
