@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from peer.learning.blend.access import concluded
-from peer.learning.blend.summary import ErrorSummary
-from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, Vector
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
+
+CONSULTED = 32
+"""[choice] Peers whose summaries one asks for at most."""
 
 Step = Callable[[Learner, Vector], Vector]
 """Takes the model [e] that a peer would export, and returns the one that it exports instead."""
@@ -41,24 +41,12 @@ STEPS: list[tuple[Callable[[Plan], object], Callable[[Plan, Learner, Vector], Ve
 of a module: an engine sends it to its workers by name."""
 
 
-def final_steps(plan: Plan, t: int, advice: Advice) -> list[Step]:
-    """Return the steps that end round t: none inside a period. Blend and verdict come last."""
+def final_steps(plan: Plan, t: int) -> list[Step]:
+    """Return the steps that end round t: none inside a period."""
     if not plan.periods.ends(t):
         return []
     ending = plan if t == plan.last else plan.model_copy(update={"until": t})
-    steps: list[Step] = [partial(step, ending) for is_asked, step in STEPS if is_asked(plan)]
-    concludes = plan.blends or plan.has_verdict
-    return [*steps, partial(concluded, advice=advice, t=t)] if concludes else steps
-
-
-def final_model(
-    plan: Plan, t: int, learner: Learner, model: Vector, pooled: ErrorSummary | None = None
-) -> Vector:
-    """Return what the `final_steps` make of a coordinator's `model` [e] of round t, and the
-    summary that it has `pooled`."""
-    for step in final_steps(plan, t, Advice(pooled)):
-        model = step(learner, model)
-    return model
+    return [partial(step, ending) for is_asked, step in STEPS if is_asked(plan)]
 
 
 def pools(plan: Plan, t: int) -> bool:

@@ -5,23 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from operator import attrgetter
 from typing import Any
-
-import numpy as np
 
 from peer.aggregation import defence
 from peer.aggregation.mean import average, with_own_statistics
-from peer.learning.blend.access import at_finishing, can_finish, head_of, reopen, summary_of
-from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Learner, Vector, local_state, proximal, restore
 from peer.matching.base import Choice, Matcher, PulledModels
 from peer.matching.by_gain import ByGain
-from peer.metrics.difference import Errors, Overall, terms_of
-from peer.metrics.verdict_figures import counted_errors, with_partners
 from peer.network.wire.vectors import is_sound
 from peer.plan import Plan
 from peer.rounds import rules
+from peer.rounds.addends import Mean, Of, Part
+from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.program import (
     Adopt,
     Borrow,
@@ -34,7 +29,6 @@ from peer.rounds.program import (
     Take,
     resume,
 )
-from peer.rounds.sums.means import VERDICT_SIZES, Mean, Of, Part, errors_part, pooled_errors
 from peer.storage.checkpoint import PeerState
 
 
@@ -49,8 +43,11 @@ class LocalWork:
         matcher: Matcher,
         learner: Learner,
         set_aside: Callable[[Vector], Vector] = lambda vector: vector,
+        *,
+        finisher: Finisher = PLAIN,
     ) -> None:
         self.plan, self.index, self.matcher, self.learner = plan, index, matcher, learner
+        self.finisher = finisher
         self._set_aside = set_aside
         self.initial = learner.initial()
         self.state = PeerState(0, self.initial, self.initial, {})
@@ -79,7 +76,7 @@ class LocalWork:
 
     def reopen(self) -> None:
         """Drop what the final steps have made, so that the rounds can go on."""
-        reopen(self.learner)
+        self.finisher.reopen(self.learner)
         if not self.plan.has_personal_model:
             self.state.personal = None
 
@@ -97,10 +94,9 @@ class LocalWork:
                 case Take(t, mean):
                     answer = self._take(t, mean)
                 case Borrow(errors, folds):
-                    answer = self._borrowed(errors, folds)
+                    answer = self.finisher.borrowed(self.learner, errors, folds)
                 case Conclude(mean):
-                    if mean is not None and (mine := self._errors()) is not None:
-                        answer = Overall.of((mean.values * mean.givers).tolist(), mean.givers, mine)
+                    answer = self.finisher.overall(self.learner, self.matcher.bag, mean)
                 case Personalise(t, anew):
                     last = None if anew else self.state.personal
                     self.state.personal = rules.personal_model(
@@ -152,13 +148,14 @@ class LocalWork:
         """Return the answer to `Pull`, of the neighbours' models [e] and numbers of samples."""
         self._models, self._samples = {self.index: self.state.own, **models}, samples
         losses = partial(self._train_losses, t)
-        validates = self.plan.validation(self.learner.samples) and can_finish(self.learner)
+        can_validate = self.finisher.validates(self.learner)
+        validates = can_validate and self.plan.validation(self.learner.samples)
         held = self.learner.held_losses if self._holds_out or validates else losses
         return PulledModels([*models], [], self._models.__getitem__, losses, held)
 
-    def consulted(self, summaries: Mapping[int, ErrorSummary | None]) -> list[ErrorSummary | None]:
+    def consulted(self, summaries: Mapping[int, Experience]) -> list[Experience]:
         """Return the answer to `Consult`, of the others' summaries."""
-        every = {**summaries, self.index: summary_of(self.learner)}
+        every = {**summaries, self.index: self.finisher.experience(self.learner)}
         return [every[j] for j in sorted(every)]
 
     def part(self, of: Of) -> Part:
@@ -166,22 +163,7 @@ class LocalWork:
         if of is Of.NETWORKS:
             weight = self.learner.samples if self.plan.matching.weighting == "samples" else 1
             return Part((self.initial.size,), self.state.own, weight, self.learner.manifest)
-        if of is Of.VERDICTS:
-            errors = self._errors()
-            return Part(VERDICT_SIZES, None if errors is None else np.array(terms_of(errors)))
-        own = summary_of(self.learner)
-        summary = own and (own if of is Of.ERRORS else own.folds)
-        return errors_part(summary, with_groups=self.plan.finds_groups)
-
-    def _borrowed(self, errors: Mean | None, folds: Mean | None) -> ErrorSummary | None:
-        own = at_finishing(self.learner, attrgetter("progress.summary"))
-        pooled = pooled_errors(errors, own)
-        return pooled and own and replace(pooled, folds=pooled_errors(folds, own.folds))
-
-    def _errors(self) -> Errors | None:
-        """Return the errors of this peer's verdict, as the verdict over all sites counts them."""
-        verdict = at_finishing(self.learner, attrgetter("progress.verdict"))
-        return verdict and counted_errors(with_partners(verdict, tuple(self.matcher.bag)))
+        return self.finisher.part(self.plan, self.learner, self.matcher.bag, of)
 
     def _take(self, t: int, mean: Mean | None) -> bool:
         state = self.state
@@ -234,7 +216,7 @@ class LocalWork:
 
     @cached_property
     def _head(self) -> list[slice]:
-        return head_of(self.learner)
+        return self.finisher.head(self.learner)
 
     @property
     def _holds_out(self) -> bool:

@@ -13,8 +13,6 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from peer.base.rng import Purpose, generator
-from peer.learning.blend.summary import pool
-from peer.learning.blend.weights import CONSULTED, Advice
 from peer.learning.learner import Vector
 from peer.matching.base import Choice, Matcher
 from peer.matching.baselines import Local, Summed
@@ -22,16 +20,25 @@ from peer.matching.selection import draw
 from peer.metrics.difference import Overall
 from peer.plan import Plan
 from peer.rounds import rules
-from peer.rounds.final_step import Step, final_steps, pools
-from peer.rounds.sums.means import Mean, Of
+from peer.rounds.addends import Mean, Of
+from peer.rounds.final_step import CONSULTED, Step, pools
+from peer.rounds.finisher import PLAIN, Finisher
 
 Program = Generator[object, Any, object]
 
 
-def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int]) -> Program:
+def round_of(
+    plan: Plan,
+    i: int,
+    matcher: Matcher,
+    t: int,
+    known: Sequence[int],
+    *,
+    finisher: Finisher = PLAIN,
+) -> Program:
     """Round t of peer i among the peers `known`: Algorithm 1 of PANM (Z. Li et al., 2022)."""
     if isinstance(matcher, Summed):
-        return (yield from _round_by_sums(plan, matcher, t))
+        return (yield from _round_by_sums(plan, matcher, t, finisher))
     rng = partial(generator, plan.seed, index=i, t=t)
     candidates = matcher.candidates(t, known, rng(Purpose.CANDIDATES))
     training = yield Train(t)
@@ -45,18 +52,20 @@ def round_of(plan: Plan, i: int, matcher: Matcher, t: int, known: Sequence[int])
     yield Mix(t, choice)
     if plan.has_personal_model:
         yield Personalise(t, anew=choice.take_over)
-    advice = Advice()
+    pooled = None
+    own_only = False
     if pools(plan, t):
         summaries = yield Consult(t, draw(known, CONSULTED, rng(Purpose.CONSULTED)))
-        advice = Advice(pool(summaries), getattr(matcher, "is_unlike_all", False))
-    for step in final_steps(plan, t, advice):
+        pooled = finisher.pool(summaries)
+        own_only = getattr(matcher, "is_unlike_all", False)
+    for step in finisher.steps(plan, t, pooled, own_only=own_only):
         yield Finish(step)
     notes = rules.notes_of(matcher.notes, pulled.refused, went_back=training.went_back)
     arrived = pulled.accepted + pulled.refused
     return Evaluate(t, [*similarities], arrived, choice.neighbours, training.diverged, notes)
 
 
-def _round_by_sums(plan: Plan, matcher: Summed, t: int) -> Program:
+def _round_by_sums(plan: Plan, matcher: Summed, t: int, finisher: Finisher) -> Program:
     """Round t where only masked sums leave a peer: federated averaging without a server (H. B.
     McMahan et al., 2017). Errors and verdicts have no noise, so a plan with noise sums neither."""
     training = yield Train(t)
@@ -68,7 +77,7 @@ def _round_by_sums(plan: Plan, matcher: Summed, t: int) -> Program:
     if pools(plan, t):
         errors, folds = (yield AddUp(t, Of.ERRORS)), (yield AddUp(t, Of.FOLDS))
         pooled = yield Borrow(errors, folds)
-    for step in final_steps(plan, t, Advice(pooled, own_only=not matcher.averaged)):
+    for step in finisher.steps(plan, t, pooled, own_only=not matcher.averaged):
         yield Finish(step)
     if plan.periods.ends(t) and not plan.has_noise:
         overall = yield Conclude((yield AddUp(t, Of.VERDICTS)))

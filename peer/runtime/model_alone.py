@@ -17,12 +17,11 @@ from peer.data.dataset.card import ModelCard
 from peer.data.dataset.dataset import Dataset
 from peer.data.dataset.splits import keep_sides
 from peer.errors import StateError, UserError
-from peer.learning.blend.weights import Advice
 from peer.learning.learner import Learner, local_state
 from peer.plan import Plan
 from peer.plan.methods import ALONE
 from peer.rounds import rules
-from peer.rounds.final_step import final_steps
+from peer.rounds.blending import BLENDING
 from peer.storage.checkpoint import Checkpoint, newest_checkpoint
 from peer.storage.generations import has_federated_model
 from peer.storage.made_alone import MARK, drop_models_alone, keep_model_alone
@@ -131,7 +130,7 @@ class ModelAlone:
             model = trained.model
             if not await self._await_standstill():
                 return
-        for step in final_steps(plan, plan.rounds, Advice(own_only=True)):
+        for step in BLENDING.steps(plan, plan.rounds, own_only=True):
             model = await self._in_worker(step, learner, model)
         checkpoint = Checkpoint(
             plan=plan.digest,

@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from random import Random
 from typing import Any, TypeVar
 
 import zmq.asyncio
@@ -25,38 +24,24 @@ from peer.base.rng import Purpose, generator
 from peer.base.tasks import Start, background, in_own_task
 from peer.errors import BeganApart, ModelMismatchError, PanmeshError, PlanChanged, UserError
 from peer.joining.agreement.contacts import Contacts
-from peer.joining.errands import Conclusions
 from peer.joining.joining import Joining
 from peer.joining.ways import joining_for
 from peer.learning.learner import Learner, digest, local_state, restore
 from peer.learning.training.budget import spent_by
 from peer.learning.trial import other_model
 from peer.metrics.rows import MetricRow
-from peer.metrics.verdict_figures import verdict_in
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.router import refuse, refuse_for_now
-from peer.network.wire.address import dial_address
 from peer.network.wire.contents import contents_of
 from peer.network.wire.counters import Counters
-from peer.network.wire.messages import (
-    MAX_UPDATES,
-    Conclusion,
-    Observe,
-    Observed,
-    PeerRecord,
-    Response,
-    Status,
-    split,
-)
+from peer.network.wire.messages import Observe, PeerRecord, Status
 from peer.plan import Plan
 from peer.plan.history import former_digests
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.context import PeerContext
-from peer.rounds.live.coordinated import Coordinated
-from peer.rounds.live.gossip import GossipRounds
-from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.runtime.allocator import reuse_memory
+from peer.runtime.assembly import Rounds, rounds_for
 from peer.runtime.changes import (
     ModelRetired,
     Refusals,
@@ -65,14 +50,13 @@ from peer.runtime.changes import (
     tell_of_columns,
 )
 from peer.runtime.data_source import prior_of
-from peer.runtime.floors import Floors
 from peer.runtime.health import Health, HealthFile, stored_fit, stored_status
 from peer.runtime.last_data import remember_data
-from peer.runtime.owner.inheritance import prepare_spare
 from peer.runtime.preparation import LearnerFactory as LearnerFactory  # noqa: PLC0414
 from peer.runtime.preparation import Preparation
 from peer.runtime.recipients import Recipients
-from peer.runtime.start_checks import check_start, in_common
+from peer.runtime.reporting import Reporter
+from peer.runtime.start_checks import check_start, in_common, keep_floors
 from peer.runtime.telling import LAST_WORD, Teller, ending_by
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import FROZEN_HINT, Checkpoint, completed
@@ -82,8 +66,6 @@ from peer.storage.state import StateDirectory
 
 log = logging.getLogger(__name__)
 
-LAST_LOOK = 3.0
-"""Seconds that an observed peer stays for its verdict: observers ask once a second."""
 NEW_BEGINNINGS = 5
 """Times that a peer gives up an encoding that its bootstrap node refuses, before it exits."""
 REMEMBER_INTERVAL = 0.5
@@ -145,9 +127,8 @@ class Peer:
         """Drop all that belongs to one start."""
         self._counters = Counters()
         self._preparation: Preparation | None = None
-        self._rounds: GossipRounds | Coordinated | None = None
+        self._rounds: Rounds | None = None
         self._row: MetricRow | None = None
-        self._observed = False
         self._is_double = False
 
     async def run(self) -> Result:
@@ -191,9 +172,7 @@ class Peer:
         state.condition.has_begun = False
         self._audit.name_of = names = Recipients(self._settings)
         joining = await joining_for(self._settings, state, self._context, self._shaper)
-        state.spare = await self._in_worker(prepare_spare, self._settings)
-        floors = Floors.of(self._settings)
-        floors.keep(state.path, state.spare)
+        check_floors = await self._in_worker(keep_floors, self._settings, state)
         names.credentials, self._recipients = joining.transport.credentials, names
         transport, checkpoint = joining.transport, state.newest()
         before_start = stored_status(state, checkpoint)
@@ -221,7 +200,7 @@ class Peer:
             if self._make_learner is None:
                 joining.settings = await self._in_worker(remember_data, joining.settings, plan)
             await self._refusals.wait_for_remedy(plan, joining.settings.data, transport.router)
-            await self._in_worker(floors.check, plan, joining.settings)
+            await self._in_worker(check_floors, plan, joining.settings)
             if self._settings.is_invited and is_behind(state.path, plan):
                 begin_generation(state, plan)
                 raise ModelRetired
@@ -231,7 +210,7 @@ class Peer:
             context = await self._prepare(
                 joining, state, plan, index, checkpoint=checkpoint, start=start_inside
             )
-            rounds = await self._in_worker(self._make_rounds, context, joining.settings)
+            rounds = await self._in_worker(rounds_for, context, joining.settings, self._hooks)
             if checkpoint is not None:
                 _resume(rounds, checkpoint)
             del checkpoint  # its model is large, and will soon be an old one
@@ -353,7 +332,7 @@ class Peer:
         swarm.may_agree_again = may_begin and preparation.has_agreed_encoding
         joining.join(swarm)
         self._recipients.swarm = swarm
-        self._conclusions = Conclusions(transport, joining.settings.bootstrap)
+        self._reporter = Reporter(joining, self._on_round)
         make_recorder = partial(
             Recorder,
             plan=plan,
@@ -362,7 +341,7 @@ class Peer:
             state=state,
             counters=transport.counters,
             budget=preparation.budget,
-            on_round=lambda _, row: self._after_round(joining, recorder, row),
+            on_round=lambda _, row: self._after_round(recorder, row),
             schema=schema,
         )
         recorder: Recorder = await self._in_worker(make_recorder)
@@ -372,30 +351,7 @@ class Peer:
             preparation.members,
         )  # fmt: skip
 
-    def _make_rounds(
-        self, context: PeerContext, settings: PeerSettings
-    ) -> GossipRounds | Coordinated:
-        """Return the rounds of the plan's method. Raises UserError for a secret of no use."""
-        plan, learner, credentials = context.plan, context.learner, context.credentials
-        if not plan.traits.is_central:
-            return GossipRounds(context, self._hooks)
-        permutation, secret = None, settings.shared_secret()
-        former: Callable[[], Permutation] | None = None
-        if plan.permutes and secret is not None:
-            permutation = Permutation(secret, plan.digest, learner.manifest)
-            for old in former_digests(plan):
-                former = partial(Permutation, secret, old, learner.manifest)
-        return Coordinated(
-            context,
-            coordinator=dial_address(settings.bootstrap[0]),
-            coordinator_peer=None if credentials is None else credentials.federation.bootstrap.peer,
-            permutation=permutation,
-            former_permutation=former,
-        )
-
-    async def _take_part(
-        self, joining: Joining, context: PeerContext, rounds: GossipRounds | Coordinated
-    ) -> Result:
+    async def _take_part(self, joining: Joining, context: PeerContext, rounds: Rounds) -> Result:
         """Answer the others and run the rounds. Raises PlanChanged when there are more by now."""
         swarm, router = context.swarm, context.transport.router
         assert self._preparation is not None
@@ -405,8 +361,8 @@ class Peer:
         self._preparation.contacts.join(swarm)
         swarm.serve()
         rounds.serve()
-        rounds.sums.serve()
-        router.add(Observe, partial(self._observe, context))
+        rounds.service.serve()
+        router.add(Observe, partial(self._reporter.observe, context))
         router.otherwise = refuse
         try:
             result = await self._live(swarm, rounds, context.state)
@@ -419,21 +375,17 @@ class Peer:
             if swarm.is_double:  # a copy of a state keeps the original's ports
                 context.state.keep_identity(joining.identity)
 
-    async def _live(
-        self, swarm: Swarm, rounds: GossipRounds | Coordinated, state: StateDirectory
-    ) -> Result:
+    async def _live(self, swarm: Swarm, rounds: Rounds, state: StateDirectory) -> Result:
         """Run the rounds beside the tasks that keep the peer reachable; end them with it."""
         async with _hint_at_roles(rounds.learner), background() as start:
             start(swarm.run(), "swarm")
             start(_remember(state, swarm), "remember")
-            start(self._conclusions.run(), "conclusions")
-            start(rounds.sums.run(), "sums")
+            start(self._reporter.run(), "reporter")
+            start(rounds.service.run(), "service")
             try:
                 result = await rounds.run()
                 await swarm.rendezvous.report()
-                await self._conclusions.tell()
-                if self._observed and result.scores.verdict is not None:
-                    await asyncio.sleep(LAST_LOOK)
+                await self._reporter.end(result)
                 return result
             finally:
                 # Tell the others while the sockets are still there, but not for long.
@@ -441,33 +393,9 @@ class Peer:
                     async with asyncio.timeout(2):
                         await swarm.rendezvous.leave()
 
-    def _after_round(self, joining: Joining, recorder: Recorder, row: MetricRow) -> None:
-        """Hand a finished round to the bootstrap node, the program, and whoever else watches."""
+    def _after_round(self, recorder: Recorder, row: MetricRow) -> None:
         self._row = row
-        if names := joining.names:
-            recorder.rename(names)
-        plan = recorder.plan
-        if recorder.last and (found := verdict_in(plan, *recorder.last)) is not None:
-            partners = found.partners or ()
-            if len(partners) > MAX_UPDATES:
-                # If all named the first ones, nobody would seem to keep the last ones.
-                partners = tuple(sorted(Random(row.index).sample(partners, MAX_UPDATES)))
-            if not plan.hides_scores:
-                told = Conclusion(round=row.t, verdict=found.verdict, partners=partners)
-                self._conclusions.add(told)
-            # Whoever gets the row alone must know whether the peer has learned with nobody.
-            row = row.model_copy(update={"verdict": found.verdict})
-        if row.overall is not None:
-            self._conclusions.add(Conclusion(round=row.t, overall=row.overall))
-        if self._on_round is not None:
-            self._on_round(plan, row)
-        joining.report(plan, row)
-
-    def _observe(self, context: PeerContext, request: Observe) -> Response:
-        self._observed = True
-        lines = context.recorder.journal.after(request.after)
-        left_out = tuple(context.swarm.left_out()[:MAX_UPDATES])
-        return Observed(index=context.index, size=len(lines), left_out=left_out), split(lines)
+        self._reporter.report(recorder, row)
 
     def health(self) -> Health | None:
         """Return this peer's health, None before it has a plan, an index and its data."""
@@ -496,7 +424,7 @@ class Peer:
             traffic=self._counters.snapshot(),
         )
 
-    def _health(self, rounds: GossipRounds | Coordinated) -> Health:
+    def _health(self, rounds: Rounds) -> Health:
         row = self._row
         return Health(
             index=rounds.index,
@@ -512,7 +440,7 @@ class Peer:
         return await asyncio.get_running_loop().run_in_executor(self._worker, work, *arguments)
 
 
-def _resume(rounds: GossipRounds | Coordinated, checkpoint: Checkpoint) -> None:
+def _resume(rounds: Rounds, checkpoint: Checkpoint) -> None:
     """Take up a checkpoint. After round T the prior stays that of the peer's present data."""
     learner, prior = rounds.learner, prior_of(rounds.learner)
     rounds.restore(completed(checkpoint, learner))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,12 +15,26 @@ from peer.plan import Plan
 from peer.plan.history import is_digest_of
 from peer.runtime.data_source import AS_BEFORE, check_schema
 from peer.runtime.file_limit import warn_of_few_files
+from peer.runtime.floors import Floors
+from peer.runtime.owner.inheritance import prepare_spare
 from peer.runtime.plan_check import check_clusters, check_privacy, check_sums
 from peer.settings import PeerSettings
 from peer.storage.checkpoint import Checkpoint
+from peer.storage.state import StateDirectory
 from peer.wording import flag
 
 log = logging.getLogger(__name__)
+
+
+def keep_floors(settings: PeerSettings, state: StateDirectory) -> Callable[..., None]:
+    """Store the owner's floors, and return their `check` of a plan and the settings for it.
+
+    Raises UserError or StateError.
+    """
+    state.spare = prepare_spare(settings)
+    floors = Floors.of(settings)
+    floors.keep(state.path, state.spare)
+    return floors.check
 
 
 def check_start(

@@ -23,8 +23,9 @@ from peer.network.wire.messages import Task, Work
 from peer.network.wire.vectors import WIDTH
 from peer.plan import Plan
 from peer.rounds.assignment import ClusterAssignment
+from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import Translation, best_model
-from peer.rounds.final_step import final_model, pools
+from peer.rounds.final_step import pools
 from peer.rounds.permutation import Permutation
 from simulations.populations.attacks import Models, Threat
 from simulations.populations.lockstep import Population, Row
@@ -201,7 +202,7 @@ class CentralPopulation(Population):
         assert outcome is not None, "somebody takes part in every round"
         pooled = self._pooled() if pools(plan, self.t) else None
         own = zip(self.clients.learners, self.models, strict=True)
-        self._exported = [final_model(plan, self.t, *pair, pooled) for pair in own]
+        self._exported = [BLENDING.final_model(plan, self.t, *pair, pooled) for pair in own]
         scores = self.clients.evaluate(self.exported) if evaluate else [None] * plan.n
         assignment = ClusterAssignment(dict(self.method.places), outcome.trained)
         attempts = {attempt.members[0]: attempt for attempt in outcome.attempts}

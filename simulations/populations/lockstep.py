@@ -15,6 +15,7 @@ from peer.matching.registry import create_matcher
 from peer.metrics.rows import TrueClusters, precision_and_recall
 from peer.plan import Plan
 from peer.rounds import rules
+from peer.rounds.blending import BLENDING
 from peer.rounds.program import Consult, Evaluate, Program, round_of
 
 if TYPE_CHECKING:
@@ -72,7 +73,8 @@ class Lockstep(Population):
         self.t += 1
         plan, manifest = self.plan, self.manifest
         programs = [
-            round_of(plan, i, self.matchers[i], self.t, others(plan.n, i)) for i in self.indices
+            round_of(plan, i, self.matchers[i], self.t, others(plan.n, i), finisher=BLENDING)
+            for i in self.indices
         ]
         requests = self._advance(programs, [None] * len(programs))
         while not isinstance(requests[0], Evaluate):

@@ -18,6 +18,7 @@ from peer.learning.training.budget import spent_by
 from peer.learning.trial import check_same_model
 from peer.matching.base import PulledModels
 from peer.plan import Plan
+from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import AddUp, Compare, Consult, Program, Publish, Pull, Train
 from peer.rounds.rules import Divergence
@@ -99,7 +100,10 @@ class ReferencePopulation(Lockstep):
         if len(self.learners) != plan.n:
             raise ValueError(f"{len(self.learners)} learners for {plan.n} peers")
         self.manifest, self.initial = self.learners[0].manifest, self.learners[0].initial()
-        self.peers = [LocalWork(plan, i, self.matchers[i], self.learners[i]) for i in range(plan.n)]
+        self.peers = [
+            LocalWork(plan, i, self.matchers[i], self.learners[i], finisher=BLENDING)
+            for i in range(plan.n)
+        ]
         self._rules = Rules.of(plan, self.manifest, self.initial, self.evidence)
         self._honest: list[SimulatedSnapshot] = []
         self._sent: list[SimulatedSnapshot] = []

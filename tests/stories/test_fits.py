@@ -35,7 +35,7 @@ def from_sums(site):
 
 
 def edition(site):
-    return site.rounds and site.rounds.sums.holding.edition
+    return site.rounds and site.rounds.service.holding.edition
 
 
 def at_sum(number):
@@ -269,7 +269,7 @@ async def test_a_device_whose_file_of_models_is_damaged_goes_on(tmp_path):
         a.start()
         await world.wait(10)
         assert a.logged("is damaged")
-        assert (a.common.serial, a.rounds.sums.phase) == (1, Phase.RESTING)
+        assert (a.common.serial, a.rounds.service.phase) == (1, Phase.RESTING)
 
 
 @simulated

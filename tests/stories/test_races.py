@@ -119,7 +119,7 @@ async def test_pairs_that_ran_at_different_times_go_on_together_at_once(tmp_path
         await world.until(lambda: all(site.has_model for site in sites))
         for site in behind:
             await site.stop()
-        ahead[0].rounds._pace.hurry_to_renewal(30)  # in place of five hours
+        ahead[0].rounds.pace.hurry_to_renewal(30)  # in place of five hours
         await world.until(lambda: all(site.round == 34 for site in ahead))
         for site in ahead:
             await site.stop()

@@ -14,8 +14,6 @@ import numpy as np
 from peer.learning.blend.candidates import CANDIDATES, FROM_SUMS, NETWORK, OF_GROUPS
 from peer.learning.blend.summary import LEAST_SHARED, ErrorSummary, Matrix
 
-CONSULTED = 32
-"""[choice] Peers whose summaries one asks for at most."""
 BORROWED = 300
 """[choice] The pooled summary counts as so many rows of one's own, if it is of as many."""
 RIDGE = 0.02

@@ -10,8 +10,8 @@ from peer.base.condition import Cause
 from peer.network.security.member_list import ListedCredentials
 from peer.plan.quorum import quorum_of_round
 from peer.plan.tables.common import LEAST_MEMBERS
-from peer.rounds.live.company import lacks_listed
 from peer.rounds.live.context import LOOK, PeerContext
+from peer.rounds.live.service import Service
 
 log = logging.getLogger(__name__)
 
@@ -25,13 +25,15 @@ def has_company(context: PeerContext, t: int) -> bool:
     return quorum_of_round(context.plan, t).is_met(present)
 
 
-async def watch_attendance(context: PeerContext, on_change: Callable[[], None]) -> None:
+async def watch_attendance(
+    context: PeerContext, service: Service, on_change: Callable[[], None]
+) -> None:
     """Keep a peer's notices true, also in the pause between two rounds; never returns."""
     acquainted_at = time.monotonic() + ACQUAINTANCE
     while True:
         if (left := acquainted_at - time.monotonic()) <= 0:
             _note_company(context)
-            _note_listed(context)
+            service.note_attendance()
         await context.swarm.changed(left if left > 0 else LOOK)
         on_change()
 
@@ -49,13 +51,3 @@ def _note_company(context: PeerContext) -> None:
         text = f"sums need {LEAST_MEMBERS} devices; resting until so many are present"
     if condition.note(Cause.AWAITS_COMPANY, text):
         log.info("%s", text)
-
-
-def _note_listed(context: PeerContext) -> None:
-    condition = context.state.condition
-    has_paid = context.plan.epsilon and condition.fit and not condition.fit.is_partial
-    if has_paid or context.swarm.own.status.done or not lacks_listed(context):
-        condition.clear(Cause.AWAITS_LISTED)
-    else:
-        text = "this device gives to no sum until two of its --members are present"
-        condition.note(Cause.AWAITS_LISTED, text)

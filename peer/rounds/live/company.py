@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from peer.base.condition import Cause
 from peer.errors import ProtocolError
 from peer.network.security.identity import SignedPurpose
 from peer.network.security.membership_file import Credentials
@@ -61,6 +62,17 @@ def lacks_listed(context: PeerContext) -> bool:
     present = map(context.swarm.member, context.swarm.trusted(context.plan.horizon))
     listed = [own for own in present if own is not None and own.record.peer in context.members]
     return len(listed) + 1 < LEAST_MEMBERS
+
+
+def note_listed(context: PeerContext) -> None:
+    """Keep the notice true that a peer waits for the members of its floor."""
+    condition = context.state.condition
+    has_paid = context.plan.epsilon and condition.fit and not condition.fit.is_partial
+    if has_paid or context.swarm.own.status.done or not lacks_listed(context):
+        condition.clear(Cause.AWAITS_LISTED)
+    else:
+        text = "this device gives to no sum until two of its --members are present"
+        condition.note(Cause.AWAITS_LISTED, text)
 
 
 class LiveCompany:

@@ -13,6 +13,8 @@ from peer.metrics.headline import headline_of
 from peer.network.swarm.swarm import Swarm
 from peer.network.transport.transport import Transport
 from peer.plan import Plan
+from peer.rounds.finisher import Finisher
+from peer.rounds.live.service import Service
 from peer.rounds.result import Result
 from peer.storage.checkpoint import PeerState
 from peer.storage.recorder import Recorder
@@ -50,9 +52,14 @@ class PeerContext:
 
 
 class LiveRounds:
-    """What the live drivers share: the rounds of one peer, whose `context` is ready."""
+    """What the live drivers share: the rounds of one peer, whose `context` is ready.
 
-    def __init__(self, context: PeerContext) -> None:
+    The `finisher` ends each period. Another `service` must be set before `restore` and `run`.
+    """
+
+    def __init__(self, context: PeerContext, finisher: Finisher) -> None:
+        self.finisher = finisher
+        self.service = Service()
         self.plan, self.index, self.learner = context.plan, context.index, context.learner
         self.state, self.swarm = context.state, context.swarm
         self._recorder, self._in_worker = context.recorder, context.in_worker

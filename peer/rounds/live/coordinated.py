@@ -23,8 +23,6 @@ from peer.errors import (
     UnreachableError,
     UserError,
 )
-from peer.learning.blend.access import as_finished_by, reopen, summary_of
-from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Scores, Vector, local_state, restore
 from peer.network.security.limits import Allowance
 from peer.network.wire.address import HostPort, key_of, parse_address, shown_address, with_key
@@ -45,15 +43,13 @@ from peer.network.wire.vectors import WIDTH, encode_vector, receive_vector
 from peer.plan.tables.common import MAX_PEERS
 from peer.rounds.assignment import ClusterAssignment
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
-from peer.rounds.final_step import final_model
+from peer.rounds.finisher import Experience, Finisher
 from peer.rounds.live.attendance import watch_attendance
 from peer.rounds.live.context import LiveRounds, PeerContext
 from peer.rounds.live.snapshots import PATIENCE, RESTING_PATIENCE
-from peer.rounds.live.sums import LiveSums
 from peer.rounds.permutation import Permutation
 from peer.rounds.result import Result
 from peer.rounds.rules import faded
-from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 from peer.storage.checkpoint import Checkpoint, PeerState
 from peer.storage.recorder import Stopwatch
 from peer.wording import flag
@@ -79,13 +75,14 @@ class Coordinated(LiveRounds):
     def __init__(
         self,
         context: PeerContext,
+        finisher: Finisher,
         *,
         coordinator: str,
         coordinator_peer: str | None,
         permutation: Permutation | None,
         former_permutation: Callable[[], Permutation] | None = None,
     ) -> None:
-        super().__init__(context)
+        super().__init__(context, finisher)
         plan = self.plan
         self.status = Status()
         self._transport, self._budget = context.transport, context.budget
@@ -101,14 +98,13 @@ class Coordinated(LiveRounds):
         self._transport.allow(Allowance.of_snapshots(size, 1))
         self._model = self._initial
         self._assignment = ClusterAssignment({})
-        self._pooled: ErrorSummary | None = None
+        self._pooled: Experience = None
         self._last_reply: Assignment | None = None
         self._result: TaskResult[memoryview] | None = None
         self._models: dict[int, Vector] = {}
         self._models_of: tuple[int, int] | None = None
         self._clock = Stopwatch()
         self._diverged_in = 0
-        self.sums = LiveSums(context, lambda: self.learner)
         self._accepted = self._lost = False
         self._pause = QUICK
         self._rng = generator(plan.seed, Purpose.TOPOLOGY, index=self.index)
@@ -138,7 +134,7 @@ class Coordinated(LiveRounds):
             self._advance(self.status.finished, self._scores)
             patience = min(patience, self.plan.network.request_timeout)
         async with background() as start:
-            start(watch_attendance(self._context, lambda: None), "attendance")
+            start(watch_attendance(self._context, self.service, lambda: None), "attendance")
             while self.status.finished < self.plan.last:
                 if (task := await self._next_task()) is not None:
                     await self._try(task)
@@ -174,11 +170,11 @@ class Coordinated(LiveRounds):
             current = self._p
             self._p, self._other_p, self._p_is_former = self._other_p(), lambda: current, True
         self._recorder.resume(checkpoint)
-        self.sums.resume(checkpoint.t)
+        self.service.resume(checkpoint.t)
         self._model = checkpoint.exported
         self._advance(checkpoint.t, None)
         if checkpoint.t < self.plan.last:
-            reopen(self.learner)
+            self.finisher.reopen(self.learner)
             log.info("resuming after round %d", checkpoint.t)
 
     def _advance(self, t: int, scores: Scores | None) -> None:
@@ -240,8 +236,8 @@ class Coordinated(LiveRounds):
                 done=result.task if result is not None else None,
                 choice=result.choice if result is not None else None,
                 failed=result is not None and result.choice is None and result.vector is None,
-                wait=marked_wait(self.plan, wait),
-                **to_wire(summary_of(self.learner), last_reply),
+                wait=self.finisher.wait_to_send(self.plan, wait),
+                **self.finisher.to_wire(self.finisher.experience(self.learner), last_reply),
             ),
             timeout=self.plan.network.request_timeout + (wait if wait > PATIENCE else 0),
             max_payload=8 * self.plan.places,
@@ -255,7 +251,7 @@ class Coordinated(LiveRounds):
                 assignment = ClusterAssignment.decode(chunks, self.plan.places)
                 if assignment.places.get(self.index) != reply.task.model:
                     raise ProtocolError("an assignment that contradicts the task")
-                self._assignment, self._pooled = assignment, from_wire(reply)
+                self._assignment, self._pooled = assignment, self.finisher.from_wire(reply)
         return reply.task
 
     def _check(self, task: Task) -> None:
@@ -339,7 +335,7 @@ class Coordinated(LiveRounds):
         """Return the vector for the coordinator, None if training diverged or epsilon is spent."""
         before = await self._model_of(task, task.model)
         self.learner = await self._refreshed(self.learner)
-        await self.sums.before(self.status.finished, task.round)
+        await self.service.before(self.status.finished, task.round)
         start = faded(self.plan, task.round, before, self._initial, self.learner.manifest.trainable)
         trained: Vector = await self._in_worker(self.learner.fit, start, task.round)
         self._clock.lap("train")
@@ -361,9 +357,11 @@ class Coordinated(LiveRounds):
         """Take over the model of this peer's cluster after a round, and write the round down."""
         t = task.round
         model = await self._model_of(task, task.model)
-        await self.sums.before(self.status.finished, t)
-        plan = as_finished_by(self.learner, self.plan)
-        self._model = await self._in_worker(final_model, plan, t, self.learner, model, self._pooled)
+        await self.service.before(self.status.finished, t)
+        plan = self.finisher.plan_of(self.learner, self.plan)
+        self._model = await self._in_worker(
+            self.finisher.final_model, plan, t, self.learner, model, self._pooled
+        )
         self._clock.lap("match")
         self._scores = await self._in_worker(self.learner.evaluate, self._model)
         self._clock.lap("evaluate")
@@ -385,7 +383,7 @@ class Coordinated(LiveRounds):
         await self._commit(lambda: state)
         if self.plan.periods.ends(t) and t < self.plan.last:
             await self._in_worker(self._recorder.write_model, self.learner, self._model)
-            reopen(self.learner)
+            self.finisher.reopen(self.learner)
         self._advance(t, self._scores)
         self._clock = Stopwatch()
 

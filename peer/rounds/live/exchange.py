@@ -23,7 +23,6 @@ from peer.aggregation.robust import norm
 from peer.base.files.offload import Offloaded, offload
 from peer.base.rng import Purpose, generator
 from peer.errors import ForgedError, MisdirectedError, ProtocolError, RefusedError, UnreachableError
-from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence
 from peer.matching.similarity import GradientEvidence
@@ -58,8 +57,8 @@ from peer.network.wire.vectors import INLINE, WIDTH, encode_vector, receive_vect
 from peer.plan import Plan
 from peer.rounds import rules
 from peer.rounds.directory import Entry, collect, read_entries, reply_with
+from peer.rounds.finisher import PLAIN, Experience, Finisher
 from peer.rounds.live.snapshots import PATIENCE, Snapshot, SnapshotStore
-from peer.rounds.summary_messages import from_wire, marked_wait, to_wire
 
 if TYPE_CHECKING:
     from peer.network.security.membership_file import Credentials
@@ -127,6 +126,7 @@ class SnapshotExchange:
         samples: int,
         folder: Path | None = None,
         credentials: Credentials | None = None,
+        finisher: Finisher = PLAIN,
     ) -> None:
         """`folder`: where large snapshots are kept; in memory if not given."""
         self._plan = plan
@@ -137,6 +137,7 @@ class SnapshotExchange:
         self._trainable = trainable
         self.samples = samples
         self._folder = folder
+        self._finisher = finisher
         self._credentials = credentials
         self._buckets = plan.sketch_buckets(trainable)
         self._sketch = CountSketch(trainable, self._buckets, plan.seed)
@@ -238,7 +239,7 @@ class SnapshotExchange:
 
     async def _answer_consult(self, request: Consult) -> Summary:
         snapshot = await self._snapshot_for(request)
-        return Summary(**to_wire(snapshot.summary, request))
+        return Summary(**self._finisher.to_wire(snapshot.summary, request))
 
     async def _answer_await(self, request: Await) -> Reached:
         await self._snapshots.wait_until(
@@ -281,14 +282,14 @@ class SnapshotExchange:
 
         return await self._persist(index, "probe", ask)
 
-    async def consult(self, index: int, t: int) -> list[ErrorSummary] | None:
+    async def consult(self, index: int, t: int) -> list[Experience] | None:
         """Return the summary of peer `index` in round `t` if it gives one; None without a reply."""
 
-        async def ask() -> list[ErrorSummary]:
-            wait = marked_wait(self._plan, self._wait)
+        async def ask() -> list[Experience]:
+            wait = self._finisher.wait_to_send(self._plan, self._wait)
             request = Consult(round=t, staleness=self._staleness, wait=wait)
             reply, _ = await self._ask(index, "control", request, 0)
-            return [] if (summary := from_wire(reply)) is None else [summary]
+            return [] if (summary := self._finisher.from_wire(reply)) is None else [summary]
 
         return await self._persist(index, "pull", ask)
 

@@ -22,21 +22,19 @@ from peer.base.files.offload import Offloaded, is_large, offload
 from peer.base.quorum import Quorum
 from peer.base.tasks import background
 from peer.errors import StateError, UserError
-from peer.learning.blend.access import as_finished_by, summary_of
 from peer.learning.learner import Vector
 from peer.matching.base import Evidence, MatcherSettings, PulledModels
 from peer.matching.registry import create_matcher
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Status
 from peer.rounds import program, rules
+from peer.rounds.finisher import Finisher
 from peer.rounds.hooks import Hooks
 from peer.rounds.live.attendance import ACQUAINTANCE, has_company, watch_attendance
 from peer.rounds.live.context import LOOK, LiveRounds, PeerContext
 from peer.rounds.live.exchange import Probed, Received, SnapshotExchange
-from peer.rounds.live.means import LiveMeans
 from peer.rounds.live.pace import Pace
 from peer.rounds.live.snapshots import Snapshot, SnapshotStore
-from peer.rounds.live.sums import LiveSums
 from peer.rounds.local_work import LocalWork
 from peer.rounds.result import Result
 from peer.storage.checkpoint import Checkpoint
@@ -51,13 +49,17 @@ WAITING_UNTOLD = 2.0
 class GossipRounds(LiveRounds):
     """The rounds of a peer among other peers."""
 
-    def __init__(self, context: PeerContext, hooks: Hooks | None = None) -> None:
-        super().__init__(context)
+    def __init__(
+        self, context: PeerContext, finisher: Finisher, hooks: Hooks | None = None
+    ) -> None:
+        super().__init__(context, finisher)
         plan, learner = self.plan, self.learner
-        self._pace = Pace(plan)
+        self.pace = Pace(plan)
         settings = MatcherSettings.from_plan(plan, self.index, hooks.degrees if hooks else None)
         self._matcher = create_matcher(plan.method, settings)
-        self._work = LocalWork(plan, self.index, self._matcher, learner, self._set_aside)
+        self._work = LocalWork(
+            plan, self.index, self._matcher, learner, self._set_aside, finisher=finisher
+        )
         self._quorum = plan.quorum if hooks is None else hooks.quorum
         self._forge = None if hooks is None else hooks.forge
         self.snapshots = SnapshotStore(plan.network.history)
@@ -71,9 +73,8 @@ class GossipRounds(LiveRounds):
             samples=learner.samples,
             folder=context.state.path,
             credentials=context.credentials,
+            finisher=finisher,
         )
-        self._means = LiveMeans(context, self._pace.asked_for)
-        self.sums = LiveSums(context, lambda: self.learner, self._means, self._renew_soon)
         self._notes: dict[str, Any] = {}
 
     @property
@@ -87,12 +88,12 @@ class GossipRounds(LiveRounds):
 
     def serve(self) -> None:
         """Answer the other peers from now on."""
-        self.exchange.serve(self._pace.asked_for)
+        self.exchange.serve(self.pace.asked_for)
 
     def restore(self, checkpoint: Checkpoint) -> None:
         """Take up a checkpoint before the run. Raises StateError for one that is of no use."""
         self._recorder.resume(checkpoint)
-        self.sums.resume(checkpoint.t)
+        self.service.resume(checkpoint.t)
         try:
             self._work.restore(checkpoint)
         except ValueError as error:
@@ -105,7 +106,7 @@ class GossipRounds(LiveRounds):
     async def run(self) -> Result:
         """Run from the first or next round to the plan's last, then serve the others."""
         async with background() as start:
-            start(watch_attendance(self._context, self._pace.look), "attendance")
+            start(watch_attendance(self._context, self.service, self.pace.look), "attendance")
             await self._run_rounds(await self._begin())
         await self._finish()
         return self._outcome(self.status.finished, self._exported, self._matcher.bag)
@@ -114,19 +115,19 @@ class GossipRounds(LiveRounds):
         if not self.state.has_usable:
             # Rounds that it makes up from the others' history are not rounds with them.
             front = rules.typical(status.finished for status in self._living())
-            self._pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
-        await self._pace.rest(t)
+            self.pace.hurry(max(t, front + 1) if front >= self.plan.rounds else t)
+        await self.pace.rest(t)
         if not has_company(self._context, t):
             t = await self._next_round(t)
         while t <= self.plan.last:
             with self._context.transport.activity.working():
                 self.learner = self._work.learner = await self._refreshed(self.learner)
                 self.exchange.samples = self.learner.samples
-                await self.sums.before(self._work.state.t, t)
+                await self.service.before(self._work.state.t, t)
                 await self._round(t)
             t += 1
             if t <= self.plan.last:
-                await self._pace.rest(t, partial(self._is_begun, t))
+                await self.pace.rest(t, partial(self._is_begun, t))
             t = await self._next_round(t)
 
     async def _next_round(self, t: int) -> int:
@@ -136,7 +137,7 @@ class GossipRounds(LiveRounds):
         if self.plan.network.staleness == "async":  # those may be any number of rounds apart
             return t
         first = await self._keep_up(t)
-        self._pace.skip(t, first)
+        self.pace.skip(t, first)
         return first
 
     async def _begin(self) -> int:
@@ -144,7 +145,7 @@ class GossipRounds(LiveRounds):
         finished, restarted = self._work.state.t, self._work.state.t > 0
         if restarted:
             self.snapshots.first = finished + 1
-            self._means.skip_to(finished + 1)
+            self.service.skip_to(finished + 1)
             await self._advance(Status(finished=finished))
         if finished >= self.plan.last:
             self._scores = await self._in_worker(self.learner.evaluate, self._exported)
@@ -161,10 +162,6 @@ class GossipRounds(LiveRounds):
         """Tell whether another peer has begun round t or a later one, and needs this one for it."""
         waits = self.plan.network.staleness != "async" and not self._alone
         return waits and any(status.reached >= t for status in self._living())
-
-    def _renew_soon(self) -> None:
-        """Hurry to a renewal that has not begun yet."""
-        self._pace.hurry_to_renewal(self.sums.round + 1)
 
     def _statuses(self, indices: Iterable[int]) -> list[Status]:
         members = map(self.swarm.member, indices)
@@ -237,7 +234,7 @@ class GossipRounds(LiveRounds):
                     answer = self.swarm.trusted(self.plan.horizon), reached
                 case program.PullNewest(front, sources) if self.plan.by_sums:
                     await self._skip_to(front + 1)
-                    found = await self._means.newest(sources, self._work.learner.manifest)
+                    found = await self.service.newest(sources, self._work.learner.manifest)
                     answer = found, await self._reached()
                 case program.PullNewest(front, sources):
                     await self._skip_to(front + 1)
@@ -264,14 +261,15 @@ class GossipRounds(LiveRounds):
     async def _skip_to(self, t: int) -> None:
         """Declare that this peer has no snapshots of rounds before `t`: nobody waits for them."""
         self.snapshots.first = t
-        self._means.skip_to(t)
+        self.service.skip_to(t)
         await self._advance(self.snapshots.status.model_copy(update={"finished": t - 1}))
 
     async def _round(self, t: int) -> None:
         """Answer `program.round_of`. It runs in the worker thread: a matcher may ask for losses."""
         clock = Stopwatch()
-        plan = as_finished_by(self.learner, self.plan)
-        steps = program.round_of(plan, self.index, self._matcher, t, self.swarm.trusted(t))
+        plan = self.finisher.plan_of(self.learner, self.plan)
+        known = self.swarm.trusted(t)
+        steps = program.round_of(plan, self.index, self._matcher, t, known, finisher=self.finisher)
         if left_out := self.swarm.left_out():
             self._notes["left_out"] = left_out
         answer: object = None
@@ -284,7 +282,7 @@ class GossipRounds(LiveRounds):
                     await self._advance(self.status.model_copy(update={"published": t}))
                 case program.AddUp(_, of) as request:
                     part = await self._in_worker(self._work.part, of)
-                    answer = await self._means.add_up(request, part)
+                    answer = await self.service.add_up(request, part)
                 case program.Publish():
                     snapshot, own = await self._publish(t, encoded)
                 case program.Compare(_, candidates):
@@ -333,7 +331,7 @@ class GossipRounds(LiveRounds):
         if self._forge is not None and (forged := self._forge(t, before, shown)) is not shown:
             shown, encoded = self._work.as_sent(t, before, forged)
         snapshot, own = self.exchange.snapshot(t, before, shown, self._matcher.evidence, encoded)
-        return replace(snapshot, summary=summary_of(self.learner)), own
+        return replace(snapshot, summary=self.finisher.experience(self.learner)), own
 
     async def _pull(
         self, t: int, neighbours: list[int], probed: dict[int, Probed], heard: dict[int, Received]

@@ -18,11 +18,12 @@ from peer.learning.learner import Manifest, Vector
 from peer.network.wire.messages import Collect, Reason, Response
 from peer.network.wire.vectors import is_sound
 from peer.plan.tables.common import LEAST_MEMBERS
+from peer.rounds.addends import Mean, Of, Part
 from peer.rounds.live.board import Board
 from peer.rounds.live.company import LiveCompany, answered, lacks_listed
 from peer.rounds.live.context import PeerContext
 from peer.rounds.program import AddUp
-from peer.rounds.sums.means import Mean, Of, Part, mean_of
+from peer.rounds.sums.means import mean_of
 from peer.rounds.sums.session import LIST, OFFER, Post, Read
 
 log = logging.getLogger(__name__)

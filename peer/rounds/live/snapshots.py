@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from peer.base.files.offload import Offloaded
 from peer.errors import RefusedError
-from peer.learning.blend.summary import ErrorSummary
 from peer.matching.similarity import GradientEvidence
 from peer.network.wire.messages import Reason, Status
 from peer.rounds.directory import Entry
+from peer.rounds.finisher import Experience
 
 PATIENCE = 5.0
 """Longest wait, in seconds, that a request asks of the other side before it asks again."""
@@ -38,7 +38,7 @@ class Snapshot:
     gradient: memoryview | Offloaded
     sketches: GradientEvidence | None
     directory: dict[int, Entry] = field(default_factory=dict)
-    summary: ErrorSummary | None = None
+    summary: Experience = None
 
 
 class SnapshotStore:

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import Enum, auto
 
@@ -20,21 +20,24 @@ from peer.base.logs import warn_once
 from peer.base.quorum import Quorum
 from peer.base.tasks import background, wait_and_clear, wait_at_most
 from peer.errors import RefusedError, UnreachableError
-from peer.learning.learner import Learner
+from peer.learning.learner import Learner, Manifest, Vector
 from peer.learning.sums.editions import GROWN
 from peer.learning.sums.rows import Site
 from peer.metrics.formatting import peer_names
 from peer.network.security.limits import TokenBucket
 from peer.network.wire.messages import Collect, Reason, Response
 from peer.plan.tables.common import LEAST_MEMBERS
+from peer.rounds.addends import Mean, Part
 from peer.rounds.live.board import Board
 from peer.rounds.live.common.fitting import Fitting, Outcome
 from peer.rounds.live.common.holding import Holding
 from peer.rounds.live.common.retries import Retries
 from peer.rounds.live.common.spreading import COMMON, EDITION, HELD, Position, Spreading
-from peer.rounds.live.company import lacks_listed
+from peer.rounds.live.company import lacks_listed, note_listed
 from peer.rounds.live.context import LOOK, PeerContext
 from peer.rounds.live.means import LiveMeans
+from peer.rounds.live.service import Service
+from peer.rounds.program import AddUp
 from peer.rounds.sums.session import LIST, OFFER, Post
 from peer.wording import flag
 
@@ -65,11 +68,12 @@ class Phase(Enum):
     ENDED = auto()  # its last round has begun, or its data get no common models
 
 
-class LiveSums:
+class LiveSums(Service):
     """The common models of the peer of a `context`, whose current learner `learner()` returns.
 
     `means` answers for the sums of the rounds, where the plan has any. `on_outdated` is called when
-    the peer gets models of other members than those that its usable model was made with.
+    the peer gets models of other members than those that its usable model was made with. It gets
+    the first round that has not begun.
     """
 
     def __init__(
@@ -77,7 +81,7 @@ class LiveSums:
         context: PeerContext,
         learner: Callable[[], Learner],
         means: LiveMeans | None = None,
-        on_outdated: Callable[[], None] = lambda: None,
+        on_outdated: Callable[[int], None] = lambda _: None,
     ) -> None:
         self.phase = Phase.STARTING
         self.holding = Holding(context, learner)
@@ -110,6 +114,25 @@ class LiveSums:
         self.round = t
         self._had_finished = t >= self._plan.last
         self._may_call = t >= self._plan.rounds or t > self._plan.validated_until
+
+    def skip_to(self, t: int) -> None:
+        """Tell those who wait that this peer takes part in no mean before round t."""
+        if self._means is not None:
+            self._means.skip_to(t)
+
+    def note_attendance(self) -> None:
+        """Note whether the members of this peer's floor are present."""
+        note_listed(self._context)
+
+    async def add_up(self, request: AddUp, part: Part) -> Mean | None:
+        """Return the mean that this peer takes with the others, or None."""
+        assert self._means is not None
+        return await self._means.add_up(request, part)
+
+    async def newest(self, sources: Sequence[int], manifest: Manifest) -> dict[int, Vector]:
+        """Return the last mean of the networks [e] as some peers have it, by peer."""
+        assert self._means is not None
+        return await self._means.newest(sources, manifest)
 
     async def before(self, after: int, t: int) -> None:
         """Bring the common models up to date if they are due in round t; see `Plan.renews_sums`."""
@@ -189,7 +212,7 @@ class LiveSums:
         self._news.clear()
         if self._blended not in (None, self._origin):
             self._blended = None
-            self._on_outdated()
+            self._on_outdated(self.round + 1)
         if self._fitting is not None:
             return await self._fit(self._fitting, await self.holding.site() or site)
         if self._is_renewal_due:

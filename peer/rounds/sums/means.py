@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import IntEnum
-from typing import NamedTuple
 
 import numpy as np
 
 from peer.base.logs import warn_once
 from peer.learning.blend.summary import ErrorSummary
 from peer.learning.learner import Manifest
-from peer.learning.sums.rows import Numbers, Program, Regrouped, Sum
+from peer.learning.sums.rows import Program, Regrouped, Sum
 from peer.metrics.difference import TERMS
 from peer.plan.tables.common import LEAST_MEMBERS
+from peer.rounds.addends import Mean, Part
 from peer.rounds.large_values import STANDARDISE, tensor_at
 
 _UNIT, _LARGEST = 2.0**30, 2.0**20
@@ -29,35 +28,6 @@ ERROR_SIZES = tuple(count**2 for count in range(2, 12))
 """Of the summaries of release 0.4.0, whose peers count the same list. This is a format."""
 _ERROR_SIZES_WITH_GROUPS = (*ERROR_SIZES, 12**2, 13**2, 14**2)
 VERDICT_SIZES = (TERMS,)
-
-
-class Of(IntEnum):
-    """What a mean is of, in the order in which a round takes them."""
-
-    NETWORKS = 0
-    ERRORS = 1
-    FOLDS = 2
-    VERDICTS = 3
-
-
-class Part(NamedTuple):
-    """What a member gives to a mean: its `values`, if it has any, with a whole `weight`. `sizes`
-    are those that the values can have, and are the same for all members. A network has its
-    `manifest`."""
-
-    sizes: tuple[int, ...]
-    values: Numbers | None = None
-    weight: int = 1
-    manifest: Manifest | None = None
-
-
-class Mean(NamedTuple):
-    """The weighted mean of the `values` that so many `givers` among the `members` had."""
-
-    values: Numbers
-    weight: int
-    givers: int
-    members: tuple[int, ...]
 
 
 def mean_of(

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from peer.learning.learner import Learner, LocalState, Scores, Vector, tensors_of
 from peer.learning.training.budget import spent_by
 from peer.plan import Plan
+from peer.rounds.blending import BLENDING
 from peer.rounds.local_work import LocalWork
 from peer.rounds.program import Compare, Program, Pull, Train
 from peer.storage.run_directory import RunWriter
@@ -34,7 +35,7 @@ class _OneSite(Lockstep):
         super().__init__(plan, plan.method)
         self.indices = [index]
         self.manifest = learner.manifest
-        self._peer = LocalWork(plan, index, self.matchers[index], learner)
+        self._peer = LocalWork(plan, index, self.matchers[index], learner, finisher=BLENDING)
 
     @property
     def exported(self) -> list[Vector]:

@@ -39,8 +39,9 @@ from peer.learning.training.budget import spent_by
 from peer.matching.base import Evidence
 from peer.network.wire.messages import Task, Work
 from peer.network.wire.vectors import WIDTH
+from peer.rounds.blending import BLENDING
 from peer.rounds.coordinated_task import TaskResult, Translation, best_model, models_of
-from peer.rounds.final_step import final_model, pools
+from peer.rounds.final_step import pools
 from peer.rounds.live.coordinated import IDLE, QUICK, SLOWEST
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.storage.checkpoint import PeerState
@@ -444,7 +445,7 @@ class CoordinatedFederation(VirtualFederation[CoordinatedPeer]):
         if pools(self.plan, t):
             self.backlog.clear()  # earlier models are evaluated before the blend takes their place
         learner, pooled = self.learning.learners[i], self._summaries.pooled(t)
-        peer.model = final_model(self.plan, t, learner, peer.held[task.model], pooled)
+        peer.model = BLENDING.final_model(self.plan, t, learner, peer.held[task.model], pooled)
         if t == self.plan.rounds:
             peer.epsilon = spent_by(self.learning.learners[i])
         notes = assignment.notes(i, self.plan)

@@ -21,9 +21,10 @@ from peer.matching.base import MatcherSettings
 from peer.matching.registry import create_matcher
 from peer.plan import Plan
 from peer.rounds import program, rules
+from peer.rounds.addends import Mean, Of
+from peer.rounds.blending import BLENDING
 from peer.rounds.live.exchange import PULLS_AT_ONCE
 from peer.rounds.local_work import LocalWork
-from peer.rounds.sums.means import Mean, Of
 from peer.storage.checkpoint import PeerState
 from simulations.populations.snapshots import Rules
 from simulations.scenarios.event_loop import EventLoop
@@ -184,7 +185,9 @@ class GossipFederation(VirtualFederation[VirtualPeer]):
             sources = self.world.sources
             degrees.clear()
             degrees.update({j: len(sources.of(j, t)) for j in sources.of(peer.index, t)})
-        peer.steps = program.round_of(self.plan, peer.index, peer.work.matcher, t, known)
+        peer.steps = program.round_of(
+            self.plan, peer.index, peer.work.matcher, t, known, finisher=BLENDING
+        )
         self._answer(peer)
 
     def _keep_up(self, peer: VirtualPeer, t: int) -> None:
@@ -576,7 +579,7 @@ def _work(
     plan: Plan, learning: DeferredTraining, i: int, degrees: dict[int, int] | None
 ) -> LocalWork:
     matcher = create_matcher(plan.method, MatcherSettings.from_plan(plan, i, degrees))
-    return LocalWork(plan, i, matcher, learning.learners[i])
+    return LocalWork(plan, i, matcher, learning.learners[i], finisher=BLENDING)
 
 
 def _arrived(heard: dict[int, VirtualSnapshot], wanted: Iterable[int]) -> dict[int, Vector]:

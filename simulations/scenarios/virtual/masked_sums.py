@@ -18,9 +18,10 @@ from peer.learning.sums.common import Common
 from peer.learning.sums.editions import Edition, Succession
 from peer.learning.sums.rows import Regrouped, Site, Sum, in_one_place
 from peer.plan import Plan
+from peer.rounds.addends import Mean, Part
 from peer.rounds.program import resume
 from peer.rounds.sums.masks import size_of
-from peer.rounds.sums.means import Mean, Part, mean_of
+from peer.rounds.sums.means import mean_of
 from peer.rounds.sums.roster import collectors_of, groups_of, is_enough
 from simulations.populations.sums import as_told, budgets_of
 from simulations.scenarios.virtual.deferred_training import Backlog

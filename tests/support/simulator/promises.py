@@ -141,7 +141,7 @@ class Promises:
         assert len(set(held.values())) <= 1, f"the common models differ: {held}"
         assert all(site.rounds for site in sites), "a site has not come to its rounds"
         for site in sites:
-            edition = site.rounds.sums.holding.edition
+            edition = site.rounds.service.holding.edition
             opened = self._invariants.opened[self._invariants.life_of(site), self._plan.digest]
             used = 0 if edition is None else MOST_SUMS - edition.lacking
             assert used >= opened, f"{site} uses {used} of the {opened} sums that it has paid for"
@@ -149,7 +149,7 @@ class Promises:
             self._common_models_are_whole(sites)
 
     def _common_models_are_whole(self, sites):
-        edition = sites[0].rounds.sums.holding.edition
+        edition = sites[0].rounds.service.holding.edition
         assert edition is not None, "there are no common models"
         assert not edition.is_partial, "the private fit has not gone on"
         if self._plan.epsilon:
@@ -170,7 +170,7 @@ class Promises:
             if not site.rounds:
                 return False
             data = finishing_in(site.rounds.learner)._data
-            sums = site.rounds.sums
+            sums = site.rounds.service
             is_read = len(data.train_y) + len(data.test_y) == self._events.rows[site.name]
             is_given = sums.holding.given.rows == len(data.train_y)
             if not (is_read and (is_given or sums.phase is Phase.WAITING)):
@@ -199,7 +199,7 @@ class Promises:
                 assert peer_status(site.state).code == 1, f"{site} does not tell of its table"
             if not site.common:
                 continue
-            contributors = site.rounds.sums.holding.edition.contributors
+            contributors = site.rounds.service.holding.edition.contributors
             assert said.fits.get(site.rounds.index) == contributors, f"of {site}: {said.text}"
             if site.rounds.index not in contributors and not self._plan.epsilon:
                 # A pause of all is told once, with those who are awaited.

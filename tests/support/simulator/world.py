@@ -469,7 +469,7 @@ def _waits():
     for task in asyncio.all_tasks():
         calls = []
         awaited = task.get_coro()
-        while task.get_name() in ("start", "sums") and hasattr(awaited, "cr_await"):
+        while task.get_name() in ("start", "service") and hasattr(awaited, "cr_await"):
             calls.append(awaited.cr_code.co_name)
             awaited = awaited.cr_await
         if calls:

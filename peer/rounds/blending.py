@@ -1,0 +1,78 @@
+"""The `Finisher` that ends a period with a blend and a verdict, where the plan asks for them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+from functools import partial
+from operator import attrgetter
+
+import numpy as np
+
+from peer.learning.blend import access
+from peer.learning.blend.summary import ErrorSummary, pool
+from peer.learning.blend.weights import Advice
+from peer.learning.learner import Learner
+from peer.metrics.difference import Errors, Overall, terms_of
+from peer.metrics.verdict_figures import counted_errors, with_partners
+from peer.plan import Plan
+from peer.rounds import summary_messages
+from peer.rounds.addends import Mean, Of, Part
+from peer.rounds.final_step import Step
+from peer.rounds.finisher import Finisher
+from peer.rounds.sums.means import VERDICT_SIZES, errors_part, pooled_errors
+
+
+class BlendFinisher(Finisher):
+    """A peer's experience is the `ErrorSummary` of its blend's candidates."""
+
+    plan_of = staticmethod(access.as_finished_by)
+    reopen = staticmethod(access.reopen)
+    validates = staticmethod(access.can_finish)
+    head = staticmethod(access.head_of)
+    experience = staticmethod(access.summary_of)
+    pool = staticmethod(pool)
+    wait_to_send = staticmethod(summary_messages.marked_wait)
+    to_wire = staticmethod(summary_messages.to_wire)
+    from_wire = staticmethod(summary_messages.from_wire)
+
+    def steps(
+        self, plan: Plan, t: int, pooled: ErrorSummary | None = None, *, own_only: bool = False
+    ) -> list[Step]:
+        """Return the steps that end round t. Blend and verdict come last."""
+        steps = super().steps(plan, t)
+        if plan.periods.ends(t) and (plan.blends or plan.has_verdict):
+            steps.append(partial(access.concluded, advice=Advice(pooled, own_only), t=t))
+        return steps
+
+    def part(self, plan: Plan, learner: Learner, bag: Collection[int], of: Of) -> Part:
+        """Return the errors of the peer's verdict, or those of its candidates."""
+        if of is Of.VERDICTS:
+            errors = _verdict_errors(learner, bag)
+            return Part(VERDICT_SIZES, None if errors is None else np.array(terms_of(errors)))
+        own = access.summary_of(learner)
+        summary = own and (own if of is Of.ERRORS else own.folds)
+        return errors_part(summary, with_groups=plan.finds_groups)
+
+    def borrowed(
+        self, learner: Learner, errors: Mean | None, folds: Mean | None
+    ) -> ErrorSummary | None:
+        """Return the summary in these means, if it is of the learner's candidates."""
+        own = access.at_finishing(learner, attrgetter("progress.summary"))
+        pooled = pooled_errors(errors, own)
+        return pooled and own and replace(pooled, folds=pooled_errors(folds, own.folds))
+
+    def overall(self, learner: Learner, bag: Collection[int], mean: Mean | None) -> Overall | None:
+        """Return the verdict over all sites; None if this peer has no verdict of its own."""
+        if mean is None or (own := _verdict_errors(learner, bag)) is None:
+            return None
+        return Overall.of((mean.values * mean.givers).tolist(), mean.givers, own)
+
+
+def _verdict_errors(learner: Learner, bag: Collection[int]) -> Errors | None:
+    """Return the errors of a peer's verdict, as the verdict over all sites counts them."""
+    verdict = access.at_finishing(learner, attrgetter("progress.verdict"))
+    return verdict and counted_errors(with_partners(verdict, tuple(bag)))
+
+
+BLENDING = BlendFinisher()

@@ -1,0 +1,99 @@
+"""The seam at which a period of rounds ends with a usable model.
+
+The papers' round needs nothing here: its model is usable as it is. `peer.rounds.blending` has the
+finisher that makes a blend and a verdict, so the round itself knows neither.
+"""
+
+# ruff: noqa: ARG002 - this form does nothing with its arguments
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Any, TypeAlias
+
+from peer.learning.learner import Learner, Vector
+from peer.metrics.difference import Overall
+from peer.network.wire.messages import Assignment, Consult, Report, Summary
+from peer.plan import Plan
+from peer.rounds.addends import Mean, Of, Part
+from peer.rounds.final_step import Step, final_steps
+
+Experience: TypeAlias = Any
+"""What peers tell each other before they finish, or None. Rounds pass it on and never read it."""
+
+
+class Finisher:
+    """Ends a period with the plan's fine-tuning, and adds nothing to that.
+
+    A finisher has no state, so one serves all peers of a process.
+    """
+
+    def plan_of(self, learner: Learner, plan: Plan) -> Plan:
+        """Return the plan as a live peer's learner finishes it. Its digest stays."""
+        return plan
+
+    def steps(
+        self, plan: Plan, t: int, pooled: Experience = None, *, own_only: bool = False
+    ) -> list[Step]:
+        """Return the steps that end round t. With `own_only`, the others have not helped."""
+        return final_steps(plan, t)
+
+    def final_model(
+        self, plan: Plan, t: int, learner: Learner, model: Vector, pooled: Experience = None
+    ) -> Vector:
+        """Return what those steps make of a coordinator's `model` [e] of round t."""
+        for step in self.steps(plan, t, pooled):
+            model = step(learner, model)
+        return model
+
+    def reopen(self, learner: Learner) -> None:
+        """Let a learner evaluate the federated model again, after those steps."""
+
+    def validates(self, learner: Learner) -> bool:
+        """Tell whether a learner holds out the validation samples that the plan asks for."""
+        return False
+
+    def head(self, learner: Learner) -> list[slice]:
+        """Return where a learner's vector has its last layer; all of it, if that is not known."""
+        return [slice(None)]
+
+    def experience(self, learner: Learner) -> Experience:
+        """Return what a learner's peer tells the others."""
+        return None
+
+    def pool(self, told: Iterable[Experience], /) -> Experience:
+        """Return the common experience of several peers."""
+        return None
+
+    # Where only masked sums leave a peer.
+
+    def part(self, plan: Plan, learner: Learner, bag: Collection[int], of: Of) -> Part:
+        """Return what a peer gives to a mean that is not of the networks."""
+        return Part((), None)
+
+    def borrowed(self, learner: Learner, errors: Mean | None, folds: Mean | None) -> Experience:
+        """Return the common experience in these means."""
+        return None
+
+    def overall(self, learner: Learner, bag: Collection[int], mean: Mean | None) -> Overall | None:
+        """Return the verdict over all sites, from the mean of theirs."""
+        return None
+
+    # On the wire.
+
+    def wait_to_send(self, plan: Plan, wait: float) -> float:
+        """Return the `wait` [s] of a request for the experience of others."""
+        return wait
+
+    def to_wire(
+        self, experience: Experience, last: Consult | Report | Assignment | None, /
+    ) -> dict[str, Any]:
+        """Return the fields that carry an experience to the node whose `last` message this is."""
+        return {"summary": ()}
+
+    def from_wire(self, message: Summary | Assignment) -> Experience:
+        """Return the experience in a message. Raises ProtocolError."""
+        return None
+
+
+PLAIN = Finisher()
