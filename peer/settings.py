@@ -88,6 +88,10 @@ class PeerSettings(BaseSettings):
         default=None, description="the ticket that bootstrap invite prints"
     )
     ticket_file: UserPath | None = Field(default=None, description="file with the ticket")
+    name: str | None = Field(
+        default=None,
+        description="name to join by with a ticket for several devices; the host's if not given",
+    )
     relay: bool = Field(
         default=False, description="whether to relay the traffic of devices that cannot be dialled"
     )

@@ -9,7 +9,7 @@ OUTLINE = Outline(
     groups={
         "Set up a federation": {
             "init": "Found a federation: write its plan and its key.",
-            "invite": "Make a ticket that admits one device.",
+            "invite": "Make a ticket that admits one device, or several.",
             "check": "Say what a plan runs, or what is wrong with it.",
         },
         "While it runs": {
@@ -33,6 +33,6 @@ OUTLINE = Outline(
             "bootstrap --state clinics                   # keeps running",
         ),
         "init": (_INIT,),
-        "invite": (_INVITE,),
+        "invite": (_INVITE, "bootstrap invite pumps --uses 50 --expires 30d"),
     },
 )

@@ -43,7 +43,7 @@ Advertise = Annotated[
         envvar="PANMESH_BOOTSTRAP_ADVERTISE",
     ),
 ]
-Name = Annotated[str, typer.Argument(help="The device's name.")]
+Name = Annotated[str, typer.Argument(help="The name of the device, or of a ticket for several.")]
 
 
 def init(
@@ -196,24 +196,39 @@ def invite(
     out: Annotated[
         Path | None, typer.Option(help="Write it to a file that only you can read.", metavar="FILE")
     ] = None,
+    uses: Annotated[
+        int | None, typer.Option(help="Admit so many devices, each by its own name.", metavar="N")
+    ] = None,
 ) -> None:
-    """Print a ticket that admits one device by this name."""
+    """Print a ticket that admits one device by this name, or with --uses several."""
     from bootstrap.tickets.directory import FederationDirectory
+    from bootstrap.tickets.fleets import invite_fleet
 
+    if uses is not None and uses < 1:
+        raise UserError(f"--uses {uses} would admit nobody", "give the number of devices")
     try:
-        seconds = seconds_of(expires)
+        seconds = min(seconds_of(expires), 1e9)
     except ValueError as error:
         raise UserError(f"--expires {expires}: {error}") from None
     directory = FederationDirectory.find(state)
     if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
         raise UserError(f"--out {out} exists, or cannot be written", "name a new file")
-    ticket = directory.invite(name, min(seconds, 1e9))
+    if uses is None:
+        ticket = directory.invite(name, seconds)
+        admitted = f"one device as {name.strip()}"
+        caution = "Send it as you would a password: whoever uses it first joins under this name."
+    else:
+        ticket = invite_fleet(directory, name, seconds, uses)
+        admitted = "one device" if uses == 1 else f"{uses} devices"
+        caution = (
+            "Whoever has it can join, by the host's name or by peer --name.\n"
+            f"bootstrap revoke {shlex.quote(name.strip())} withdraws it; its devices stay members."
+        )
     if out is not None:
         write_output(out, f"{ticket.text()}\n", mode=OWNER_ONLY)
     print(ticket.text() if out is None else f"wrote {out}")
     print(
-        f"This ticket admits one device as {name.strip()}, within {expires}. Keep it secret.\n"
-        "Send it as you would a password: whoever uses it first joins under this name.\n"
+        f"This ticket admits {admitted}, within {expires}. Keep it secret.\n{caution}\n"
         f"On the device: peer --bootstrap {out.name if out else 'TICKET'} --data FILE\n"
         f"The device must reach {' or '.join(map(str, ticket.addresses))}; "
         "bootstrap --advertise HOST changes that.",
@@ -224,8 +239,13 @@ def invite(
 def revoke(name: Name, state: State = None) -> None:
     """Expel a device, or cancel its ticket. The running node tells all members."""
     from bootstrap.tickets.directory import FederationDirectory
+    from bootstrap.tickets.fleets import withdraw
 
     directory = FederationDirectory.find(state)
+    if withdraw(directory.invitations, name):
+        _await_node(directory, name.strip())
+        print(f"withdrew the ticket for {name.strip()}; the devices that have used it stay members")
+        return
     found = directory.invitations.revoke(name)
     is_running = _await_node(directory, found.name)
     if found.revoked:
@@ -241,6 +261,18 @@ def revoke(name: Name, state: State = None) -> None:
             "Any shared networks keep what they learned from it. Models from sums are fitted "
             "again without its rows, only if three members remain and the plan has no epsilon."
         )
+        _warn_of_open_ticket(directory, found.card.peer)
+
+
+def _warn_of_open_ticket(directory: FederationDirectory, peer: str) -> None:
+    """Say so if a revoked device holds a ticket that would admit it under a new key."""
+    for fleet in directory.invitations.read().fleets:
+        is_open = fleet.withdrawn is None and fleet.uses_left and time.time() < fleet.expires
+        if is_open and peer in fleet.holders:
+            print(
+                "With an empty state it can use its ticket again; "
+                f"bootstrap revoke {shlex.quote(fleet.name)} withdraws that ticket."
+            )
 
 
 def _await_node(directory: FederationDirectory, name: str) -> bool:

@@ -9,8 +9,9 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from pydantic import ValidationError
 from safetensors import SafetensorError, safe_open
@@ -18,6 +19,7 @@ from safetensors import SafetensorError, safe_open
 from bootstrap.registry.device_log import DeviceLog
 from bootstrap.registry.entrance import Entrance
 from bootstrap.tickets.directory import Addresses, FederationDirectory
+from bootstrap.tickets.fleets import check_open, redeem_fleet, ticket_line
 from bootstrap.tickets.guesses import Guesses
 from bootstrap.tickets.invitations import Invitation, with_invitations
 from bootstrap.tickets.recovery import recover
@@ -52,6 +54,8 @@ MAX_LIST: Final = 2 * 1024 * 1024
 MAX_REMINDERS: Final = 16
 MAX_REMINDERS_PER_HOST: Final = 2
 """Lists that are received at a time. Anybody may send one, since any member may be forgotten."""
+
+Decision = TypeVar("Decision")
 
 
 class Admissions(Entrance):
@@ -227,14 +231,14 @@ class Admissions(Entrance):
             told = f"this node is behind its devices, and cannot recover: {error}"
             self.overlay.transport.blame(Fault.CONTENT, told, told)
 
-    def _decided(self, visit: Visit, decide: Callable[[], Invitation]) -> Invitation:
+    def _decided(self, visit: Visit, decide: Callable[[], Decision]) -> Decision:
         """Return what `decide` does about a ticket, and log a refusal. Raises DeniedError."""
         try:
             # Anybody can make up a ticket, which must cost no look at the disk.
             self._follow()
-            if all(own.ticket != visit.call.caller for own in self.saved.invitations):
+            if not self.saved.has_ticket(visit.call.caller):
                 raise DeniedError(Denial.NO_TICKET)
-            invitation = decide()
+            decision = decide()
             self._follow()
         except StateError as error:
             log.error("%s", error)
@@ -244,17 +248,34 @@ class Admissions(Entrance):
             told = f"refused a device at {visit.host}: {error.denial}{named}"
             self.overlay.transport.blame(Fault.UNLISTED, told, told)
             raise
-        return invitation
+        return decision
 
     async def _redeem(self, visit: Visit) -> None:
         try:
             card = Card.parse(*visit.arguments(1))
         except UserError:
             raise DeniedError(Denial.UNKNOWN) from None
-        invitations, ticket = self.directory.invitations, visit.call.caller
-        name = self._decided(visit, lambda: invitations.redeem(ticket, card, self._card)).name
-        log.info("%s has redeemed its ticket, from %s", name, visit.host)
-        await self.overlay.gateway.answer(visit, str(self._card), name)
+        invitation = self._decided(visit, partial(self._admit, visit, card))
+        if invitation is None:
+            raise DeniedError(Denial.NAME_WANTED)
+        log.info("%s has redeemed its ticket, from %s", invitation.name, visit.host)
+        if (fleet := self.saved.fleet_of(visit.call.caller)) is not None:
+            log.info("%s", ticket_line(fleet))
+        await self.overlay.gateway.answer(visit, str(self._card), invitation.name)
+
+    def _admit(self, visit: Visit, card: Card) -> Invitation | None:
+        """List a card by the caller's ticket; return None if the device is to say its name first.
+
+        By an empty name, a device offers to say it. One of release 0.5.0 sends only its card.
+        """
+        invitations = self.directory.invitations
+        ticket = visit.call.caller
+        if self.saved.fleet_of(ticket) is None:
+            return invitations.redeem(ticket, card, self._card)
+        names = visit.call.arguments[1:2]
+        if names == [""]:
+            return None
+        return redeem_fleet(invitations, ticket, card, self._card, "".join(names))
 
     async def _let_go(self, visit: Visit) -> None:
         """End the caller's membership. A revoked caller is answered too: it may be trying again."""
@@ -279,17 +300,21 @@ class Admissions(Entrance):
         with suppress(StateError):  # `run` tells of it
             self._follow()
         name = credentials.name_of(caller)
-        is_ticket = any(own.ticket == caller for own in self.saved.invitations) and not name
+        is_ticket = self.saved.has_ticket(caller) and not name
         if credentials.is_revoked(caller) and not is_ticket:
             raise DeniedError(Denial.REVOKED, name)
-        if not name:
+        uses_left = []
+        if (fleet := self.saved.fleet_of(caller)) is not None:
+            name = self._decided(visit, partial(check_open, fleet)).name
+            uses_left = [str(fleet.uses_left)]
+        elif not name:
             name = self._decided(visit, lambda: self.directory.invitations.check(caller)).name
         if len(visit.call.arguments) == 1:
             await self._send_preview(visit, name)
         elif visit.call.arguments:
             await self.overlay.gateway.dial_back(visit)
         else:
-            await self.overlay.gateway.answer(visit, name, panmesh_version())
+            await self.overlay.gateway.answer(visit, name, panmesh_version(), *uses_left)
 
     async def _send_preview(self, visit: Visit, name: str) -> None:
         """Show a device what its data must fit. It would get all of this by joining."""

@@ -14,6 +14,7 @@ import time
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -26,7 +27,15 @@ from peer.base.names import shown
 from peer.errors import DeniedError, StateError, UserError
 from peer.metrics.verdict import OMITTED_IF_NONE
 from peer.network.reach.calls import Denial
-from peer.network.security.member_list import Device, Lineage, MemberList, generation_in, ticket_key
+from peer.network.security.member_list import (
+    Device,
+    FleetTicket,
+    FleetTickets,
+    Lineage,
+    MemberList,
+    generation_in,
+    ticket_key,
+)
 from peer.network.security.membership_file import Card
 from peer.network.security.ticket import SECRET_BYTES, is_ticket
 from peer.network.wire.devices import DeviceReport, DeviceState
@@ -101,6 +110,7 @@ class Saved(Checksummed):
     """The Unix time at which the operator last revoked a name, by its case-folded form."""
     recovered: ServedPlan | None = None
     """A plan that was recovered from the devices, and is not served yet."""
+    fleets: FleetTickets = ()
 
     @property
     def served(self) -> ServedPlan:
@@ -129,11 +139,67 @@ class Saved(Checksummed):
             expelled=(*self.expelled, *cancelled),
             lineage=self.lineage,
             complete_after=self.complete_after,
+            fleets=self.fleets,
         )
 
     def named(self, name: str) -> Invitation | None:
         """Return the invitation of a name, in any case."""
         return next((i for i in self.invitations if i.name.casefold() == name.casefold()), None)
+
+    def fleets_named(self, name: str) -> list[FleetTicket]:
+        """Return the tickets for several devices that have a name, in any case."""
+        return [fleet for fleet in self.fleets if fleet.name.casefold() == name.casefold()]
+
+    def fleet_of(self, ticket: str) -> FleetTicket | None:
+        """Return the ticket of an id, if it is one for several devices."""
+        return next((fleet for fleet in self.fleets if fleet.ticket == ticket), None)
+
+    def has_ticket(self, ticket: str) -> bool:
+        """Tell whether an id is that of a ticket of either kind, valid or not."""
+        is_single = any(entry.ticket == ticket for entry in self.invitations)
+        return is_single or self.fleet_of(ticket) is not None
+
+    def check_no_fleet(self, name: str) -> None:
+        """Raise UserError for the name of a fleet's ticket, which images may still depend on."""
+        if any(fleet.withdrawn is None for fleet in self.fleets_named(name)):
+            raise UserError(
+                f"{name} is the name of a ticket for several devices",
+                "choose another name, or withdraw that ticket first: bootstrap revoke NAME",
+            )
+
+    def check_new_card(self, card: Card, node: Card, name: str) -> None:
+        """Raise DeniedError if a key of the device `name` is revoked, or is another's."""
+        if card.peer in self.expelled:
+            raise DeniedError(Denial.REVOKED, name)
+        # A second holder of a key could speak in the first one's name.
+        for other in (node, *(own.card for own in self.invitations if own.card)):
+            if card.public == other.public or card.curve == other.curve:
+                holder = self.named(other.name)
+                is_revoked = holder is not None and holder.revoked
+                raise DeniedError(Denial.REVOKED if is_revoked else Denial.TAKEN, other.name)
+
+    def with_invitation(self, invitation: Invitation) -> Saved:
+        """Return the same with an invitation at its index, where no revocation is forgotten."""
+        places = {own.index: own for own in self.invitations}
+        expelled = {*self.expelled}
+        before = places.get(invitation.index)
+        if before is not None and before.revoked and not invitation.revoked:
+            expelled |= before.ids()
+        places[invitation.index] = invitation
+        update = {
+            "invitations": tuple(places[index] for index in sorted(places)),
+            "expelled": tuple(sorted(expelled)),
+        }
+        return self.model_copy(update=update)
+
+    def with_fleet(self, fleet: FleetTicket) -> Saved:
+        """Return the same with a new or changed ticket for several devices."""
+        fleets = {other.ticket: other for other in (*self.fleets, fleet)}
+        expelled = {*self.expelled}
+        if fleet.withdrawn is not None:  # devices then take no list that has forgotten this
+            expelled.add(fleet.ticket)
+        update = {"fleets": tuple(fleets.values()), "expelled": tuple(sorted(expelled))}
+        return self.model_copy(update=update)
 
 
 class Invitations:
@@ -157,15 +223,16 @@ class Invitations:
 
         An unused ticket of that name becomes invalid. Raises UserError.
         """
-        name, secret, now = _checked(name), secrets.token_bytes(SECRET_BYTES), time.time()
+        name, secret, now = checked_name(name), secrets.token_bytes(SECRET_BYTES), time.time()
         with self._locked() as saved:
+            saved.check_no_fleet(name)
             before = saved.named(name)
             if before is not None and before.card is not None and not before.revoked:
                 raise UserError(
                     f"{before.name} is a member already, and needs no ticket to start again",
                     "if that device has lost its state, revoke it first: bootstrap revoke NAME",
                 )
-            index = _place_for(name, saved, plan, now) if before is None else before.index
+            index = place_for(name, saved, plan, now) if before is None else before.index
             ticket = ticket_key(secret).peer
             self._put(
                 saved,
@@ -184,7 +251,7 @@ class Invitations:
                 near = difflib.get_close_matches(name, [own.name for own in saved.invitations], 1)
                 hint = f"is it {near[0]}?" if near else f"there are {shown(names) or 'none'}"
                 hint += " That one is revoked already" * bool(near and near[0] not in names)
-                raise UserError(f"no device is called {_checked(name)}", hint)
+                raise UserError(f"no device is called {checked_name(name)}", hint)
             now = time.time()
             # Also for a name that seems revoked: a restored node may have lost its next holder.
             times = saved.revoked_names | {found.name.casefold(): now}
@@ -211,14 +278,7 @@ class Invitations:
             found = _valid(saved, ticket, card)
             if found.card is not None:
                 return found
-            if card.peer in saved.expelled:
-                raise DeniedError(Denial.REVOKED, found.name)
-            # A second holder of a key could speak in the first one's name.
-            for other in (node, *(own.card for own in saved.invitations if own.card)):
-                if card.public == other.public or card.curve == other.curve:
-                    holder = saved.named(other.name)
-                    is_revoked = holder is not None and holder.revoked
-                    raise DeniedError(Denial.REVOKED if is_revoked else Denial.TAKEN, other.name)
+            saved.check_new_card(card, node, found.name)
             named = card.model_copy(update={"name": found.name})
             found = found.model_copy(update={"card": named, "changed": time.time()})
             self._put(saved, found)
@@ -237,11 +297,12 @@ class Invitations:
 
         self.update(with_plan)
 
-    def update(self, change: Callable[[Saved], Saved]) -> None:
-        """Replace the content by what `change` makes of it, while no other process can."""
+    def update(self, change: Callable[[Saved], Saved]) -> Saved:
+        """Store and return what `change` makes of the content, while no other process can."""
         with self._locked() as saved:
             if (changed := change(saved)) != saved:
                 self._write(changed)
+            return changed
 
     @contextmanager
     def _locked(self) -> Iterator[Saved]:
@@ -253,17 +314,7 @@ class Invitations:
             raise StateError(f"cannot write {self.path}: {error.strerror}") from None
 
     def _put(self, saved: Saved, invitation: Invitation) -> None:
-        places = {own.index: own for own in saved.invitations}
-        expelled = {*saved.expelled}
-        before = places.get(invitation.index)
-        if before is not None and before.revoked and not invitation.revoked:
-            expelled |= before.ids()
-        places[invitation.index] = invitation
-        update = {
-            "invitations": tuple(places[index] for index in sorted(places)),
-            "expelled": tuple(sorted(expelled)),
-        }
-        self._write(saved.model_copy(update=update))
+        self._write(saved.with_invitation(invitation))
 
     def _write(self, saved: Saved) -> None:
         signed = sorted({*saved.signed, saved.serial})
@@ -289,7 +340,7 @@ def _valid(saved: Saved, ticket: str, card: Card | None) -> Invitation:
     return found
 
 
-def _place_for(name: str, saved: Saved, plan: Plan, now: float) -> int:
+def place_for(name: str, saved: Saved, plan: Plan, now: float) -> int:
     """Return the index of the plan's site of that name, else an unused one, else a spare one."""
     places = {own.index: own for own in saved.invitations}
     sites = [site.casefold() for site in plan.partition.names or ()]
@@ -303,7 +354,15 @@ def _place_for(name: str, saved: Saved, plan: Plan, now: float) -> int:
     return min(free, key=lambda index: index in places)
 
 
-def _checked(name: str) -> str:
+def numbered_name(name: str, taken: set[str], *, first: int) -> str:
+    """Return NAME-N with the lowest N from `first` on whose case-folded form is not `taken`."""
+    suffixes = (f"-{number}" for number in count(first))
+    names = (name[: MAX_NAME - len(suffix)] + suffix for suffix in suffixes)
+    return next(numbered for numbered in names if numbered.casefold() not in taken)
+
+
+def checked_name(name: str) -> str:
+    """Return a name that the operator has typed, as it is stored. Raises UserError."""
     name = unicodedata.normalize("NFC", name.strip())
     if not 0 < len(name) <= MAX_NAME or not name.isprintable() or is_ticket(name):
         raise UserError(

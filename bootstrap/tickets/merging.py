@@ -7,9 +7,7 @@ may call in any order, and an old list that a revoked device brings undoes nothi
 
 from __future__ import annotations
 
-from itertools import count
-
-from bootstrap.tickets.invitations import MAX_NAME, Invitation, Saved, ServedPlan
+from bootstrap.tickets.invitations import Invitation, Saved, ServedPlan, numbered_name
 from peer.network.security.member_list import Device, Lineage, MemberList
 from peer.plan import Plan
 
@@ -20,8 +18,10 @@ def merged_members(saved: Saved, lost: MemberList, places: int) -> Saved:
     Of two members with one index or name, the later one gets another. One for which none of the
     plan's `places` is left is revoked, since its invitation would have been refused.
     """
+    too_late = _joined_after_withdrawal(saved.member_list(), lost)
+    saved = _with_fleets(saved, lost)
     known = {entry.card.peer for entry in saved.invitations if entry.card}
-    revoked = saved.member_list().revoked_ids() | _revoked_by(lost, saved)
+    revoked = saved.member_list().revoked_ids() | _revoked_by(lost, saved) | too_late
     entries = list(saved.invitations)
     for device in lost.devices:
         if device.card.peer not in known and device.card.peer not in saved.expelled:
@@ -40,6 +40,32 @@ def merged_members(saved: Saved, lost: MemberList, places: int) -> Saved:
         "complete_after": max(saved.member_list().horizon, lost.horizon),
     }
     return saved.model_copy(update=update)
+
+
+def _with_fleets(saved: Saved, lost: MemberList) -> Saved:
+    """Return the invitations with a lost list's tickets for several devices, and their uses."""
+    for theirs in lost.fleets:
+        fleet = (saved.fleet_of(theirs.ticket) or theirs).used_by(theirs.holders)
+        if theirs.withdrawn is not None:
+            fleet = fleet.withdrawn_at(theirs.withdrawn)
+        name_revoked = saved.revoked_names.get(fleet.name.casefold(), 0.0)
+        if saved.fleet_of(fleet.ticket) is None and name_revoked > fleet.made:
+            fleet = fleet.withdrawn_at(name_revoked)
+        saved = saved.with_fleet(fleet)
+    return saved
+
+
+def _joined_after_withdrawal(ours: MemberList, lost: MemberList) -> set[str]:
+    """Return the devices that one history has admitted by a ticket that the other had withdrawn."""
+    found = set()
+    for withdrawing, admitting in ((ours, lost), (lost, ours)):
+        holders = {fleet.ticket: fleet.holders for fleet in admitting.fleets}
+        joined = {device.card.peer: device.changed or 0.0 for device in admitting.devices}
+        for fleet in withdrawing.fleets:
+            if fleet.withdrawn is not None:
+                unknown = {*holders.get(fleet.ticket, ())} - {*fleet.holders}
+                found |= {peer for peer in unknown if joined.get(peer, 0.0) > fleet.withdrawn}
+    return found
 
 
 def _revoked_by(lost: MemberList, saved: Saved) -> set[str]:
@@ -67,6 +93,8 @@ def _with_device(
     )
     # The operator may have revoked the name while the node knew it by an earlier ticket or key.
     is_name_revoked = saved.revoked_names.get(name.casefold(), 0.0) > changed
+    if any(device.card.peer in fleet.holders for fleet in lost.fleets):
+        is_name_revoked = False  # the restored node has given this name to another device
     is_revoked = bool(
         device.revoked or was_dropped or is_name_revoked or {ticket, device.card.peer} & revoked
     )
@@ -117,9 +145,7 @@ def _seated(entries: list[Invitation], places: int) -> tuple[list[Invitation], l
 
 def _renamed(member: Invitation, taken: set[str]) -> Invitation:
     assert member.card is not None
-    suffixes = (f"-{number}" for number in count(2))
-    names = (member.name[: MAX_NAME - len(suffix)] + suffix for suffix in suffixes)
-    name = next(name for name in names if name.casefold() not in taken)
+    name = numbered_name(member.name, taken, first=2)
     card = member.card.model_copy(update={"name": name})
     # Both may have used one ticket, and revoking one of them must not revoke the other.
     return member.model_copy(update={"name": name, "card": card, "ticket": card.peer})

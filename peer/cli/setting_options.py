@@ -30,6 +30,8 @@ _HELP = {
         "their noise; separated by commas. peer doctor shows fingerprints; any lifts this.",
     },
     "Network; with a ticket, the defaults usually work": {
+        "--name NAME": "Name to join by, if the ticket is for several devices; the host's name if "
+        "not given.",
         "--listen HOST:PORT": "Address to listen on. Fix the port to open it in a firewall. With a "
         "ticket, the default is every address.",
         "--advertise HOST[:PORT]": "Address at which the others reach this device; auto finds it.",

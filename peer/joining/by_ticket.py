@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -54,34 +56,51 @@ _NEW_TICKET: Final = "ask the operator for a new one: bootstrap invite NAME"
 def refusal_of(error: DeniedError, state: object) -> UserError:
     """Return what to tell of a refused ticket; `state` is the device's directory."""
     name = "".join(char for char in error.detail[:100] if char.isprintable())
+    hint = _NEW_TICKET
     match error.denial:
-        case Denial.USED:
-            return UserError(
-                f"the ticket for {name} was used already: it admits one device",
-                "start that device with its " + flag("state") + f" of before, or {_NEW_TICKET}",
-            )
-        case Denial.EXPIRED:
-            return UserError(f"the ticket for {name} has expired", _NEW_TICKET)
         case Denial.REVOKED:
             return revoked_error(name)
+        case Denial.USED:
+            message = f"the ticket for {name} was used already: it admits no further device"
+            hint = "start a member with its " + flag("state") + f" of before, or {hint}"
+        case Denial.EXPIRED:
+            message = f"the ticket for {name} has expired"
         case Denial.TAKEN:
-            return UserError(
-                f"{state} is the state of the device {name}, and the ticket is for another",
-                "give every device its own " + flag("state") + "; the ticket stays valid",
-            )
+            message = f"{state} is the state of the device {name}, and the ticket is for another"
+            hint = "give every device its own " + flag("state") + "; the ticket stays valid"
+        case Denial.FULL:
+            message = "the federation's plan has no place left for this device"
+            hint = "ask the operator to revoke another; the ticket stays valid"
+        case Denial.NO_TICKET if name:
+            message = f"the ticket for {name} was withdrawn"
         case Denial.NO_TICKET:
-            return UserError(
+            message = (
                 "the bootstrap node does not know this ticket: it was altered or replaced, or the "
-                "node was restored from an older backup",
-                f"a device that has joined only needs to be started; otherwise {_NEW_TICKET}",
+                "node was restored from an older backup"
             )
-    return UserError(f"the bootstrap node refuses the ticket: {error.denial}", _NEW_TICKET)
+            hint = f"a device that has joined only needs to be started; otherwise {hint}"
+        case _:
+            message = f"the bootstrap node refuses the ticket: {error.denial}"
+    return UserError(message, hint)
 
 
-async def redeem(ticket: Ticket, addresses: Sequence[HostPort], key: IdentityKey) -> Admission:
-    """Have the bootstrap node list a device's key. Raises UnreachableError, or DeniedError."""
+async def redeem(
+    ticket: Ticket, addresses: Sequence[HostPort], key: IdentityKey, name: str | None = None
+) -> Admission:
+    """Have the bootstrap node list a device's key. Raises UnreachableError, or DeniedError.
+
+    The `name`, by default the host's, leaves the device only if the ticket is for several devices.
+    """
     signer = ticket_key(ticket.secret)
-    told = await calls.ask(signer, ticket.node, addresses, Verb.REDEEM, str(Card.of(key)))
+    ask = partial(calls.ask, signer, ticket.node, addresses, Verb.REDEEM, str(Card.of(key)))
+    try:
+        told = await ask("")
+    except DeniedError as error:
+        if error.denial != Denial.NAME_WANTED:
+            raise
+        name = name or socket.gethostname().partition(".")[0]
+        name = "".join(filter(str.isprintable, name))[:100]
+        told = await (ask(name) if name else ask())
     try:
         node = Card.parse(told[0])
         if node.peer == ticket.node:
@@ -132,7 +151,7 @@ async def admission_of(settings: PeerSettings, state: StateDirectory) -> Admissi
     ):
         addresses = node_addresses(settings, ticket.addresses)
         board = News() if admission is None else admission.board  # it has the revocations
-        admission = await _redeemed(ticket, addresses, state)
+        admission = await _redeemed(ticket, addresses, state, settings.name)
         admission = admission.model_copy(update={"board": board})
         admission.keep(state.path)
         log.info(
@@ -192,12 +211,12 @@ async def _denial_of(
 
 
 async def _redeemed(
-    ticket: Ticket, addresses: Sequence[HostPort], state: StateDirectory
+    ticket: Ticket, addresses: Sequence[HostPort], state: StateDirectory, name: str | None
 ) -> Admission:
     key, told = state.key(), ""
     while True:
         try:
-            return await redeem(ticket, addresses, key)
+            return await redeem(ticket, addresses, key, name)
         except DeniedError as error:
             if error.denial != Denial.BUSY:
                 raise refusal_of(error, state.path) from None
@@ -309,7 +328,7 @@ class ByTicket(Joining):
         if self._ticket is not None and credentials.doubt.cause is Cause.UNKNOWN_TO_NODE:
             addresses = self.overlay.board.addresses_of(credentials.node.peer)
             with suppress(UnreachableError):
-                await redeem(self._ticket, addresses, credentials.key)
+                await redeem(self._ticket, addresses, credentials.key, self.settings.name)
 
     def _move_to(self, index: int) -> None:
         """Begin again by another index; the model in use stays so. Raises StateError."""

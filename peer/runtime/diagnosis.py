@@ -114,7 +114,7 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         preview.members = board.credentials.members.present()
     addresses = node_addresses(settings, known)
     try:
-        name, version, *_ = *await calls.ask(key, node, addresses, Verb.CHECK), "", ""
+        answer = await calls.ask(key, node, addresses, Verb.CHECK)
     except DeniedError as error:
         raise refusal_of(error, settings.state) from None
     except OtherNodeError as error:
@@ -124,6 +124,9 @@ async def _check_invited(settings: PeerSettings) -> tuple[list[Finding], Preview
         lost = Finding(REACH, Level.FAILED, f"no bootstrap node answers: {error}", hint)
         unknown = Finding(KEYS, Level.SKIPPED, "whole, but only the node can confirm them")
         return [unknown, _NO_VERSION, lost], preview
+    name, version, uses_left, *_ = *answer, "", "", ""
+    if uses_left.isdecimal():
+        keys = "the ticket for {} is valid; uses left: " + uses_left
     with suppress(UnreachableError, ValidationError):  # earlier releases show none
         stored = preview.members
         preview = Preview.model_validate_json(await ask_sealed(key, node, addresses, Verb.CHECK))

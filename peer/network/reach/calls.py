@@ -93,6 +93,8 @@ class Denial(StrEnum):
     TAKEN = "a member by another name"
     UNLISTED = "not on the member list"
     BEHIND = "it has lost the caller's member list"
+    NAME_WANTED = "the ticket needs the device's name"
+    FULL = "no place is free"
 
 
 class Call(NamedTuple):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import tomllib
+from collections.abc import Iterable
 from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
@@ -67,6 +68,43 @@ class Device(BaseModel):
     has_left: bool | None = None
 
 
+class FleetTicket(BaseModel):
+    """A ticket that admits up to `uses` devices. The members carry it only for a restored node.
+
+    `ticket` is its id, and `holders` are the ids of the devices that have used it, revoked or not.
+    `made`, `expires` and `withdrawn` are Unix times.
+    """
+
+    model_config = ConfigDict(extra="ignore", frozen=True)
+
+    name: str
+    ticket: PeerId
+    uses: int
+    made: float
+    expires: float
+    holders: tuple[PeerId, ...] = ()
+    withdrawn: float | None = None
+
+    @property
+    def uses_left(self) -> int:
+        """The uses that no device has taken. A restored node may have given out too many."""
+        return max(0, self.uses - len(self.holders))
+
+    def used_by(self, peers: Iterable[str]) -> Self:
+        """Return the ticket with these devices among its holders."""
+        return self.model_copy(update={"holders": tuple(sorted({*self.holders, *peers}))})
+
+    def withdrawn_at(self, moment: float) -> Self:
+        """Return the ticket as withdrawn at a Unix time, unless it was so before."""
+        if self.withdrawn is not None and self.withdrawn <= moment:
+            return self
+        return self.model_copy(update={"withdrawn": moment})
+
+
+FleetTickets = Annotated[tuple[FleetTicket, ...], Field(exclude_if=lambda tickets: not tickets)]
+"""Left out while there are none, so that earlier releases can still read the node's file."""
+
+
 class Lineage(BaseModel):
     """The `ids` of a plan's predecessors, and last its own. `changed` is the Unix time at which its
     generation was first served, and 0 for the first generation."""
@@ -102,6 +140,7 @@ class MemberList(BaseModel):
     lineage: Lineage | None = None
     complete_after: int | None = None
     """The last serial that release 0.4.0 or an earlier one wrote; None in their own lists."""
+    fleets: FleetTickets = ()
 
     @classmethod
     def signed_by(cls, node: str, statement: Statement) -> Self:

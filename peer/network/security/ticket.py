@@ -1,4 +1,4 @@
-"""A ticket: one word that admits one device to a federation.
+"""A ticket: one word that admits one device, or a number of them, to a federation.
 
 It holds the id of the bootstrap node, which pins that node's key, the node's addresses, and a
 secret. The device proves that it has the secret by a signature, so the secret is never sent. No
